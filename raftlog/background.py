@@ -154,8 +154,12 @@ class BackgroundTasks:
 class Alarm:
     """A timer that is cheap to set and to clear, for deadlines that are rarely reached.
 
-    A timer of the event loop for each request would cost about 10 µs. This class keeps one, and
-    moves it only if it would be too late, or when it has fired too early.
+    A timer of the event loop for each request would cost about 10 µs. An alarm reuses one such
+    timer, and reschedules it only for an earlier deadline. If the timer fires before the current
+    deadline, the alarm schedules it again.
+
+    An alarm stores only its earliest deadline, and rings once. If the owner has several deadlines,
+    its callback must find those that have passed, and call `ring_at` for the next one.
     """
 
     __slots__ = ("_callback", "_loop", "_timer", "_timer_s", "due_s")
@@ -164,8 +168,8 @@ class Alarm:
         self._callback = callback
         self._loop: asyncio.AbstractEventLoop | None = None
         self._timer: asyncio.Handle | None = None
-        self._timer_s = inf
-        self.due_s = inf  # In the loop's time. Infinite while the alarm is not set.
+        self._timer_s = inf  # When the loop's timer fires. Never after the deadline.
+        self.due_s = inf  # The deadline, in the loop's time. Infinite while the alarm is not set.
 
     def ring_within(self, delay_ms: float) -> float:
         """Call the callback after this delay, unless the alarm is set for an earlier time.
@@ -183,17 +187,17 @@ class Alarm:
         return due_s
 
     def ring_at(self, due_s: float) -> None:
-        """Set the alarm for a time that `ring_within` has returned."""
+        """Replace the deadline with `due_s`, in the loop's time. Call `ring_within` first."""
         self.due_s = due_s
         if due_s < self._timer_s:
             self._move_timer()
 
     def clear(self) -> None:
-        """Do not ring. The loop still refers to the callback, until its timer has fired."""
+        """Unset the alarm. The loop's timer stays, and keeps the callback in memory."""
         self.due_s = inf
 
     def close(self) -> None:
-        """Do not ring, and cancel the loop's timer. The alarm may be set again."""
+        """Unset the alarm, and cancel the loop's timer. The alarm may be set again."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
@@ -204,9 +208,9 @@ class Alarm:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_s = self.due_s
-        self._timer = self._loop.call_at(self.due_s, self._fired)
+        self._timer = self._loop.call_at(self.due_s, self._on_timer)
 
-    def _fired(self) -> None:
+    def _on_timer(self) -> None:
         is_due = self.due_s <= self._timer_s
         self._timer = None
         self._timer_s = inf

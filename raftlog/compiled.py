@@ -35,7 +35,7 @@ PACKAGE: Final = Path(__file__).parent
 # RAFTLOG_, because nodes read such variables as settings.
 VARIABLE: Final = "COMPILED_RAFTLOG"
 CHECKSUMS: Final = "checksums"  # A file in each build.
-SHIPPED: Final = "binaries"  # The folder of the package in which a wheel has its build.
+SHIPPED: Final = "binaries"  # The folder in the package that holds a platform wheel's build.
 # The modules to compile. A class in one of them needs
 # `@mypyc_attr(allow_interpreted_subclasses=True)` if a module outside this list subclasses it.
 MODULES: Final = (
@@ -98,15 +98,15 @@ def build_name(package: Path = PACKAGE) -> str:
 
     The hash also covers modules that are not compiled: mypyc relies on their types and constants.
     """
-    return _hashed(package, f"{sys.version} {EXTENSION_SUFFIXES[0]}")
+    return _source_hash(package, f"{sys.version} {EXTENSION_SUFFIXES[0]}")
 
 
 def shipped_build(package: Path) -> Path:
-    """Return where a wheel has its build. That fits each patch release of its Python."""
-    return package / SHIPPED / _hashed(package, EXTENSION_SUFFIXES[0])
+    """Return the directory of a wheel's build. It is the same for all patch releases of Python."""
+    return package / SHIPPED / _source_hash(package, EXTENSION_SUFFIXES[0])
 
 
-def _hashed(package: Path, python: str) -> str:
+def _source_hash(package: Path, python: str) -> str:
     digest = hashlib.sha256(python.encode())
     paths: list[Path] = []
     for directory, subdirectories, names in os.walk(package):
@@ -180,7 +180,7 @@ def is_expected() -> bool:
 
 
 def expected_in() -> Path:
-    """Return the directory to name if a build is expected, but can't be used."""
+    """Return the directory that the warning names if an expected build can't be used."""
     is_shipped = not os.environ.get(VARIABLE) and os.path.isdir(PACKAGE / SHIPPED)
     return PACKAGE / SHIPPED if is_shipped else home()
 
@@ -203,7 +203,10 @@ def use() -> bool:
 
 
 def _find_build() -> Path | None:
-    """Return the build that was made here, or else the wheel's. Raises OSError."""
+    """Return a usable build, or None. Raises OSError.
+
+    A build of compile.py comes first. The wheel's build is ignored if VARIABLE is set.
+    """
     if builds(home()) and is_whole(own := home() / build_name()):
         return own
     if os.environ.get(VARIABLE) or not builds(PACKAGE / SHIPPED):

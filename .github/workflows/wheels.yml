@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The binaries need a C library that is at least as new as that of the system here.
+        # Build on old Linux systems: users need a C library at least as new as the builder's.
         system: [ubuntu-22.04, ubuntu-22.04-arm, macos-latest]
         python: ["3.11", "3.12", "3.13"]
     runs-on: ${{ matrix.system }}

@@ -58,10 +58,9 @@ class PeerRefused(PeerUnreachable):
 
 
 OnResponse: TypeAlias = Callable[[memoryview | PeerUnreachable], None]
-"""Gets the body of a response, which is only valid during the call, or why there is none."""
+"""Called with the body of a response, or with the error. The body is valid only during the call."""
 
-# The API, its version, the deadline in the loop's time, the timeout in ms, and who gets the
-# response.
+# A request is (api_key, api_version, due_s, timeout_ms, receiver). `due_s` is in the loop's time.
 _Request: TypeAlias = tuple[int, int, float, int, OnResponse | asyncio.Future[memoryview]]
 
 
@@ -279,7 +278,7 @@ class _PeerProtocol(FrameConnection):
         self._requests: dict[int, _Request] = {}
         self._next_correlation_id = 0
         self._awaits_upgrade = False
-        self._alarm = Alarm(self._time_out)  # Never later than the earliest deadline.
+        self._alarm = Alarm(self._time_out)  # It rings at or before the earliest deadline.
 
     def ask(
         self,
@@ -352,7 +351,8 @@ class _PeerProtocol(FrameConnection):
         try:
             body_offset = response_body_offset(api_key, api_version, frame)
         except MalformedFrame:
-            self._requests[correlation_id] = request  # It fails when the connection is closed.
+            # Put the request back, so that it fails with the others when the connection closes.
+            self._requests[correlation_id] = request
             raise
         if api_key == ApiKey.RAFTLOG_RAFT:
             # The next frames are raw. They stay in the buffer until `upgrade` is called.
@@ -363,7 +363,7 @@ class _PeerProtocol(FrameConnection):
             receiver.set_result(self._frames.kept(frame)[body_offset:])
 
     def _time_out(self) -> None:
-        """Close the connection if a request is overdue. The alarm may be for an answered one."""
+        """Close the connection if a request is overdue, or set the alarm for the next deadline."""
         if not self._requests:
             return
         api_key, _, due_s, timeout_ms, _ = min(self._requests.values(), key=lambda each: each[2])

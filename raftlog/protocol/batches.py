@@ -311,7 +311,7 @@ def verify(records: Buffer, position: int = 0) -> BatchHeader:
 
 
 def whole_batch(view: memoryview, position: int) -> HeaderFields | None:
-    """As `verify`, but return a plain tuple, and None if the batch is cut off.
+    """Like `verify`, but return a plain tuple, or None if the batch is cut off.
 
     A follower calls this for each batch. It takes half the time of `size_at` and `verify`.
     """
@@ -329,7 +329,8 @@ def whole_batch(view: memoryview, position: int) -> HeaderFields | None:
         or count < 0
         or extend(0, view[position + CRC_START : end]) != crc
     ):
-        size_at(view, position)  # One of these two raises the error.
+        # The batch is invalid. One of these two calls raises the specific error.
+        size_at(view, position)
         verify(view, position)
     return header
 

@@ -486,7 +486,7 @@ def parse_fetch_response(body: memoryview) -> FetchResponse:
 
 def _parse_response(body: memoryview) -> tuple[FetchResponse, int]:
     error_code, session_id = _RESPONSE.unpack_from(body, 4)  # After the throttle time.
-    # The compact sizes here are one more than the real ones, and 0 stands for null.
+    # A compact size is encoded as the size plus 1. The value 0 means null.
     count, offset = read_uvarint(body, 4 + _RESPONSE.size)
     topics: list[tuple[Topic, list[FetchedPartition]]] = []
     for _ in range(count - 1):
@@ -517,11 +517,11 @@ def _parse_fetched(body: memoryview, offset: int) -> tuple[FetchedPartition, int
     preferred = INT32.unpack_from(body, offset)[0]
     size, offset = read_uvarint(body, offset + 4)
     end = offset + size - 1 if size else offset
-    # This is 0.3 µs faster than the constructor of a NamedTuple.
+    # `tuple.__new__` is 0.3 µs faster than the constructor of a NamedTuple.
     fetched: FetchedPartition = tuple.__new__(
         FetchedPartition, (*head, body[offset:end], aborted, preferred, None, None, None)
     )
-    if body[end] == 0:  # No tagged fields.
+    if body[end] == 0:  # No tagged fields. This raises IndexError if the records are cut off.
         return fetched, end + 1
 
     tagged, end = read_tagged_fields(body, end)

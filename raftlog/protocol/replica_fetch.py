@@ -1,4 +1,4 @@
-"""The Fetch of a follower: its v17 request, and the leader's fast path for it.
+"""The Fetch of a follower: encodes its v17 request, and parses and answers it on the fast path.
 
 The request has many partitions, and few of them change from one request to the next. So the
 follower caches each encoded partition. Joining 333 of them takes 20 µs; encoding them takes 250 µs.
@@ -35,8 +35,7 @@ _EMPTY_RACK: Final = b"\x01"
 _NOTHING_FORGOTTEN: Final = b"\x01"
 _NO_TAGS: Final = b"\0"
 _ONE_BYTE_MAX: Final = 0x7F  # The largest varint of one byte.
-# Length, correlation id, zeros for the tagged fields, the throttle time and the error code, and the
-# session id.
+# Length, correlation id, 7 zero bytes (no tagged fields, throttle time, error code), session id.
 _RESPONSE_HEAD: Final = Struct(">ii7xi")
 # Partition, error code, high watermark, last stable offset, log start offset, a 0 for no list of
 # aborted transactions, and the preferred read replica.
@@ -99,7 +98,7 @@ def _tail(replica_id: NodeId, replica_epoch: BrokerEpoch) -> bytes:
 
 
 class ReplicaFetchTemplate:
-    """The leader's fast path for the fetches of one session, from v15 on.
+    """Parses the repeated fetches of one session on the leader's fast path, from v15 on.
 
     The template is made from one request. It recognizes later ones that differ only in the
     correlation id, the session epoch and the named partitions. It leaves requests with anything
@@ -126,8 +125,8 @@ class ReplicaFetchTemplate:
     def match(self, frame: bytes, kind: type[Target]) -> tuple[int, int, list[Target]] | None:
         """Return a request's correlation id, session epoch and partitions, or None.
 
-        `kind` is a named tuple of: topic id, partition, fetch offset, size limit, leader epoch,
-        last fetched epoch, and log start offset.
+        Each partition is a `kind`. That must be a named tuple with these fields: topic id,
+        partition, fetch offset, size limit, leader epoch, last fetched epoch, log start offset.
         """
         targets: list[Target] = []
         at = self._head.size
@@ -161,7 +160,7 @@ class ReplicaFetchTemplate:
 class ReplicaResponses:
     """Encodes responses that have only offsets and records, from v15 on.
 
-    The followers of a partition usually get the same, so the last encoding is used again.
+    The followers of a partition usually get the same results, so the last encoding is cached.
     """
 
     def __init__(self) -> None:
@@ -171,11 +170,11 @@ class ReplicaResponses:
     def encode(
         self, correlation_id: int, session_id: int, items: Sequence[tuple[Any, Any]]
     ) -> bytes:
-        """Return the frame of `encode_fetch_response`, with its length.
+        """Return the same frame as `encode_fetch_response`, with its length prefix.
 
-        Each item has a tuple that begins with the topic id and the partition, and one that begins
-        with: error code, high watermark, last stable offset, log start offset, and records. The
-        caller must not change them afterwards.
+        Each item is a pair of tuples. The first begins with the topic id and the partition. The
+        second begins with the error code, high watermark, last stable offset, log start offset and
+        records. `items` is the key of the cache, so the caller must not change it afterwards.
         """
         if items != self._items:
             self._topics = _encode_topics(items)
@@ -185,7 +184,7 @@ class ReplicaResponses:
 
 
 def _encode_topics(items: Sequence[tuple[Any, Any]]) -> bytes:
-    """Encode a response from the number of its topics to its end."""
+    """Encode the rest of a response after its head: the topics and the tagged fields."""
     # Consecutive partitions of a topic share one entry.
     topics: list[tuple[TopicId, list[bytes]]] = []
     topic = None

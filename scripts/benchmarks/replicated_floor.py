@@ -1,10 +1,11 @@
-"""The least that three processes in Python can do for a write with acks=all.
+"""A baseline: the minimum work of three Python processes for a write with acks=all.
 
 The leader checks the CRC, appends, and answers the parked fetches from memory. Each follower checks
 the CRC, appends, and sends its next fetch in the same callback. The leader answers the producer in
 the callback of the second fetch. There are no epochs, indexes or sessions.
 
-A fetch is the follower's number of batches, and its response is batches, which all have one size.
+A fetch contains only the number of batches that the follower has. A response contains only batches.
+All batches have the same size.
 """
 
 from __future__ import annotations
@@ -153,9 +154,9 @@ def running_replicated_floor(topic: str, batch_bytes: int) -> Iterator[tuple[int
 
         leader = start(0)
         assert leader.stdout is not None
-        leader.stdout.readline()  # It listens.
+        leader.stdout.readline()  # Wait until the leader listens.
         followers = [start(1 + number) for number in range(FOLLOWERS)]
-        leader.stdout.readline()  # They have connected.
+        leader.stdout.readline()  # Wait until the followers have connected.
         yield ports[0], [process.pid for process in (leader, *followers)]
 
 

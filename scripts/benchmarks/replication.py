@@ -28,14 +28,14 @@ from raftlog.protocol.apis import ApiKey
 
 TOPIC: Final = "replicated"
 RECORDS_PER_S: Final = 1000
-FOLLOWER_READS: Final = 20  # In a sample.
-QUIET_S: Final = 0.02  # Before each of them.
+FOLLOWER_READS: Final = 20  # The number of reads in one sample.
+QUIET_S: Final = 0.02  # The pause before each of these reads.
 BUSY_PARTITIONS: Final = 100
 IDLE_PARTITIONS: Final = 5000
 IDLE_PARTITIONS_PER_TOPIC: Final = 500
 CREATION_TIMEOUT_S: Final = 600.0
 DURABLE: Final = {"log.flush.interval.messages": "1"}
-SENT_AT: Final = struct.Struct(">d")  # Begins each record.
+SENT_AT: Final = struct.Struct(">d")  # The send time, at the start of each record's value.
 
 _producer_ids: Final = itertools.count(2_000_000)
 
@@ -51,7 +51,7 @@ def replication(runs: int, kinds: Kinds) -> Comparison:
 
 
 def durable(runs: int, kinds: Kinds) -> Comparison:
-    """The latencies of `replication`, if each write is synced on each replica."""
+    """Measure the latencies of `replication` with an fsync of each write on each replica."""
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(running_cluster(3, kind, settings=DURABLE)) for kind in kinds

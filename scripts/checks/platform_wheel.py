@@ -1,10 +1,9 @@
-"""Make a wheel for this platform and Python: the pure wheel, and the compiled modules.
+"""Make a wheel for this platform and Python, by adding the compiled modules to the pure wheel.
 
 Usage: python -P platform_wheel.py PURE_WHEEL DIRECTORY
 
-Run it with a Python in which that wheel is installed with the extra `compile`, and the package
-`wheel`. It prints the path of the new wheel. A build of the same source in COMPILED_RAFTLOG is used
-again.
+First install PURE_WHEEL with the extra `compile`, and the package `wheel`. The script prints the
+path of the new wheel. If COMPILED_RAFTLOG has a build of the same source, that build is reused.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ class _Write(NamedTuple):
 class _Batch(NamedTuple):
     writes: list[_Write]
     appended: asyncio.Future[Any]
-    due_s: float  # When its clients are told to stop waiting, in the loop's time.
+    due_s: float  # When its clients get a timeout, in the loop's time.
 
 
 class CoordinatorLog(Generic[Turn]):
@@ -101,10 +101,11 @@ class CoordinatorLog(Generic[Turn]):
         self._batches: deque[_Batch] = deque()
         self._pending_count = 0
         self._is_reporting = False
-        # The loop is stored, because before Python 3.12 this function makes a system call.
+        # Store the loop: before Python 3.12, `get_running_loop` makes a system call.
         self._loop = asyncio.get_running_loop()
         self._alarm = Alarm(self._report_delays)
-        self._delayed_count = 0  # The clients of this many of the oldest batches wait no longer.
+        # The number of batches at the front of `_batches` whose clients have got a timeout.
+        self._overdue_count = 0
 
     def append(
         self, pairs: Sequence[KeyValue], turn: Turn, transaction: ClientTransaction | None = None
@@ -144,7 +145,7 @@ class CoordinatorLog(Generic[Turn]):
         The next coordinator learns from the log which of them were committed.
         """
         self._alarm.close()
-        self._delayed_count = 0
+        self._overdue_count = 0
         self._gathered.clear()
         self._batches.clear()
 
@@ -208,7 +209,7 @@ class CoordinatorLog(Generic[Turn]):
         if self._batches:
             self._is_reporting = True
             self._loop.call_soon(self._report)
-        self._delayed_count = max(self._delayed_count - 1, 0)
+        self._overdue_count = max(self._overdue_count - 1, 0)
         self._pending_count -= len(batch.writes)
         error = (
             CoordinatorNotAvailable("the write was cancelled")
@@ -224,14 +225,14 @@ class CoordinatorLog(Generic[Turn]):
                 self._writer.failed(write.turn, client_error(error))
 
     def _report_delays(self) -> None:
-        """Report the batches that are overdue. The alarm may be for one that has ended."""
+        """Report the overdue batches, if there are any, and set the alarm for the next deadline."""
         now_s = self._loop.time() + TIMER_PRECISION_S
-        while self._delayed_count < len(self._batches):
-            batch = self._batches[self._delayed_count]
+        while self._overdue_count < len(self._batches):
+            batch = self._batches[self._overdue_count]
             if batch.due_s > now_s:
                 self._alarm.ring_at(batch.due_s)
                 return
-            self._delayed_count += 1
+            self._overdue_count += 1
             self._delayed(batch.writes)
 
     def _delayed(self, writes: list[_Write]) -> None:

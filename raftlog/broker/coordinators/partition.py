@@ -374,7 +374,7 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     async def _work(self, key: str, item: object) -> None:
         """Do the work that a decision has asked for, and store the result with a new decision."""
-        await asyncio.sleep(0)  # The reply of the decision leaves first.
+        await asyncio.sleep(0)  # Let the decision's reply be sent before the work begins.
         decision = await self._do_work(item)
         while True:
             try:

@@ -227,7 +227,8 @@ class CoordinatorRuntime(Generic[AnyShard]):
     async def find(self, key: str, listener: str) -> CoordinatorNode:
         """Return the coordinator of a key.
 
-        If the key has none, creates the topic if necessary, and waits briefly for its leaders.
+        If the key has no coordinator, create the topic if it is missing, and wait briefly for its
+        leaders.
 
         Raises CoordinatorNotAvailable if there is no coordinator at this moment. Clients retry.
         """
@@ -238,7 +239,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
         return self._leader_of(self._partition_for(key), listener)
 
     def _leader_of(self, home: TopicPartition, listener: str) -> CoordinatorNode:
-        """Raises CoordinatorNotAvailable."""
+        """Return the broker that leads the partition `home`. Raises CoordinatorNotAvailable."""
         image = self._metadata.image
         partition = image.partition(home)
         broker = None if partition is None else image.brokers.get(partition.leader)

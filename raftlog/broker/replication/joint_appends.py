@@ -246,7 +246,8 @@ def _finish(
         for sender, first_offset in waits:
             sender.acknowledged(first_offset, log_start_offset)
     else:
-        # The response names the new leader, so the change of roles must be complete.
+        # This may run in the middle of a leader change. Respond after it, because the response
+        # names the new leader.
         loop = asyncio.get_running_loop()
         for sender, _ in waits:
             loop.call_soon(sender.failed, error)

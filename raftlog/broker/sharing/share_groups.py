@@ -52,7 +52,7 @@ class Connection(Protocol):
 class Acknowledging(Struct):
     """Acknowledgements that are being stored. Await it for the error of each partition, or None.
 
-    It is not a coroutine, because a cancelled fetch never awaits it.
+    It is not a coroutine: a cancelled fetch never awaits it, and Python would warn about that.
     """
 
     results: dict[Place, ApiError | None]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 
 
-@lru_cache(maxsize=256)  # Each request to a coordinator needs this several times.
+@lru_cache(maxsize=256)  # Each request to a coordinator calls this several times.
 def partition_of(key: str, partition_count: int) -> int:
     """Return the partition that Kafka chooses for `key`.
 

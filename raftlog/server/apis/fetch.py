@@ -41,7 +41,7 @@ from raftlog.protocol.fetch import (
 )
 from raftlog.protocol.produce import Topic
 from raftlog.protocol.replica_fetch import ReplicaResponses
-from raftlog.server.apis.fetch_in_sync import LastReplicaFetch, may_follow
+from raftlog.server.apis.fetch_in_sync import LastReplicaFetch, suits_fast_path
 from raftlog.server.apis.fetch_repeated import LastFetch, may_repeat
 from raftlog.server.apis.produce import endpoints_of
 from raftlog.server.authorization.access import Access
@@ -131,8 +131,8 @@ class FetchHandlers:
                 context.api_version, context.correlation_id, (), error_code=error.code
             )
 
-        # A follower may read all topics or none.
-        if may_follow(context.api_version, body, request) and (
+        # A follower may read all topics or none, so checking one arbitrary name is enough.
+        if suits_fast_path(context.api_version, body, request) and (
             limits.may_read is None or limits.may_read("")
         ):
             connection.last_replica_fetch = LastReplicaFetch(

@@ -1,8 +1,11 @@
 """The fast path of Fetch, for a follower that is in sync.
 
 Each fetch of such a follower equals its last one, except for the session epoch and the partitions
-that it names. So it needs no authorization of its own, and only the partitions are parsed.
-`InSyncFetches` serves it. `FetchHandlers` answers all other fetches, and reports all errors.
+that it names. So only these are parsed. The last authorization still holds while the principal and
+the ACLs are unchanged. `InSyncFetches` serves the fetch. `FetchHandlers` answers all other fetches,
+and encodes all error responses.
+
+A connection offers each request to produce_fast_path.py, which calls `LastReplicaFetch.take`.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from raftlog.protocol.replica_fetch import (
 )
 from raftlog.server.authorization.access import Access
 
-# The connection keeps its last fetch in memory.
+# A larger fetch does not become a template, because the connection keeps that fetch in memory.
 BODY_BYTES_MAX: Final = 64 * 1024
 
 logger = logging.getLogger(__name__)
@@ -46,8 +49,11 @@ class Handlers(Protocol):
     ) -> Response: ...
 
 
-def may_follow(version: int, body: memoryview, request: FetchRequest) -> bool:
-    """True for a follower's fetch within a session that any new record ends."""
+def suits_fast_path(version: int, body: memoryview, request: FetchRequest) -> bool:
+    """True if a fetch can be the template for the fast path.
+
+    It must come from a follower, continue a session, and wait only for the first new record.
+    """
     return (
         request.replica_id >= 0
         and request.session_epoch > INITIAL_EPOCH
@@ -61,7 +67,7 @@ def may_follow(version: int, body: memoryview, request: FetchRequest) -> bool:
 
 
 class LastReplicaFetch:
-    """The constant parts of a follower's last fetch. Serves the fetches that have the same."""
+    """Remembers a follower's last fetch on the general path, and serves fetches that match it."""
 
     def __init__(
         self,
@@ -72,11 +78,12 @@ class LastReplicaFetch:
         request: FetchRequest,
         limits: FetchLimits,
     ) -> None:
-        """The fetch must be authorized, and `may_follow` must be True for it."""
+        """The fetch must be authorized, and `suits_fast_path` must be True for it."""
         self._handlers = handlers
         self._access = access
         self._acls = None if access is None else access.acls
-        # All fetches share a context, which has none of the flags that were set for the first.
+        # All fetches on this path share one context. It is a copy without the flags that the
+        # general path sets.
         self._context = RequestContext(
             context.connection,
             context.api_key,
@@ -92,7 +99,7 @@ class LastReplicaFetch:
         self._fetches = replicas.in_sync_fetches(
             limits, request.session_id, context.connection, self
         )
-        self._slot: Slot | None = None  # Of the open fetch. There is at most one.
+        self._slot: Slot | None = None  # The slot of the unanswered fetch. There is at most one.
         self._correlation_id = 0
 
     def take(self, frame: bytes) -> Slot | None:
@@ -120,7 +127,7 @@ class LastReplicaFetch:
         self, items: Sequence[tuple[FetchTarget, Fetched]], size_bytes: int
     ) -> None:
         session_id = self._request.session_id
-        if size_bytes > JOIN_BYTES_MAX:  # These are not worth copying.
+        if size_bytes > JOIN_BYTES_MAX:  # The general encoder does not copy the records.
             self.respond(SessionResponse(session_id, items))
             return
         handlers = self._handlers

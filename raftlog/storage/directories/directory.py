@@ -77,7 +77,7 @@ logger = logging.getLogger("raftlog.storage.directory")  # Operators set its lev
 
 FLUSH_CHECK_INTERVAL_MS: Final = 1000  # For `flush.ms`; shorter if a topic's is shorter.
 FLUSH_CHECK_INTERVAL_MS_MIN: Final = 10
-FLUSH_NEVER_MS: Final = 2**62  # No record waits this long. The default of `flush.ms` is larger.
+FLUSH_NEVER_MS: Final = 2**62  # A `flush.ms` of this or more, such as the default, means never.
 PRODUCER_CHECK_INTERVAL_MS: Final = 60_000
 # Checked in one turn of the event loop, which then takes 1 ms.
 LOGS_PER_SLICE: Final = 500

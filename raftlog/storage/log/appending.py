@@ -49,7 +49,8 @@ from raftlog.storage.segments.log_segments import OFFSET_MAX
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.segment import Segment
 
-# A larger append is not kept in memory. Beside copying it, reading it from the file costs little.
+# The largest append that a leader keeps in memory for its followers. For a larger one, reading the
+# file costs little more than copying the bytes.
 LAST_APPEND_BYTES_MAX: Final = 8 * 1024
 
 # Indexes into `HeaderFields`, which has the fields of `BatchHeader`.
@@ -369,7 +370,7 @@ class LogAppends(LogState):
                 f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap "
                 "before it, or another epoch"
             )
-        # A leader sends at least one whole batch, so its length is wrong.
+        # A leader sends at least one whole batch. If there is none, the batch's length is wrong.
         if len(view) and not position:
             raise UnverifiedBatch(
                 f"the batch at offset {next_offset} of {self.topic_partition} is cut off"

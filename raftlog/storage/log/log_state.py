@@ -96,9 +96,10 @@ class LogState:
         # Sockets may refer to the pages of records below it. See zero_copy.py.
         self.zero_copy_end_offset: Offset = 0
         self.allows_zero_copy = True  # False while the log is prepared for a truncation.
-        # A leader keeps a small append in memory for its followers: its first offset, its end
-        # offset, the value of `segments.changes`, and its batches.
+        # True if a small append is kept in memory, because followers will fetch it next.
         self.keeps_last_append = False
+        # That append is (first offset, end offset, `segments.changes`, batches). `read` uses it
+        # only while the log end offset and `segments.changes` still match.
         self.last_append: tuple[Offset, Offset, int, bytes] | None = None
         # True after a disk error that may have left the files different from the state in memory.
         self.failed = False

@@ -42,7 +42,7 @@ class FollowedPartition:
     def __init__(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         self.partition = partition
         self.leader_epoch = leader_epoch
-        self.is_removed = False  # True once its fetcher no longer has it.
+        self.is_removed = False  # True after the fetcher has removed or replaced this object.
         self.failures = 0
         self.paused_until = 0.0  # In the loop's time, seconds.
         # True while a background task aligns the log with the leader's. No fetch names it then.

@@ -9,8 +9,8 @@ neither side blocks its event loop.
 The leader takes a fetch offset as proof that this replica has all records below it. So each round
 first syncs the records that `flush.messages` requires on disk, and only then sends the fetch.
 
-A response is handled as soon as it arrives. Usually nothing has to be awaited then, and the next
-fetch is sent in the same callback. The fetcher's task runs only to connect, to sync, and to pause.
+A callback handles each response when it arrives, and usually sends the next fetch at once. The
+fetcher's task takes over only to connect, to wait for the disk, to pause, or to handle an error.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class LeaderFetcher:
         on_storage_error: Callable[[Partition, Exception], object],
     ) -> None:
         self._environment = environment
-        # The loop is stored, because before Python 3.12 this function makes a system call.
+        # Store the loop: before Python 3.12, `get_running_loop` makes a system call.
         self._event_loop = asyncio.get_running_loop()
         self._settings = settings
         self._hosted = hosted
@@ -229,7 +229,7 @@ class LeaderFetcher:
             try:
                 await self._until_due()
                 peer = await self._connected()
-                await self._rounds(peer, repeats=True)
+                await self._run_rounds(peer, repeats=True)
                 self.unreachable = None
             except PeerUnreachable as error:
                 self.unreachable = str(error) if self._followed else None
@@ -293,18 +293,19 @@ class LeaderFetcher:
 
     async def _extra_round(self, peer: PeerConnection) -> None:
         try:
-            await self._rounds(peer, repeats=False)
+            await self._run_rounds(peer, repeats=False)
         except RaftlogError:
             pass  # The main loop uses the same connection and handles the error.
         except Exception:
             logger.exception("fetching from node %d failed", self._leader)
 
-    async def _rounds(self, peer: PeerConnection, *, repeats: bool) -> None:
+    async def _run_rounds(self, peer: PeerConnection, *, repeats: bool) -> None:
         """Send a fetch for all partitions that are due, and handle the response.
 
-        With `repeats`, continue with further fetches for as long as they need not wait.
+        With `repeats`, each response triggers the next fetch. This method then returns only when
+        nothing is due, or when the next fetch must wait for the disk.
         """
-        while self._must_wait():
+        while self._must_wait_for_disk():
             await self._settle()
             # Do not fetch while a disk hangs: see hung_disk.py.
             await self._hosted.may_fetch.wait()
@@ -312,8 +313,8 @@ class LeaderFetcher:
         if self._send_fetch(peer, ended, repeats):
             await ended
 
-    def _must_wait(self) -> bool:
-        """True if a fetch must not be sent yet, because of the disk."""
+    def _must_wait_for_disk(self) -> bool:
+        """True if records must be synced before the next fetch, or if a disk hangs."""
         return (
             bool(self._unsettled) or self._settling.locked() or not self._hosted.may_fetch.is_set()
         )
@@ -355,7 +356,10 @@ class LeaderFetcher:
         repeats: bool,
         response: memoryview | PeerUnreachable,
     ) -> None:
-        """Handle the outcome of a fetch. Then send the next one, or set `ended`."""
+        """Handle the response to a fetch, or its failure.
+
+        Then send the next fetch, or complete the future `ended`, which `_run_rounds` awaits.
+        """
         self._in_flight -= 1
         if epoch == INITIAL_EPOCH and self._opening is session.peer:
             self._opening = None
@@ -370,12 +374,12 @@ class LeaderFetcher:
             error = response
         else:
             try:
-                self._take_response(session, epoch, parse_fetch_response(response))
+                self._apply_response(session, epoch, parse_fetch_response(response))
                 self.unreachable = None
                 if (
                     repeats
                     and not ended.done()
-                    and not self._must_wait()
+                    and not self._must_wait_for_disk()
                     and self._send_fetch(session.peer, ended, repeats)
                 ):
                     return
@@ -390,8 +394,11 @@ class LeaderFetcher:
             self._end_session(session)
             ended.set_exception(error)
 
-    def _take_response(self, session: Session, epoch: int, answer: FetchResponse) -> None:
-        """Update the session, and apply the partitions. Raises the error of the whole response."""
+    def _apply_response(self, session: Session, epoch: int, answer: FetchResponse) -> None:
+        """Update the session, and handle the result of each partition.
+
+        Raises the response's top-level error, unless it is an error of the session.
+        """
         if answer.error_code in _SESSION_ERRORS:
             self._end_session(session)
             return
@@ -418,7 +425,7 @@ class LeaderFetcher:
             while self._unsettled:
                 unsettled = self._unsettled
                 self._unsettled = {}
-                if len(unsettled) == 1:  # This saves a task.
+                if len(unsettled) == 1:  # `gather` would create a task.
                     await self._settle_one(next(iter(unsettled)).partition)
                 else:
                     await asyncio.gather(

@@ -49,8 +49,11 @@ SESSION_ID_BITS: Final = 31
 class InSyncFetch(Protocol):
     """A parked fetch of a follower that is in sync. See in_sync_fetches.py."""
 
-    def due(self, watch: SessionWatch) -> None: ...
-    def abandon(self) -> None: ...
+    def due(self, watch: SessionWatch) -> None:
+        """Answer the fetch."""
+
+    def abandon(self) -> None:
+        """End the fetch without a response."""
 
 
 class SessionWatch(Waiter):
@@ -80,7 +83,7 @@ class SessionWatch(Waiter):
         self.stale = session.stale
         self.replica_epoch = limits.replica_epoch
         self.fetched_ms = fetched_ms  # When its last fetch came.
-        # The fetch that is not answered yet. At most one of the two is set.
+        # The unanswered fetch is in `fetch` on the general path, and in `in_sync` on the fast path.
         self.fetch: SessionFetch | None = None
         self.in_sync: InSyncFetch | None = None
         self.connection: Connection | None = None
@@ -117,7 +120,7 @@ class SessionWatch(Waiter):
             super().stop_alarm()
 
     def close(self) -> None:
-        """Answer the parked fetch, and stop watching for good."""
+        """Answer the parked fetch, and stop watching permanently."""
         self._purgatory.release(self)
         self.stop_watching()
         if self.connection is not None:
@@ -175,7 +178,8 @@ class SessionWatch(Waiter):
             return
         assert self.fetch is not None
         self.fetch.take(self.session.take_stale())
-        # The partitions for which this response has no room may have a new high watermark.
+        # Partitions that are still stale did not fit into this response. Their high watermark may
+        # have moved, so the next fetch must not wait long.
         self.owes_high_watermark = self.is_follower and bool(self.session.stale)
         self.fetch.due()
 
@@ -401,7 +405,8 @@ class FetchRequests:
     ) -> SessionWatch | None:
         """Return the watch of a session that expects this epoch on this connection.
 
-        Return None if there is none, if it has an open fetch, or if it may have missed changes.
+        Return None if there is no such session, if it has an unanswered fetch, or if the watch may
+        have missed changes.
         """
         watch = self._watches.get(session_id)
         if (

@@ -1,7 +1,7 @@
 """Serves fetches: reads their partitions, records the progress of followers, and waits for data.
 
-The fetches of a follower that is in step use only `note_progress` and `read_in_step`: see
-in_sync_fetches.py. Any other fetch begins in `FetchService.serve`, and takes one of these paths:
+The fast path for followers, in_sync_fetches.py, calls `note_progress` and `read_in_step` directly.
+Any other fetch begins in `FetchService.serve`, and takes one of these paths:
 
 - Nearly always the data is in the page cache, and the response is returned at once. Large ranges
   are sent with zero-copy: see `_read_zero_copy`.
@@ -256,7 +256,8 @@ class FetchService:
                 target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=log.log_end_offset
             )
         except (ApiError, StorageError) as error:
-            self._failed(target, error)  # The disk may not report an error a second time.
+            # Handle the error now. The caller reads again, but a disk may report it only once.
+            self._failed(target, error)
             return None
         return partition.fetched(records) if records else None
 

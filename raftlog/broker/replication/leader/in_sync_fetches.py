@@ -1,13 +1,17 @@
-"""The steady state of replication: the fetches of a follower that is in sync.
+"""The leader's fast path for the fetches of a follower that is in sync.
 
-Such a follower names the partitions in which it has got records, and waits for more. Serving that
-needs no object, future or timer for each fetch. A fetch has two steps:
+Such a fetch names the partitions for which the follower has just received records, and waits for
+more. It needs no `Fetch` object, future or timer of its own. It is served in two steps:
 
-1. `accept` records the follower's progress, which acknowledges the producers, and parks the fetch.
+1. `accept` records the follower's progress, and parks the fetch. The progress may advance the high
+   watermark, and so answer producers.
 2. `due` reads the partitions that have changed, and responds.
 
-Both first ask `Partition.is_in_step` for each partition, so there is nothing to decide here. In any
-other case the fetch continues as a `SessionFetch`, which has the rules.
+Both steps require `Partition.is_in_step` for each changed partition. That condition implies all
+checks of the general path, so this module repeats none of them. If it is False for any partition,
+the whole fetch takes the general path, as a `SessionFetch`.
+
+server/apis/fetch_in_sync.py parses the requests and encodes the responses.
 """
 
 from __future__ import annotations
@@ -36,22 +40,22 @@ from raftlog.errors import ApiError
 
 
 class Follower(Protocol):
-    """Gets the outcome of an accepted fetch. One of the methods is called, after `accept`."""
+    """Sends the outcome of an accepted fetch. No method is called before `accept` returns."""
 
     def respond_with_records(
         self, items: Sequence[tuple[FetchTarget, Fetched]], size_bytes: int
     ) -> None:
-        """Send results that have only offsets, and `size_bytes` of records in memory."""
+        """Send results without errors. Their records are in memory, and total `size_bytes`."""
 
     def respond(self, response: SessionResponse | None) -> None:
-        """Send any response. It is None if the connection has closed."""
+        """Send a response of any kind. `response` is None if the connection has closed."""
 
     def fail(self, error: Exception) -> None:
-        """Log an unexpected error and close the connection, so that the follower asks again."""
+        """Log an unexpected error and close the connection, so that the follower fetches again."""
 
 
 class InSyncFetches:
-    """The fetches of one follower's session that have the same limits and connection."""
+    """Serves the fetches of one follower's session, while its limits and connection stay equal."""
 
     def __init__(
         self,
@@ -63,7 +67,7 @@ class InSyncFetches:
         connection: Connection,
         follower: Follower,
     ) -> None:
-        """`limits` must allow to read all topics, and wait for one byte."""
+        """`limits` must permit reading all topics, and its `size_bytes_min` must be 1."""
         self._requests = requests
         self._service = service
         self._purgatory = service.purgatory
@@ -76,7 +80,8 @@ class InSyncFetches:
     def accept(self, epoch: int, targets: Sequence[FetchTarget]) -> bool:
         """Begin to serve a fetch that removes no partitions from the session.
 
-        Return False if `FetchRequests.serve` must serve it. That may repeat all that was done here.
+        Return False if the fetch must take the general path, `FetchRequests.serve`. The session and
+        the follower's progress may already be updated then. It is safe to repeat both updates.
         """
         limits = self._limits
         watch = self._requests.idle_watch(self._session_id, epoch, self._connection)
@@ -125,7 +130,7 @@ class InSyncFetches:
         stale = watch.session.stale
         limits = self._limits
         if len(stale) > PARTITIONS_PER_FETCH_MAX:
-            self._continue_generally(watch)
+            self._respond_on_general_path(watch)
             return
 
         # The session changes only after all reads have succeeded.
@@ -139,7 +144,7 @@ class InSyncFetches:
                 room_bytes = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
                 result = self._service.read_in_step(partition, target, room_bytes)
             if result is None:
-                self._continue_generally(watch)
+                self._respond_on_general_path(watch)
                 return
             records_bytes = len(result.records)
             size_bytes += records_bytes
@@ -147,7 +152,9 @@ class InSyncFetches:
 
         items = []
         for place, result, has_records in results:
-            if not has_records:  # Otherwise there may be more, or the follower may ignore them.
+            # A partition with records stays stale: the log may have more, or the follower may
+            # ignore this response.
+            if not has_records:
                 del stale[place]
             if place.must_send(
                 is_error=False,
@@ -162,7 +169,8 @@ class InSyncFetches:
         """End the parked fetch without a response, because its connection has closed."""
         self._follower.respond(None)
 
-    def _continue_generally(self, watch: SessionWatch) -> None:
+    def _respond_on_general_path(self, watch: SessionWatch) -> None:
+        """Let a `SessionFetch` read the stale partitions, and send its response."""
         fetch = watch.fetch = SessionFetch(watch, self._limits, [], self._service.resume)
         future = fetch.future = asyncio.get_running_loop().create_future()
 

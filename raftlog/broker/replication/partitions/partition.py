@@ -81,7 +81,7 @@ READ_COMMITTED: Final = Isolation.READ_COMMITTED
 # How long a leader counts as new. librdkafka retries a batch for up to 5 minutes.
 NEW_LEADER_MS: Final = 300_000
 HIGH_WATERMARK: Final[Offset] = -1  # As an offset in DeleteRecords.
-_OTHER_FIELDS: Final = Fetched(OK)[6:]  # The defaults of the fields after `diverging`.
+_FETCHED_DEFAULTS: Final = Fetched(OK)[6:]  # The defaults of the fields after `diverging`.
 
 Search = Callable[["Partition", int | None], Awaitable[timestamps.TimestampOffset | None]]
 
@@ -517,7 +517,7 @@ class Partition:
     def wait_for_acks(
         self, appended: Appended, *, acks: int = -1, timeout_ms: int
     ) -> asyncio.Future[Appended]:
-        """Return a future for `after_acks`."""
+        """Like `after_acks`, but return a future that gets `appended` or the error."""
         future, on_end = future_of(appended)
         self.after_acks(appended, acks, timeout_ms, on_end)
         return future
@@ -670,11 +670,11 @@ class Partition:
         return None
 
     def is_in_step(self, replica_id: NodeId, target: FetchTarget) -> bool:
-        """True if a follower is in the ISR, and its last record is one of this leader epoch.
+        """True if a follower is in the ISR, and its last record has the current leader epoch.
 
-        Its fetch then passes every check of a partition: the epoch is current, the logs do not
-        diverge, and the offset is in the local log. No throttle applies, and no epoch begins in the
-        records that it gets.
+        The fetch offset must also be in the local log. The fetch would then pass every check of the
+        general path: its epoch is current, and the logs do not diverge. No throttle applies to a
+        replica in the ISR, and all records that the follower gets have the same epoch.
         """
         leading = self.leading
         log = self.log
@@ -725,9 +725,9 @@ class Partition:
             self.last_stable_offset if transactions.starts or transactions.steps else mark
         )
         if len(records) or diverging is not None:
-            # This is 0.3 µs faster than the constructor of a NamedTuple.
+            # `tuple.__new__` is 0.3 µs faster than the constructor of a NamedTuple.
             fields = (OK, mark, stable_offset, log_start_offset, records, diverging)
-            return tuple.__new__(Fetched, fields + _OTHER_FIELDS)
+            return tuple.__new__(Fetched, fields + _FETCHED_DEFAULTS)
         # Reused, since most partitions of a follower's fetch have nothing new.
         nothing = self._empty_result
         if (

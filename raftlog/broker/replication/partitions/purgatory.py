@@ -29,10 +29,11 @@ if TYPE_CHECKING:
 # A size in bytes that no fetch reaches.
 NEVER: Final = 2**62
 UNCOMMITTED_SIZES_MAX: Final = 1024  # The sizes of further appends are added to the last one.
-# Consumers that read from a follower wait this much longer for the last record before a pause.
-# Without a delay, each write would cost two fetches.
+# How long a new high watermark waits for records to be sent with. Without this delay, each write
+# would cost two fetches. Consumers that read from a follower see a record up to this much later.
 HIGH_WATERMARK_DELAY_MS: Final = 5
-_SEARCH_PAUSE_S: Final = 0.00001  # Between two searches for timeouts, for each waiting request.
+# The minimum pause between two scans for timeouts is this, times the number of waiting requests.
+_SCAN_PAUSE_PER_REQUEST_S: Final = 0.00001
 
 # Indexes into the entries of `MarkWaits` and `CommittedBytes`. They are plain tuples for speed.
 _OFFSET: Final = 0  # In both.
@@ -42,7 +43,10 @@ _DUE: Final = 2  # In `MarkWaits`.
 Result = TypeVar("Result")
 
 OnEnd: TypeAlias = Callable[[ApiError | None], None]
-"""Gets the error of a wait, or None. It must not use the partition before it returns."""
+"""Called when a wait ends, with its error or with None.
+
+It may run in the middle of a change of the partition, so it must not use the partition.
+"""
 
 
 class MarkWaits:
@@ -51,8 +55,8 @@ class MarkWaits:
     __slots__ = ("_alarm", "_serial", "heap")
 
     def __init__(self) -> None:
-        # The offset, a serial number that keeps equal offsets in their order, the deadline, and the
-        # last three arguments of `add`.
+        # Each entry is (offset, serial, due_s, timeout_ms, on_end, has_enough_replicas). The serial
+        # number keeps requests for the same offset in their order.
         self.heap: list[tuple[Offset, int, float, int, OnEnd, Callable[[], bool] | None]] = []
         self._serial = 0
         self._alarm: Alarm | None = None  # Most partitions never need one.
@@ -69,8 +73,8 @@ class MarkWaits:
     ) -> None:
         """Call `on_end` when the watermark reaches `offset`.
 
-        After `timeout_ms` it gets RequestTimedOut, or NotEnoughReplicasAfterAppend if the ISR has
-        become too small. Appended records stay in the log and may still be committed.
+        After `timeout_ms`, `on_end` gets RequestTimedOut, or NotEnoughReplicasAfterAppend if the
+        ISR has become too small. Appended records stay in the log and may still be committed.
         """
         alarm = self._alarm
         if alarm is None:
@@ -105,9 +109,9 @@ class MarkWaits:
         self.heap = [entry for entry in self.heap if entry[_DUE] > now_s]
         heapq.heapify(self.heap)
         if self.heap and self._alarm is not None:
-            # Each search looks at all requests, so those of a stalled partition fail in groups.
+            # A scan reads all entries. The pause limits that cost if many requests are waiting.
             due_s = min([entry[_DUE] for entry in self.heap])
-            self._alarm.ring_at(max(due_s, now_s + len(self.heap) * _SEARCH_PAUSE_S))
+            self._alarm.ring_at(max(due_s, now_s + len(self.heap) * _SCAN_PAUSE_PER_REQUEST_S))
         for _, _, _, timeout_ms, on_end, has_enough_replicas in overdue:
             if has_enough_replicas is None or has_enough_replicas():
                 on_end(RequestTimedOut(f"not replicated within {timeout_ms} ms"))
@@ -197,10 +201,11 @@ class Waiter:
         self.stale: dict[Any, None] = {}
         self.future: asyncio.Future[Any] | None = None
         self.alarm: Alarm | None = None  # Ends the wait.
-        self.owes_high_watermark = False  # True if it has moved since the follower's last response.
+        # True if a high watermark may have moved since the last response to the follower.
+        self.owes_high_watermark = False
 
     def stop_alarm(self) -> None:
-        """Drop the alarm, which would keep this object in memory until the end of its wait."""
+        """Cancel the alarm. Its timer would keep this object in memory until the deadline."""
         if self.alarm is not None:
             self.alarm.close()
             self.alarm = None
@@ -254,7 +259,7 @@ class FetchPurgatory:
             )
 
     def high_watermark_moved(self, waits: Waits) -> None:
-        """Let the followers' fetches `waits` report the high watermark soon."""
+        """Answer the followers' fetches in `waits` within HIGH_WATERMARK_DELAY_MS."""
         for waiter, place in waits:
             waiter.stale[place] = None
             if not waiter.owes_high_watermark:
@@ -304,14 +309,17 @@ class FetchPurgatory:
                 waiter.due()
 
     def wake(self, waiter: Waiter) -> None:
-        """Answer a fetch in the next turn of the event loop, if it is parked then."""
+        """Let the next call of `answer_ready` answer a fetch, if it is parked then.
+
+        Schedule that call for the next turn of the event loop, unless `hold` was called.
+        """
         self._ready[waiter] = None
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self.answer_ready)
 
     def hold(self) -> None:
-        """Do not schedule `answer_ready`, because the caller will call it in this turn."""
+        """Stop `wake` from scheduling `answer_ready`. The caller must call it in this turn."""
         self._scheduled = True
 
     def answer_ready(self) -> None:

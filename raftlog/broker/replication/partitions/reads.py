@@ -127,8 +127,9 @@ class Connection(Hashable, Protocol):
 class SessionRequest(Struct, frozen=True, kw_only=True):
     """The content of a Fetch request, within a session or not.
 
-    The partitions in `forgotten` leave the session. If the fetch has to wait, its future gets what
-    `encode` makes of the response. That saves the caller a task, and a turn of the event loop.
+    The partitions in `forgotten` leave the session. If the fetch has to wait and `encode` is set,
+    the result of its future is `encode(response)`. That saves the caller a task, and a turn of the
+    event loop.
     """
 
     session_id: int
