@@ -229,11 +229,11 @@ def run(
         problem = (
             "are missing, outdated, damaged, for another system, or not readable for this user"
         )
+        place = compiled.expected_in()
+        is_shipped = place != compiled.home()
+        fix = "install the wheel again" if is_shipped else "run `python -m raftlog.compile`"
         logger.warning(
-            "the compiled modules in %s %s, so this node runs the source; "
-            "run `python -m raftlog.compile`",
-            compiled.expected_in(),
-            problem,
+            "the compiled modules in %s %s, so this node runs the source; %s", place, problem, fix
         )
     leave_out_cipher()
     descriptors.raise_limit()  # Every partition and connection needs file descriptors.
