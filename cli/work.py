@@ -18,7 +18,7 @@ from .terminal.output import print_text, print_warning, progress_bar
 from .terminal.signals import noting_signals
 
 BAR_AFTER_S: Final = 1.0
-OUTAGE_ERRORS_MAX: Final = 10  # So many different errors are printed until the work recovers.
+OUTAGE_ERRORS_MAX: Final = 10  # At most this many different errors are printed per outage.
 
 # What such a command does instead if its arguments describe no work. It returns the exit status.
 Action: TypeAlias = Callable[[], int]

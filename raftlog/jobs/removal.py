@@ -25,7 +25,7 @@ def has_job(brokers: Brokers, name: str) -> bool:
 
 
 def refuse_if_running(brokers: Brokers, name: str) -> None:
-    """Raises ClientError."""
+    """Raise ClientError if the job still runs."""
     if _is_running(brokers, name):
         raise ClientError(
             f"job {name} still runs, and would come back; stop its command, or remove it from its "
@@ -45,7 +45,7 @@ def remove_job(brokers: Brokers, name: str) -> None:
 
 
 def delete_topic(brokers: Brokers, topic: str) -> None:
-    """Raises ClientError."""
+    """Delete one topic. Raises ClientError."""
     error = delete_topics(brokers, [topic])[topic]
     if error is not None:
         check(error.code, str(error), about=f"topic {topic}")

@@ -76,7 +76,7 @@ def job_topic(name: str) -> str:
 
 
 def has_job_topic(brokers: Brokers, name: str) -> bool:
-    """False also if that can't be found out."""
+    """True if the job's topic exists. Unlike `removal.has_job`, an error gives False."""
     with suppress(ClientError):
         return bool(brokers.leaders([job_topic(name)]))
     return False

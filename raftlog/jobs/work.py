@@ -24,9 +24,8 @@ class WorkReport:
     lag_s: float | None = None  # All that the source had this long ago is delivered.
     # How long it takes until the source's retention may delete records that are not delivered.
     retention_left_s: float | None = None
-    retained_wal_bytes: int | None = (
-        None  # What the slot of a capture keeps on the database's disk.
-    )
+    # The WAL that the slot of a capture keeps on the database's disk.
+    retained_wal_bytes: int | None = None
     is_idle: bool = False  # True if it holds back the lagging records on purpose, to commit later.
     error: str | None = None  # What is failing at the moment. It is retried.
     losses: tuple[str, ...] = ()  # Parts of the work that have stopped at a possible loss.
@@ -53,5 +52,6 @@ class Task:
     session: Session  # The cluster to which it reports as a job.
     open: Callable[[], AbstractContextManager[Work]]  # Prepares one attempt.
     check: Callable[[], Sequence[str]]  # Returns what would keep it from working.
-    # Work that must not be forgotten has a name, and reports under it even as a plain command.
+    # With a name, even a plain command reports as a job. A capture has one, because its slot
+    # retains WAL after the command has ended.
     name: str | None = None

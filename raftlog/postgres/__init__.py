@@ -11,10 +11,10 @@ Running:
     stream.py          reads the slot, commits, and confirms
     snapshot.py        copies the existing rows, in steps
     tables.py          keeps the state of each table in step with its definition
-    progress.py        the reports
+    progress.py        reports the lag, errors and warnings
     requests.py        `raftlog jobs snapshot`
     removal.py         `raftlog jobs remove`
-    slot_removal.py    its part in the database
+    slot_removal.py    drops the slot and the publication
 
 What can go wrong:
     checks.py          finds all problems before a start
@@ -38,5 +38,15 @@ The topics:
     avro_encoding.py   Avro, and its schemas in the registry
     state.py           PURE: what a capture stores in its own topic
     writer.py          commits events and state in one transaction
-    topics.py          creates topics, and checks how they end
+    topics.py          creates topics, and checks that they end with the committed records
+
+Terms:
+    attempt            One run, from a start to the next error.
+    position           How far the WAL has been delivered to the topics.
+    survey             One read of the table definitions from the catalog.
+    step               A part of a snapshot that is read in one database transaction.
+    followed table     A table whose changes are written to its topic.
+    shape              The parts of a table's definition that can change rows without events.
+    hidden column      A column that is left out of events, because it is or may be excluded.
+    key form           A description of how keys are encoded. A change needs a new snapshot.
 """

@@ -35,7 +35,7 @@ class _Blocked(Exception):
 
 
 class Attempt:
-    """All methods raise Stopped, ClientError and psycopg.Error."""
+    """One run of a capture. All methods raise Stopped, ClientError and psycopg.Error."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Attempt:
             self._stream.close()
 
     def run(self) -> None:
-        """Return only with `until_end`, when all is delivered that was committed before."""
+        """Copy and stream until an error. With `until_end`, return once it has caught up."""
         while True:
             survey = self._database.survey()
             self._follow_to(survey.lsn)
@@ -146,7 +146,7 @@ class Attempt:
                 lambda blocker: self._wait_for_transaction(blocker, time.monotonic() - started_s)
             )
         except _Blocked as blocked:
-            # The stream gets as much time, and then the snapshot waits twice as long.
+            # Stream for as long as the snapshot has waited. The next wait is twice as long.
             self._blocked = [f"a snapshot waits for {blocked} to end"]
             self._snapshot_due_s = time.monotonic() + self._snapshot_wait_s
             self._snapshot_wait_s *= 2

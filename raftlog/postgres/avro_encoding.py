@@ -32,7 +32,7 @@ SOURCE: Final = {
     "name": "io.debezium.connector.postgresql.Source",
     "fields": [{"name": each.name, "type": SOURCE_TYPES[each.type]} for each in fields(Source)],
 }
-# It has a field, because Confluent's deserializers refuse a record without bytes.
+# This key needs a field, because Confluent's deserializers refuse a record without bytes.
 TRUNCATION_KEY: Final = {
     "type": "record",
     "name": "raftlog.Truncation",
@@ -152,7 +152,7 @@ def _optional(name: str, *types: object) -> dict[str, Any]:
 
 
 def _types_of(value_type: ValueType) -> list[object]:
-    """An array is sent as its text if a flat list can't hold it."""
+    """Return the Avro types of a column. An array that is not a flat list is sent as a string."""
     if value_type.delimiter is None:
         return [value_type.avro_name]
     return [{"type": "array", "items": ["null", value_type.avro_name]}, "string"]
@@ -172,7 +172,10 @@ def _field_names(columns: Iterable[str]) -> dict[str, str]:
 
 
 def _escaped(column: str) -> str:
-    """With a plain `_`, two columns could share a name, and swap it when the table changes."""
+    """Replace each character that Avro does not allow with its code point.
+
+    With a plain `_`, two columns could share a name, and swap it when the table changes.
+    """
     return re.sub(r"[^A-Za-z0-9_]", lambda found: f"_u{ord(found[0]):04x}", column)
 
 

@@ -27,8 +27,9 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^(pg_|information_schema$)'
 """
 # Each table with all its partitions. A deferrable key is left out: it allows duplicates for a
-# moment, and PostgreSQL does not use it as a replica identity. ATTACH PARTITION updates each
-# column, so a column that is as old as the table's row type shows CREATE TABLE … PARTITION OF.
+# moment, and PostgreSQL does not use it as a replica identity.
+# `was_attached`: ATTACH PARTITION updates the catalog row of each column. So if a column is as old
+# as the table's row type, the partition was made by CREATE TABLE … PARTITION OF.
 PARTS_QUERY: Final = """
 WITH RECURSIVE tree (root, oid, link_xid, was_attached) AS (
     SELECT oid, oid, NULL::xid, false FROM pg_class WHERE oid = ANY(%(oids)s::oid[])
@@ -113,18 +114,18 @@ class Table:
     quoted_schema: str
     root: Part
     part_oids: frozenset[int]  # Itself and its partitions on all levels.
-    partitions: tuple[Part, ...]  # Those that have rows.
+    partitions: tuple[Part, ...]  # The leaf partitions, which store the rows.
     columns: tuple[Column, ...]  # Those that PostgreSQL streams.
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
-    unreadable: tuple[str, ...]
+    unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
     shape: Shape
     base_types: dict[str, str]  # The type of each column for SQL, without domains.
     operator_schemas: tuple[str, ...]  # Where the operators are that compare its keys.
     is_owned: bool
     may_use_schema: bool
-    hides_rows: bool
-    membership_oid: int | None  # None if the publication does not have it.
+    hides_rows: bool  # True if row security applies to the user.
+    membership_oid: int | None  # Its row in `pg_publication_rel`, or None if it is not published.
     is_filtered: bool  # True if the publication has only some of its rows or columns.
 
     @property

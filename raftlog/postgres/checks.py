@@ -39,7 +39,7 @@ def check_capture(session: Session, options: CaptureOptions) -> list[str]:
 
 
 def _writer_problems(options: CaptureOptions, brokers: Brokers) -> list[str]:
-    """A start finds these by itself, when it opens its writer and its encodings."""
+    """Check the transactional id and the registry. A real start tests them by using them."""
     transactional_id = state_partition(options.name).topic
     try:
         brokers.retry(lambda: brokers.coordinator(transactional_id, TRANSACTION))
@@ -114,22 +114,23 @@ def problems_of(
     requirements = requirements_of(options, database, server)
     if is_strict or not state.position.lsn:  # Later, a changed publication is a loss.
         problems += requirements.publication_problems(survey)
-    of_tables = requirements.problems(survey)
+    table_problems = requirements.problems(survey)
     known = set() if is_strict else state.tables.keys()
-    has_other_tables = bool(state.tables) or bool(survey.tables.keys() - of_tables.keys())
+    # A table that only matches a pattern prevents the start only if no other table can be captured.
+    has_other_tables = bool(state.tables) or bool(survey.tables.keys() - table_problems.keys())
     problems += [
         problem
-        for name, problem in of_tables.items()
+        for name, problem in table_problems.items()
         if name not in known and (name in options.tables or is_strict or not has_other_tables)
     ]
     problems += _unmatched(options, survey, requirements, state)
 
-    new = [name for name in survey.tables if name not in of_tables and name not in known]
+    new = [name for name in survey.tables if name not in table_problems and name not in known]
     return problems + list(_cluster_problems(options, brokers, survey, new))
 
 
 def _can_replicate(database: Database) -> bool:
-    """Hosted databases give this right by roles of their own, so only a try tells."""
+    """Try a replication connection. Hosted databases grant this right through their own roles."""
     try:
         database.open_replication().close()
     except Unreachable:

@@ -37,7 +37,8 @@ SETTINGS: Final = {
     "idle_session_timeout": "0",
 }
 TRANSACTION_TIMEOUT_VERSION: Final = 170000
-# libpq ends a password at `@` or `/`. The rest would be shown, as the host or the database.
+# Matches a URL with an unescaped `@` or `/` in its password. libpq would take the rest of the
+# password for the host or the database, and errors would show it.
 STRAY_AT: Final = re.compile(r"postgres(ql)?://([^@/]*@|[^@/?]*/)[^?]*@")
 ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 # The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between

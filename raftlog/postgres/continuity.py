@@ -72,7 +72,8 @@ def check_publication(
         return
     if publication is None or publication.oid != identity.publication_oid:
         raise Loss(f"the publication {name} was dropped, so changes may be missing")
-    # The options may have been set back since. Only a new owner also explains a new `xmin`.
+    # The options may have been changed and then restored, which leaves only a new `xmin`.
+    # A change of the owner also gives a new `xmin`, but loses nothing.
     has_same_owner = publication.owner_oid == identity.publication_owner_oid
     was_altered = has_same_owner and publication.xmin != identity.publication_xmin
     if was_altered or not publication.has_all_changes:

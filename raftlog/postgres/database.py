@@ -22,8 +22,9 @@ from .pgoutput import Lsn, parse_lsn
 APPLICATION: Final = "raftlog capture"
 FAILOVER_VERSION: Final = 170000  # From this version on, a standby can keep a copy of a slot.
 CANCEL_S_MAX: Final = 5.0
-# Users' functions must not replace those of our queries. A wait for a lock must not hold up the
-# other tables, or the statements that queue behind it. Only the publication is ever written.
+# search_path: users' functions must not replace those of our queries.
+# lock_timeout: a wait must not hold up the other tables, or the statements that queue behind it.
+# default_transaction_read_only: the capture alters its publication, but writes nothing else.
 SESSION_SQL: Final = (
     "SET search_path = pg_catalog; SET lock_timeout = '5s'; SET jit = off; "
     "SET default_transaction_read_only = off"
@@ -73,13 +74,13 @@ class Server(NamedTuple):
     slots_max: int
     slot_count: int
     has_standby: bool
-    awaited_standbys: str | None  # None before PostgreSQL 17.
+    awaited_standbys: str | None  # `synchronized_standby_slots`, or None before PostgreSQL 17.
     may_replicate: bool
     may_create: bool
 
 
 class History(NamedTuple):
-    """Which WAL a server has. A failover or a restore ends one timeline, and begins the next."""
+    """The timelines of a server's WAL. A failover or a restore ends one, and begins the next."""
 
     system_id: str
     timelines: tuple[tuple[int, Lsn], ...]  # Each timeline that has ended, and where.
@@ -146,7 +147,7 @@ class Database:
         )
 
     def end_sessions(self, pid: int | None = None) -> None:
-        """End one session of this capture, or all but that for short queries."""
+        """End this capture's session with this pid, or else all except `self.connection`."""
         self.connection.execute(END_SESSIONS_QUERY, [self._application, pid, pid])
 
     def server(self) -> Server:
@@ -197,7 +198,10 @@ class Database:
     def _create_slot(
         self, connection: Connection, definition: str, on_wait: Callable[[str], object]
     ) -> list[str | None]:
-        """A new slot waits for all transactions that have written. `on_wait` gets their names."""
+        """Create a slot, which waits for all open transactions that have written.
+
+        `on_wait` gets a description of the transaction that blocks it.
+        """
         pid = connection.info.backend_pid
         connection.execute("SET lock_timeout = 0")
         try:

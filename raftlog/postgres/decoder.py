@@ -19,7 +19,7 @@ ALL: Final = float("inf")
 
 
 class Tables(Protocol):
-    """The tables as the decoder needs them."""
+    """The part of FollowedTables that the decoder uses."""
 
     def events_of(self, relation: Relation) -> TableEvents | None:
         """Return None if the table is not followed."""
@@ -45,7 +45,7 @@ class Decoder:
         self._change_count = position.change_count
         self._expects_last = self._last is not None and slot_lsn <= self._last.commit_lsn
         self._moment: Moment | None = None  # None between transactions.
-        self._skipped_left: float = 0
+        self._skipped_left: float = 0  # How many of the next changes were delivered already.
         self._relations: dict[int, Relation] = {}
         self._events: dict[int, TableEvents | None] = {}
 
@@ -62,10 +62,10 @@ class Decoder:
         return self.seen_lsn >= lsn and self._moment is None and not self._expects_last
 
     def handle(self, data: bytes, *, end_lsn: Lsn) -> bool:
-        """Take a message. Raises Loss, ClientError.
+        """Process a message, and return True. Raises Loss, ClientError.
 
-        Return False, and do not take it, if it begins a transaction that commits at `end_lsn` or
-        later.
+        If it begins a transaction that commits at `end_lsn` or later, return False instead. The
+        caller must then pass the same message again later.
         """
         if data[0] == pgoutput.KEEPALIVE:
             self._keep_alive(data)

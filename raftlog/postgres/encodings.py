@@ -57,7 +57,8 @@ class Encoding(Protocol):
 
     fields: Mapping[str, str]  # The name that each column has in a row.
     truncation_key: bytes
-    # While this stays the same, the key of a row keeps its bytes, and so its partition.
+    # Describes how keys are encoded. If it changes, a row's key may get other bytes, and so
+    # another partition.
     key_form: str
 
     def key(self, row: Row) -> bytes: ...

@@ -17,7 +17,7 @@ from .state import TableState
 from .values import ValueType, converter_of
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
-Record: TypeAlias = tuple[bytes | None, bytes | None, Headers | None]  # A key and a value.
+Record: TypeAlias = tuple[bytes | None, bytes | None, Headers | None]  # Key, value, headers.
 
 # The header with the type of each column. JSON would otherwise not tell a date from a string.
 COLUMNS_HEADER: Final = "raftlog.columns"
@@ -160,7 +160,7 @@ class TableEvents:
         return row
 
     def _fill(self, after: Row, before: Row | None, unchanged: list[int]) -> bool:
-        """Take unchanged values from the old row. Return False if one needs the placeholder."""
+        """Copy unchanged values from the old row. Return False if one needs the placeholder."""
         is_whole = True
         for index in unchanged:
             field = self._fields[index]

@@ -23,7 +23,7 @@ class Loss(PossibleLoss):
         self.tables = tables
 
     def accept(self, state: State) -> None:
-        """Give up the affected tables, so that each gets a new snapshot."""
+        """Stop following the affected tables, so that each gets a new snapshot."""
         if self.tables is None:
             state.position = Position()
         else:

@@ -60,7 +60,7 @@ def slot_of(name: str) -> str:
 
 
 def qualified(typed: str, *, dot_count: int = 1) -> str:
-    """Return a typed name without SQL's quotes, and with the default schema if it has none."""
+    """Remove SQL's quotes from a name that the user gave, and add the default schema if needed."""
     name = typed.replace('"', "")
     return name if name.count(".") >= dot_count else f"{SCHEMA_DEFAULT}.{name}"
 

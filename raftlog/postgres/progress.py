@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.jobs.work import OnReport, WorkReport
 
 REPORT_INTERVAL_S: Final = 2.0
-PATIENCE_S: Final = 5.0  # A longer wait counts as an error, and a stop no longer waits for it.
+PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.
 
 
 class Stopped(Exception):
@@ -24,14 +24,15 @@ class Progress:
     ) -> None:
         self.is_stopped = is_stopped
         self.say = say
-        self.has_begun = False  # Before that, a wrong command must leave no status behind.
+        # True once a start has passed its checks. A mistyped command must leave no job status.
+        self.has_begun = False
         self.copied_count = 0
         self.moved_s = time.monotonic()  # When it last delivered a record.
         self.retained_wal_bytes: int | None = None
         self.is_copying = False  # True while a table needs a snapshot.
-        self.delivered_s: float | None = None  # All that was committed at this time is delivered.
+        self.delivered_s: float | None = None  # All commits before this time are delivered.
         self.is_keeping_up = False  # True if the stream is less than a second behind.
-        self.failure: str | None = None  # What the last attempt or a wait is failing at.
+        self.failure: str | None = None  # The error of the last attempt, or of a long wait.
         self.table_problems: Sequence[str] = ()
         self.warnings: Sequence[str] = ()
         self._report = report
@@ -59,7 +60,7 @@ class Progress:
             self.report(is_moving=is_moving)
 
     def report(self, *, is_moving: bool = False) -> None:
-        """`is_moving` means that the capture passes WAL that has no events."""
+        """Send a report. `is_moving` means that the capture advances through WAL without events."""
         if not self.has_begun:
             return
         now_s = self._reported_s = time.monotonic()

@@ -18,7 +18,7 @@ from .topics import partition_count_of, read_state
 
 
 def is_capture(brokers: Brokers, name: str) -> bool:
-    """Raises ClientError."""
+    """True if a capture of this name has a state topic. Raises ClientError."""
     if not NAME.fullmatch(name):
         return False
     try:
@@ -72,7 +72,7 @@ def _drop_slot(
         from .connections import address_of
         from .slot_removal import drop_slot
 
-    # Whoever may write to the topic can change the stored address, so the question shows it.
+    # Any client with WRITE on the topic can change the stored address, so the question shows it.
     address = address_of(url or identity.address)
     confirm(
         f"Drop the slot {slot_of(name)} at {address}? The changes that it has not delivered are "

@@ -20,7 +20,7 @@ from .topics import read_state
 def request_snapshots(brokers: Brokers, name: str, patterns: Sequence[str]) -> list[str]:
     """Store a request for each table that matches, and return these tables. Raises ClientError.
 
-    A request can't add a table, because whoever may write to a topic could then read any table.
+    A request can't add a table. Otherwise a client with WRITE on the topic could read any table.
     """
     state = read_state(brokers, name)
     if state.identity is None:

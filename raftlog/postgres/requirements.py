@@ -108,7 +108,10 @@ class Requirements:
         yield from self._publishing_problems(table, survey)
 
     def _identity_problems(self, table: Table) -> Iterator[str]:
-        """PostgreSQL refuses each UPDATE and DELETE of a published table with such a problem."""
+        """Yield the problems of the replica identity and the key.
+
+        Without a usable identity, PostgreSQL refuses each UPDATE and DELETE of a published table.
+        """
         key = table.root.key
         parts = (table.root, *table.partitions)
         lacking = [part for part in parts if not _identifies_rows(part, key)]

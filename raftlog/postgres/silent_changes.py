@@ -22,7 +22,7 @@ def silent_changes(
     of a partition.
     """
     new = table.shape
-    # The first file of a new partition has the number of its OID.
+    # A new partition's `relfilenode` equals its OID until it is rewritten.
     rewritten = {oid for oid, file in new.files.items() if old.files.get(oid, oid) != file}
     if was_truncated:
         rewritten = set()

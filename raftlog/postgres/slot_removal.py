@@ -42,7 +42,7 @@ def drop_slot(name: str, identity: Identity, url: str) -> list[str]:
 
 
 def _check_server(url: str, identity: Identity) -> None:
-    """Another server may have a slot of the same name, for another cluster."""
+    """Raise ClientError for another server. Its slot of this name may serve another cluster."""
     with closing(connect(url, application=APPLICATION, replication="database")) as connection:
         system_id, *_ = CopyStream(connection).run("IDENTIFY_SYSTEM", lambda: None)
     if system_id != identity.system_id:

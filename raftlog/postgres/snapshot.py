@@ -44,7 +44,7 @@ SELECT to_regclass(%s)::oid = %s AND NOT EXISTS (
 
 
 class Step:
-    """One step. `session` is in the transaction that sees the database as of `lsn`."""
+    """One step of the snapshots. `session` sees the database as of `lsn`."""
 
     def __init__(
         self,
@@ -126,7 +126,10 @@ class Step:
         return events
 
     def _lock(self, table: Table, known: TableState) -> None:
-        """Lock the table. If it was rewritten since the LSN, it would look empty."""
+        """Lock the table. Raise Unreachable if it was rewritten since the LSN.
+
+        A rewritten table would look empty to the snapshot.
+        """
         changed = Unreachable(f"{table.name} was altered while its snapshot began")
         try:
             # Unlike LOCK TABLE, this needs no right to the columns that are left out.
@@ -171,7 +174,10 @@ def _select(table: Table, known: TableState) -> sql.Composed:
 
 
 def _after_last_key(table: Table, known: TableState) -> sql.Composable:
-    """PostgreSQL compares the keys, because only it knows their collations."""
+    """Return the clauses that select the rows after the last key, in order.
+
+    PostgreSQL compares the keys, because only it knows their collations.
+    """
     if not known.key:
         return sql.SQL("")
     columns = [sql.Identifier(name) for name in known.key]

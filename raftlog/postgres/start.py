@@ -35,7 +35,7 @@ class Starter:
     """Starts the attempts of one process. All methods raise ClientError and psycopg.Error."""
 
     def __init__(self, options: CaptureOptions, progress: Progress) -> None:
-        self.accepted: list[Loss] = []  # The next start gives up what these have lost.
+        self.accepted: list[Loss] = []  # The next start copies their tables again.
         self._options = options
         self._progress = progress
         self._claimed: Identity | None = None
@@ -137,7 +137,10 @@ class Starter:
             raise Loss(next(iter(problems.values())), {name: tables[name] for name in problems})
 
     def _claim(self, writer: Writer, database: Database) -> None:
-        """Commit who runs the capture. This precedes the slot, so that no slot is unknown."""
+        """Commit this process as the owner of the capture.
+
+        The slot is created only afterwards, so a crash never leaves a slot without a state.
+        """
         options = self._options
         state = writer.state
         identity = state.identity or Identity(

@@ -70,7 +70,7 @@ class Shape(Struct, frozen=True):
 
 
 class TableState(Struct, frozen=True):
-    """A table that has a topic. If it is not followed, only a new snapshot makes it whole."""
+    """A table that has a topic. If it is not followed, its topic needs a new snapshot."""
 
     schema: str
     table: str
@@ -81,11 +81,11 @@ class TableState(Struct, frozen=True):
     oid: int = 0
     membership_oid: int = 0  # Its row in `pg_publication_rel`.
     key: tuple[str, ...] = ()
-    key_form: str = ""
-    # The partitions that the keys are spread over. Only a snapshot can use more.
+    key_form: str = ""  # See `Encoding.key_form`.
+    # The number of partitions that the keys are spread over. Only a new snapshot changes it.
     partition_count: int = 1
     columns: tuple[str, ...] = ()
-    hidden: tuple[str, ...] = ()
+    hidden: tuple[str, ...] = ()  # The columns that are left out of events.
     shape: Shape = Shape()
     truncated_lsn: Lsn = 0  # A TRUNCATE with an event that `shape.files` may not show yet.
     warnings: tuple[str, ...] = ()  # They hold until the next snapshot.
@@ -93,7 +93,7 @@ class TableState(Struct, frozen=True):
 
 
 class LastRecord(Struct, frozen=True):
-    """The last committed record of a partition, by which a lost end of its log is noticed."""
+    """The last committed record of a partition. If it is gone, the log has lost records."""
 
     offset: Offset
     checksum: int
@@ -102,7 +102,10 @@ class LastRecord(Struct, frozen=True):
 
 @dataclass
 class State:
-    """All values are immutable, so that `records` can be compared with an earlier result."""
+    """The state of a capture.
+
+    Its values are replaced, never modified, so `records` can be compared with an earlier result.
+    """
 
     identity: Identity | None = None
     position: Position = field(default_factory=Position)

@@ -1,4 +1,4 @@
-"""Reads the slot, and commits its changes. The slot is confirmed only as far as is committed."""
+"""Reads the slot, and commits its changes. It confirms only LSNs that are committed in Kafka."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class Stream:
             f"(proto_version '1', publication_names '{name}')",
             self._progress.check_stop,
         )
-        # Only now can nobody else move the slot.
+        # Check again. Until this connection held the slot, another program could advance it.
         slot = self._database.slot()
         check_slot(name, slot, position)
         assert slot is not None
@@ -100,22 +100,23 @@ class Stream:
         """Deliver exactly the transactions that commit before an LSN. Raises Stopped."""
         self._send_status()  # The answer tells how far the server has read.
         while not self._decoder.has_reached(lsn):
-            self._turn(lsn)
+            self._poll(lsn)
         self._commit()
 
     def follow_for(self, duration_s: float) -> None:
         """Deliver changes for a time. This may end within a transaction. Raises Stopped."""
         deadline_s = time.monotonic() + duration_s
         while time.monotonic() < deadline_s:
-            self._turn(NO_END)
+            self._poll(NO_END)
 
     def keep_alive(self) -> None:
         """Keep the server from dropping the connection while the capture waits for something."""
         if time.monotonic() - self._status_s >= STATUS_INTERVAL_S:
-            with suppress(psycopg.Error):  # The next read finds that out.
+            with suppress(psycopg.Error):  # The next read raises the error again.
                 self._send_status()
 
-    def _turn(self, end_lsn: Lsn) -> None:
+    def _poll(self, end_lsn: Lsn) -> None:
+        """Read the messages that have arrived, and commit and report if that is due."""
         seen_lsn = self._decoder.seen_lsn
         try:
             self._read(end_lsn)
@@ -180,7 +181,8 @@ class Stream:
         self._committed_s = time.monotonic()
         self._writer.state.position = self._decoder.position
         self._progress.note_commit(self._writer.commit())
-        # The position may be further, but that WAL has not been compared with it yet.
+        # After a restart, the stored position can be ahead of `seen_lsn`. Do not confirm that WAL
+        # before the decoder has checked that the database still has the same transactions in it.
         self._confirmed_lsn = self._decoder.seen_lsn
         self._decoder.is_answer_wanted = False
         self._send_status()

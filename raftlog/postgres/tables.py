@@ -100,6 +100,7 @@ class FollowedTables:
             is_empty=self._database.is_empty,
         ):
             self._state.warn(name, f"{change}, which can change rows without events")
+        # Keep the TRUNCATE until a survey has begun after it, and so shows the new files.
         is_truncation_seen = known.truncated_lsn < survey.start_lsn
         truncated_lsn = 0 if is_truncation_seen else known.truncated_lsn
         self._state.change_table(name, shape=table.shape, truncated_lsn=truncated_lsn)
@@ -194,7 +195,8 @@ class FollowedTables:
         """Decide which columns are left out. One that was left out stays so under any name."""
         known = self._state.tables[name]
         hidden = {*known.hidden, *self._excluded(name, columns)}.difference(known.key)
-        # The stream has only names. If a hidden one has left its place, any new name may be it.
+        # The stream identifies columns only by name. If a hidden column is no longer at its index,
+        # it may have been renamed, so each new name is hidden too.
         has_moved = any(
             column in hidden and columns[place : place + 1] != (column,)
             for place, column in enumerate(known.columns)

@@ -100,7 +100,8 @@ def read_state(brokers: Brokers, name: str, *, is_fenced: bool = False) -> State
     key = state_partition(name)
     if not is_fenced and not partition_count_of(brokers, key.topic):
         return State()
-    # After fencing, no transaction is open, so a stable end before the log's end is out of date.
+    # After fencing, no transaction is open, but the last stable offset may still lag behind.
+    # So read up to the end of the log.
     offsets = offsets_of(brokers, key, is_committed=not is_fenced)
     values = {record.key or b"": record.value for record in records_in(brokers, key, offsets)}
     return decode_state(key.topic, {name: value or b"" for name, value in values.items()})
@@ -170,7 +171,8 @@ def _still_has(brokers: Brokers, key: TopicPartition, last: LastRecord) -> bool:
     offsets = range(last.offset, last.offset + 1)
     for record in records_in(brokers, key, offsets):
         return checksum_of(record.key, record.value) == last.checksum
-    # Compaction may have removed a tombstone. Then no aborted record has taken its offset.
+    # The record is gone. That is no loss if it was a tombstone that compaction has removed.
+    # An aborted record at its offset would show that the log was replaced instead.
     return last.is_tombstone and not any(records_in(brokers, key, offsets, is_committed=False))
 
 

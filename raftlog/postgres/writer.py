@@ -46,9 +46,9 @@ SETTINGS: Final = {
 
 
 class Writer:
-    """Creating it fences all earlier writers of the capture. All methods raise ClientError.
+    """The transactional producer. Creating it fences earlier writers. Methods raise ClientError.
 
-    After an error, `state` and `batch` are void. A new writer finds out what was committed.
+    After an error, `state` and `batch` are invalid. A new writer finds out what was committed.
     `on_wait` gets the seconds for which the cluster has not answered, and may raise.
     """
 
@@ -76,7 +76,7 @@ class Writer:
         return bool(self.batch.records) or self.state.records() != self._committed
 
     def restart_topic(self, topic: TopicName) -> None:
-        """Accept whatever a topic ends with, because the batch truncates it."""
+        """Skip the check of a topic's last records, because the batch has a truncation for it."""
         self._restarted.add(topic)
         self._known_topics.discard(topic)  # It may have more partitions.
         self.state.last_records[topic] = {}
@@ -149,7 +149,7 @@ class Writer:
                 raise _unexpected_end(key)
 
     def _look_up(self, topic: TopicName) -> None:
-        """Without this metadata, librdkafka waits up to a second for each topic."""
+        """Fetch a topic's metadata. Otherwise librdkafka waits up to a second for each topic."""
         if topic not in self._known_topics:
             has_topic(self._producer, topic, timeout_s=self._brokers.timeout_s)
             self._known_topics.add(topic)
@@ -177,12 +177,10 @@ class Writer:
             problem += f"; it needs WRITE on the transactional id {self._state_topic}"
         explained = error_of_kind(error, problem)
         is_lasting = error.code() in (error.MSG_SIZE_TOO_LARGE, error.INVALID_RECORD)
-        # A broker also answers "fenced" after an outage, so that is no reason to give up.
-        return (
-            explained
-            if is_lasting or isinstance(explained, NotAuthorized)
-            else Unreachable(problem)
-        )
+        if is_lasting or isinstance(explained, NotAuthorized):
+            return explained
+        # Retry all other errors, even "fenced", which a broker also answers after an outage.
+        return Unreachable(problem)
 
 
 def _unexpected_end(key: TopicPartition) -> Unreachable:

@@ -64,7 +64,8 @@ class Scanner:
         self._reader = Reader(session, [topic.name], events=events, isolation=READ_COMMITTED)
         # For each partition of the last scan: the offsets of each leader epoch.
         self._epochs: dict[int, dict[int, range]] = {}
-        self._compacted_offsets: dict[int, int] = {}  # The last one of each of those partitions.
+        # The last offset that compaction may have removed, by partition.
+        self._compacted_offsets: dict[int, int] = {}
 
     def close(self) -> None:
         self._reader.close()

@@ -113,7 +113,7 @@ def query(
         check: Called for each batch, and several times a second while DuckDB computes. It may
             raise to end the query.
         latest: The topics that have only the last record of each key.
-        latest_rows: The topics that are the tables which their changes leave.
+        latest_rows: The topics of changes to show as the resulting tables.
         is_one_of_several: The options are for several queries, so this one need not read the
             topics in `latest`.
         confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.

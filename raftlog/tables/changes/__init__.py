@@ -5,16 +5,18 @@ Start with change.py, and then read parsing.py.
 change.py      one change, and the net effect of many
 parsing.py     turns records into changes
 encodings.py   the types and values of Debezium, Kafka Connect and Avro
-kinds.py       the names of types, and the type that holds the values of two others
+kinds.py       the names of types, and the common type of two types
 layout.py      the columns of a table, and how they grow
 arrow_rows.py  converts changes to Arrow, for Delta, Iceberg, `read` and SQL
-latest.py      a topic as the table that its changes leave
+latest.py      the table that results from a topic's changes, for `read` and SQL
 
 Terms
 envelope     A value in Debezium's form, with `op`, `before`, `after` and `source`.
 kind         The type of a field, by PostgreSQL's name for it.
 form         The kinds of the fields of a record. Similar records share one.
 placeholder  What an envelope has instead of a large value that an update has not changed.
+unavailable  A field that had the placeholder, and whose earlier value is not known yet.
+horizon      The time and the partition of Debezium's last truncation, which affects all partitions.
 
 All values are JSON values of `exact_json`, or floats, as `raftlog capture` writes them: decimals
 and times are strings, and bytes are base64.

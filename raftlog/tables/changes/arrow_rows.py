@@ -95,7 +95,7 @@ def converter(kind: str) -> Convert:
 
 
 def _decimal_of(kind: Type, plain: re.Pattern[str], value: Any) -> Decimal:
-    """`plain` matches the usual texts that fit, because the general check is slow."""
+    """Convert a decimal. A string that matches `plain` fits, and skips the slow general check."""
     text = text_of(value)
     return Decimal(text) if plain.fullmatch(text) else fitting(decimal_of(text, "decimal"), kind)
 

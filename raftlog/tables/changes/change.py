@@ -1,7 +1,7 @@
 """One change of a table, and the net effect of many.
 
-A row is identified by its partition and its key, as in compaction. Only a partition has an order,
-so no other rule gives the same table in whatever order the partitions are read.
+A row is identified by its partition and its key, as in compaction. Records are ordered only within
+a partition. With this rule, the table does not depend on the order in which partitions are read.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-PLAIN: Final = None  # The operation of a value that is no envelope. The others are Debezium's.
+PLAIN: Final = None  # The operation of a value without an envelope.
 DELETE: Final = "d"
 TRUNCATE: Final = "t"
 TOMBSTONE: Final = "tombstone"
@@ -56,10 +56,11 @@ class Change(msgspec.Struct, gc=False):
 
 
 class Horizon(NamedTuple):
-    """The last truncation of all partitions, if there are several.
+    """Debezium's last truncation in a topic with several partitions.
 
-    In its own partition, the offsets tell which changes it removes. In the others, the times do,
-    also for changes that are read later.
+    It is written to one partition, but empties the whole table. In that partition, it removes the
+    changes with lower offsets. In the others, it removes those with earlier times, even if they
+    are read later.
     """
 
     time_us: int = 0

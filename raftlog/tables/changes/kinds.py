@@ -1,6 +1,6 @@
-"""The kinds of fields, which are PostgreSQL's names of types, and the kind that holds two others.
+"""The kinds of fields, which are PostgreSQL's names of types, and the common kind of two kinds.
 
-Each kind has passed `known`, or is made here. Only therefore may it be a part of SQL.
+Kinds are put into SQL unquoted. That is safe because each has passed `known`, or is built here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A topic as the table that its changes leave, for `raftlog.read` and SQL."""
+"""The table that results from a topic's changes, for `raftlog.read` and SQL."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_star
 
 
 class LatestRows(TopicTable):
-    """The newest row of each key. Only all records tell its columns, so it is held in memory.
+    """The newest row of each key. It is held in memory, because any record can add a column.
 
     As in any other topic's table, a value that does not fit is null, and its row has the reason.
     """
@@ -56,8 +56,8 @@ class LatestRows(TopicTable):
         self._net = NetChanges()
         self._errors: dict[RowId, tuple[int, str]] = {}  # With the offset of the bad record.
         self._horizon = NO_HORIZON
-        self._newest: list[Change] = []  # It gives columns to a table without rows.
-        self._kinds: dict[str, str] = {}  # Of all fields, also those of replaced rows.
+        self._newest: list[Change] = []  # The last change with fields, for an empty table.
+        self._kinds: dict[str, str] = {}  # The kind of each field, even of replaced rows.
         self._keyless_count = 0
         with closing(Scanner(client.session(), topic, events)) as scanner:
             for raw, _ in scanner.chunks(cut.offsets):

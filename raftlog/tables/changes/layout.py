@@ -1,7 +1,8 @@
 """The columns of a table of changes, and how they grow.
 
 A column is never dropped. If the source changes a type, the column takes a kind that holds the old
-and the new values. A kind that was only guessed from a value widens nothing but whole numbers.
+and the new values. A kind that was guessed from a value changes a column in only one case: from
+whole numbers to fractions.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ class ChangeLayout(NamedTuple):
         return self._replace(columns=tuple(columns.values()))
 
     def grown(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
-        """Return the layout that these changes need. Set the error of those that none can hold."""
+        """Return the layout that these changes need. Set the error of those that can't fit."""
         layout = self
         problems = {}
         for form in dict.fromkeys([change.form for change in changes]):
@@ -97,8 +98,9 @@ class ChangeLayout(NamedTuple):
                 layout = layout._with_form(form, naming)
             except Mismatch as problem:
                 problems[form] = f"the value does not fit the columns: {problem}"
-        for change in changes if problems else ():
-            change.error = change.error or problems.get(change.form)
+        if problems:
+            for change in changes:
+                change.error = change.error or problems.get(change.form)
         return layout
 
     def _with_form(self, form: Form, naming: Naming) -> ChangeLayout:

@@ -73,7 +73,7 @@ class Plan(NamedTuple):
 
     form: Form
     conversions: tuple[tuple[str, Convert], ...]
-    suspects: tuple[str, ...]  # The fields whose placeholder may be more than the plain string.
+    suspects: tuple[str, ...]  # The fields whose placeholder may be base64, a list or JSON.
 
 
 def _as_written(digits: str) -> Raw:
@@ -89,8 +89,8 @@ class ChangeParser:
     """Parses the records of one topic. A bad record becomes a change with an error."""
 
     def __init__(self, client: TableClient, topic: str, registry_url: str | None) -> None:
-        # Whether keys that name a schema are decoded. The first such key decides, for good:
-        # otherwise a key would not find its row after a start with another registry.
+        # Whether keys that name a schema are decoded. The first such key decides permanently.
+        # Otherwise a key would not find its row after a start with another registry.
         self.decodes_keys: bool | None = None
         self._client = client
         self._topic = topic
@@ -124,7 +124,7 @@ class ChangeParser:
             try:
                 if value is None:
                     change.op = TOMBSTONE
-                elif schema_header is None and value[:1] > b"\1":
+                elif schema_header is None and value[:1] > b"\1":  # It has no magic byte.
                     self._read_json(change, value, header)
                 else:
                     self._read_framed(change, value, header, schema_header)
@@ -248,7 +248,7 @@ class ChangeParser:
                 if header is not None:
                     raise
             else:
-                # A plain value may have these fields too, but it has a key of its own.
+                # A plain value may also have `op` and `source`. A real truncation has no row's key.
                 is_truncation = envelope.op == TRUNCATE and change.key in TRUNCATION_KEYS
                 if is_truncation or envelope.after or envelope.before:
                     self._take_envelope(change, envelope, header, schema)
@@ -388,7 +388,7 @@ def _last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:
 
 
 def obstacle(change: Change, *, partition_count: int) -> str | None:
-    """Return why no table of rows by key can follow a topic with this change, or None."""
+    """Return why this change can't be applied by key, so that reading must stop, or None."""
     if change.key is not None or change.op in (None, TOMBSTONE) or change.error is not None:
         return None
     if change.op != TRUNCATE:
@@ -417,7 +417,9 @@ def horizon_after(
 
     A time in the future does not count, because it would remove the rows of later changes.
     """
-    for change in [each for each in changes if each.key is None and len(topic.offsets) > 1]:
+    if len(topic.offsets) <= 1:
+        return horizon
+    for change in [each for each in changes if each.key is None]:
         if not change.truncates_all or change.error is not None or change.event_us is None:
             continue
         written_ms = time.time() * 1000

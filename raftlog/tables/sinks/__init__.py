@@ -11,12 +11,12 @@ truncations.py    detects records that a restore or an unclean election has repl
 last_records.py   detects such records if the leader epoch is repeated
 
 Changes (see ../changes)
-change_sink.py    the sink that reads records as changes, for upserts and for PostgreSQL
-missed_deletes.py notices that compaction may have removed unread deletes
+change_sink.py       the sink that reads records as changes, for upserts and for PostgreSQL
+missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
-lake_upserts.py   applies changes to the files of Delta or Iceberg
-postgres_sink.py  applies changes to a table in PostgreSQL
-postgres_text.py  converts values to PostgreSQL's text
+lake_upserts.py      applies changes to the files of Delta or Iceberg
+postgres_sink.py     applies changes to a table in PostgreSQL
+postgres_text.py     converts values to PostgreSQL's text
 
 Columns
 layout.py         the columns of a table, and how they grow
@@ -53,4 +53,4 @@ place           For a Store, its path or name. For a field, the path of names th
 from typing import Final
 
 INTERVAL_S_DEFAULT: Final = 60.0
-POSTGRES_INTERVAL_S_DEFAULT: Final = 1.0  # A commit leaves no small file behind.
+POSTGRES_INTERVAL_S_DEFAULT: Final = 1.0  # Frequent commits create no small files there.

@@ -3,8 +3,8 @@
 It keeps the invariant of sink.py: each record is either applied to the main table, or is in the
 table of bad records. With upserts, a bad record also removes the row of its key.
 
-A table with upserts equals its topic. So if records that it has were replaced, and the user accepts
-that, it starts empty again.
+A table with upserts must equal its topic. If the topic has replaced records that were applied, and
+the user accepts that loss, the sink empties the table and fills it again.
 """
 
 from __future__ import annotations
@@ -69,11 +69,13 @@ class ChangeSink(Sink, ABC):
         self._is_upsert = options.upserts
         self._is_repairing = False
         self._has_split_keys = False
-        self._has_met_compaction = False  # Since the sink last had all records.
+        # True if compaction has removed unread records since the sink last caught up.
+        self._has_met_compaction = False
         self._last_records: dict[int, LastRecord] = {}
-        # The records that the table has refused, by partition and offset, and the ends of their
-        # commit. That commit is repeated without newer records, which could be refused in turn.
+        # Why the table has refused records of the last commit, by partition and offset.
         self._refused: dict[RecordId, str] = {}
+        # The end offsets of that commit. It is repeated only up to them, because newer records
+        # could be refused in turn.
         self._repeated_ends: dict[int, int] | None = None
 
     @abstractmethod
@@ -171,7 +173,7 @@ class ChangeSink(Sink, ABC):
         for partition, kept in self._topic.offsets.items():
             last = self._last_records.get(partition)
             offset = self._offsets.get(partition, 0)
-            # The client hides a short outage, so new records are a reason to check too.
+            # The client retries a short outage silently, so also check before any new records.
             is_due = offset < kept.stop or (checks_all and offset == kept.stop)
             if last is not None and last.offset in kept and is_due:
                 tails[partition] = range(last.offset, offset)
@@ -282,8 +284,9 @@ class ChangeSink(Sink, ABC):
                     change.error = change.error or "the record has no key, which --upsert needs"
         self._adopt(layout)
         self._prepare(changes)
-        for change in changes if self._refused else ():
-            change.error = change.error or self._refused.get(change.record_id)
+        if self._refused:
+            for change in changes:
+                change.error = change.error or self._refused.get(change.record_id)
         return changes
 
     def _add(self, raw: pa.RecordBatch) -> bool:
@@ -300,13 +303,14 @@ class ChangeSink(Sink, ABC):
             for offset in offsets.tolist()
         }
         # The table of bad records has these already, but they must still remove their rows.
-        for change in changes if ahead else ():
-            if change.record_id in ahead:
-                change.error = change.error or "it is in the table of bad records"
+        if ahead:
+            for change in changes:
+                if change.record_id in ahead:
+                    change.error = change.error or "it is in the table of bad records"
 
-        odd = [index for index, each in enumerate(changes) if each.error or each.key is None]
+        suspects = [index for index, each in enumerate(changes) if each.error or each.key is None]
         bad = []
-        for index in odd:
+        for index in suspects:
             change = changes[index]
             problem = self._obstacle(change)
             if change.error is not None and change.record_id not in ahead:
@@ -351,7 +355,7 @@ class ChangeSink(Sink, ABC):
     # --- committing ---
 
     def _state(self) -> State:
-        complete_ms = self._missed.complete_ms * self._is_upsert
+        complete_ms = self._missed.complete_ms if self._is_upsert else 0
         state = super()._state()
         return state._replace(complete_ms=complete_ms, last_records=dict(self._last_records))
 
@@ -384,17 +388,22 @@ class ChangeSink(Sink, ABC):
         repair.remove(settled)
 
     def _repair_part(self, raw: pa.RecordBatch, newest: dict[RecordId, bool] | None) -> pa.Table:
-        """Buffer the changes that fit. Return the records that are bad no longer."""
+        """Buffer the changes that fit. Return the records that are no longer bad."""
         self._events.polling()
         changes = self._fitted(raw)
         is_left = np.zeros(len(raw), bool)
         is_applied = np.zeros(len(raw), bool)
         for index, change in enumerate(changes):
+            # False means that a later change has replaced the record, so it is discarded.
             is_newest = True if newest is None else newest.get(change.record_id)
             if is_newest is None:
                 change.error = change.error or "the topic no longer has it, so it may be outdated"
-            if is_newest is not False:
-                (is_left if change.error else is_applied)[index] = True
+            if is_newest is False:
+                continue
+            if change.error:
+                is_left[index] = True
+            else:
+                is_applied[index] = True
         self._buffer(raw.filter(is_applied), list(compress(changes, is_applied)))
         settled = raw.filter(~is_left)
         self._repaired_count += len(settled)
@@ -411,7 +420,7 @@ class ChangeSink(Sink, ABC):
         bad: set[RecordId] = set()
         for raw in repair.records():
             bad.update(zip(raw["partition"].to_pylist(), raw["offset"].to_pylist(), strict=True))
-        firsts = dict(sorted(bad, reverse=True))
+        firsts = dict(sorted(bad, reverse=True))  # The lowest offset of each partition.
         wanted = {
             partition: range(max(first, self._starts()[partition]), self._offsets[partition])
             for partition, first in firsts.items()

@@ -1,6 +1,6 @@
 """Keeps the newest row of each key in a Delta or Iceberg table.
 
-Neither library can mark single rows as deleted, so a commit writes again each file that has a
+Neither library can mark single rows as deleted, so a commit rewrites each file that has a
 changed row. To keep that cheap, files are small and sorted by key, and the sink remembers the range
 of each file's keys. It reads the keys of a file only if a changed key is in that range.
 """
@@ -35,7 +35,7 @@ LENGTH_DIGITS: Final = 10
 
 
 class KeyRange(NamedTuple):
-    """The first and the last key of a file, as ranks."""
+    """The first and the last key of a file, in the form of `_ranks`."""
 
     first: str
     last: str
@@ -52,7 +52,7 @@ class LakeUpsertSink(ChangeSink):
 
     @cached_property
     def _ranges(self) -> dict[str, KeyRange]:
-        """By the path of a file. A file never changes."""
+        """The key range of each file, by its path. It stays valid, because files never change."""
         return {}
 
     def _prepare(self, changes: list[Change]) -> None:

@@ -36,8 +36,8 @@ def replaced_partitions(
 ) -> list[int]:
     """Return the partitions whose tails do not end with their last records. Raises ClientError.
 
-    A tail has the offsets from the last record to the table's offset. Compaction may have removed
-    the record, but nothing else can have taken its place.
+    A tail has the offsets from the last record to the table's offset. A missing record is no loss
+    if compaction has removed it. A different record always is.
     """
     found: dict[int, LastRecord] = {}
     for raw, _ in scanner.chunks(tails):

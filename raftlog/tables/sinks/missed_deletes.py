@@ -1,8 +1,10 @@
 """Notices that compaction may have removed deletes before a sink with upserts has read them.
 
-An unread delete was in the topic when the sink began or last had all records, or it came later. It
-stays for `delete.retention.ms`. The compaction lag adds nothing certain, because it counts from a
-record's own time: a new sink and the reader of a late mirror get deletes of any age.
+Compaction keeps a delete for `delete.retention.ms`. So the sink is safe for that long after it
+began or last caught up, which is the time `complete_ms`.
+
+`min.compaction.lag.ms` does not extend this, because it counts from a record's own timestamp. A new
+sink, or one that reads a lagging mirror, can get deletes of any age.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ STORED_AGE_MS_MIN: Final = 60_000
 
 
 class MissedDeletes:
-    """The methods raise ClientError."""
+    """Compares the sink's lag with how long the topic keeps deletes. Methods raise ClientError."""
 
     def __init__(self, client: TableClient, topic: str, warn: Callable[[str], None]) -> None:
         self._client = client

@@ -1,9 +1,9 @@
 """Appends changes to a table in PostgreSQL, or applies them by key.
 
 A commit first tries the net effect of all its changes at once. The database may refuse that because
-of one row, or because two rows have swapped a unique value. The changes are then applied in order,
-in halves. A single change that is still refused is a bad record: the transaction is rolled back,
-and the sink reads the records again.
+of one row, or because two rows have swapped a unique value. The changes are then split in halves
+recursively, and applied in order. A single change that is still refused is a bad record: the
+transaction is rolled back, and the sink reads the records again.
 """
 
 from __future__ import annotations
@@ -169,7 +169,10 @@ class _Writer:
             )
 
     def _refuse_generated_columns(self) -> None:
-        """COPY may fill an identity column, but an UPDATE may not."""
+        """Raise ClientError if the sink would write a generated column.
+
+        An identity column counts only with upserts, because COPY may fill it, but UPDATE may not.
+        """
         for name, is_identity in self._run(
             "SELECT attname::text, attidentity = 'a' FROM pg_attribute WHERE NOT attisdropped "
             "AND attrelid = to_regclass($1) AND (attgenerated <> '' OR (attidentity = 'a' AND $2))",

@@ -118,7 +118,10 @@ class Database:
 
 
 class PostgresStore(Store):
-    """Its own methods handle the table of bad records. postgres_sink.py writes the main table."""
+    """The state of a table, and the rows of a table of bad records.
+
+    postgres_sink.py writes the rows of the main table, through `write`.
+    """
 
     FORMAT = "postgres"
     CONFLICTS = ()
@@ -276,7 +279,10 @@ class PostgresStore(Store):
         return bool(self.database.run(f"SELECT 1 FROM {self.sql_name} LIMIT 1"))
 
     def _was_replaced(self) -> bool:
-        """True if the state is that of a dropped table. A restored table has its rows."""
+        """True if the table was dropped and created again, so that its stored state is stale.
+
+        A table that was restored from a dump also has a new OID, but it is not empty.
+        """
         query = f"SELECT 1 FROM {self._states} WHERE table_name = $1 AND id = to_regclass($2)"
         is_same = self._main is not self or self.database.run(query, self.name, self.sql_name)
         return not is_same and not self._has_rows()
@@ -414,11 +420,12 @@ class PostgresStore(Store):
             cursor.execute(f"SELECT {', '.join(schema.names)} FROM {self.sql_name}")
             while found := cursor.fetchmany(PART_ROWS):
                 rows = [dict(zip(schema.names, each, strict=True)) for each in found]
-                for row in rows if HEADERS in schema.names else ():
-                    row[HEADERS] = [
-                        {"key": key, "value": value if value is None else base64.b64decode(value)}
-                        for key, value in row[HEADERS]
-                    ]
+                if HEADERS in schema.names:
+                    for row in rows:
+                        row[HEADERS] = [
+                            {"key": key, "value": text if text is None else base64.b64decode(text)}
+                            for key, text in row[HEADERS]
+                        ]
                 yield pa.Table.from_pylist(rows, schema)
 
     def _row_count(self) -> int:

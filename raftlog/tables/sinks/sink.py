@@ -100,7 +100,7 @@ class Options:
     partition_by: tuple[PartitionField, ...] = ()
     stops_at_bad: bool = False
     repairs: bool = False
-    upserts: bool = False  # Only a ChangeSink can do that.
+    upserts: bool = False  # This needs a ChangeSink.
 
 
 @dataclass(frozen=True)
@@ -214,7 +214,7 @@ class Sink:
         self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self._topic = client.find(topic)
         self._end = self._topic  # With `until_end`, the sink stops at these end offsets.
-        self._found_ms = wall_ms()  # About when the topic had the end offsets that are read up to.
+        self._found_ms = wall_ms()  # About when the current end offsets were fetched.
         self._former_ids: set[TopicId] = set()
         self._reader = LayoutReader(client, self._topic, store, options.registry)
         self._columns = ColumnChoice(

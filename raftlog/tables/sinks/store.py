@@ -84,7 +84,7 @@ class Overtaken(Exception):
 class RowsRefused(Overtaken):
     """The table has refused some rows, and has committed nothing.
 
-    The sink must read the records again, and take these for bad ones.
+    The sink must read the records again, and treat the refused ones as bad records.
     """
 
     def __init__(self, reasons: Mapping[tuple[int, int], str]) -> None:
@@ -140,7 +140,7 @@ class Store(ABC):
         return [] if may_write else [f"{self.place}: permission denied"]
 
     def transaction(self) -> AbstractContextManager[None]:
-        """Join the commits to this table and to that of its bad records, if the format can."""
+        """Commit to this table and to that of its bad records atomically, if the format can."""
         return nullcontext()
 
     def close(self) -> None:  # noqa: B027 - only PostgreSQL has a connection
