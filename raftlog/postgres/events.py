@@ -14,13 +14,11 @@ from raftlog.version import VERSION
 from .encodings import Encodings, Envelope, Row, Source
 from .pgoutput import Lsn, RowChange, Values
 from .state import TableState
-from .values import ValueType, converter_of
+from .values import COLUMNS_HEADER, ValueType, converter_of
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
 Record: TypeAlias = tuple[bytes | None, bytes | None, Headers | None]  # Key, value, headers.
 
-# The header with the type of each column. JSON would otherwise not tell a date from a string.
-COLUMNS_HEADER: Final = "raftlog.columns"
 # A batch is held twice, here and in the producer. This limit bounds the memory of a capture.
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
 RECORD_OVERHEAD_BYTES: Final = 200

@@ -19,6 +19,8 @@ Convert: TypeAlias = Callable[[str], Any]
 
 # Debezium's stand-in for a large value that an UPDATE has not changed, and has not sent.
 PLACEHOLDER: Final = "__debezium_unavailable_value"
+# The header with the type of each column. JSON would otherwise not tell a date from a string.
+COLUMNS_HEADER: Final = "raftlog.columns"
 SPECIAL_DECIMALS: Final = {
     "NaN": "NAN",
     "Infinity": "POSITIVE_INFINITY",

@@ -94,7 +94,7 @@ def sql(
             "--latest-rows",
             metavar="TOPIC",
             help=(
-                "This topic of `raftlog capture` or Debezium is the table that its changes leave. "
+                "Query a topic of `raftlog capture` or Debezium as the table of its source. "
                 "Can be repeated."
             ),
         ),

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Raw
 
+from raftlog.postgres.values import PLACEHOLDER
 from raftlog.records.formats.avro_logical import Date, Timestamp
 from raftlog.records.formats.avro_reader import Reader
 from raftlog.records.formats.problems import BeyondLimit, Mismatch, is_not, quoted
@@ -49,7 +50,6 @@ UNREADABLE: Final = (
     ArithmeticError,
     RecursionError,
 )
-PLACEHOLDER: Final = "__debezium_unavailable_value"
 _BYTES: Final = PLACEHOLDER.encode()
 _BASE64: Final = base64.b64encode(_BYTES).decode()
 _UUID: Final = str(uuid.UUID(bytes=hashlib.md5(_BYTES, usedforsecurity=False).digest(), version=3))

@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from raftlog.client.errors import ClientError
+from raftlog.postgres.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.schemas.codec import Frame, Part, Unconvertible, frame_of, header_of
 from raftlog.records.schemas.conversion import subject_of
@@ -33,7 +34,6 @@ from ..table import NO_TIME, TIMES_MS
 from .change import DELETE, TOMBSTONE, TRUNCATE, Change, Form, Horizon
 from .encodings import (
     GUESSED,
-    PLACEHOLDER,
     PLACEHOLDERS,
     UNREADABLE,
     ConnectReader,
@@ -46,7 +46,6 @@ from .encodings import (
 )
 from .kinds import JSONB, TEXT, known
 
-COLUMNS_HEADER: Final = "raftlog.columns"
 PLANS_KEPT_MAX: Final = 1000
 HEX_PREFIX: Final = "\\x"
 TRUNCATION_KEYS: Final = (None, "{}")
@@ -397,7 +396,7 @@ def obstacle(change: Change, *, partition_count: int) -> str | None:
             "and start its capture with --accept-loss"
         )
     if partition_count > 1 and change.event_us is None:
-        return "the truncation has no ts_us, which tells the rows that it removes from the others"
+        return "the truncation has no ts_us to order it among the partitions; use one partition"
     return None
 
 
