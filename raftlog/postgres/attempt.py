@@ -6,6 +6,8 @@ import time
 from contextlib import closing
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 
@@ -115,6 +117,13 @@ class Attempt:
         check_publication(
             options.slot, survey.publication, self._state.identity, self._state.position
         )
+        if (publication := survey.publication) is not None:
+            # Otherwise a new owner would explain all later changes too.
+            self._state.identity = replace(
+                self._state.identity,
+                publication_xmin=publication.xmin,
+                publication_owner_oid=publication.owner_oid,
+            )
         pending = self._tables.review(survey)
         self._writer.commit()
         if self._stream is not None:

@@ -29,14 +29,15 @@ WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^(pg_|information_sch
 # Each table with all its partitions. A deferrable key is left out: it allows duplicates for a
 # moment, and PostgreSQL does not use it as a replica identity.
 # `was_attached`: ATTACH PARTITION updates the catalog row of each column. So if a column is as old
-# as the table's row type, the partition was made by CREATE TABLE … PARTITION OF.
+# as the table's `ctid`, the partition was made by CREATE TABLE … PARTITION OF.
 PARTS_QUERY: Final = """
 WITH RECURSIVE tree (root, oid, link_xid, was_attached) AS (
     SELECT oid, oid, NULL::xid, false FROM pg_class WHERE oid = ANY(%(oids)s::oid[])
     UNION ALL
     SELECT root, c.oid, i.xmin, was_attached OR NOT EXISTS (
-        SELECT FROM pg_attribute a JOIN pg_type t ON t.oid = c.reltype
-        WHERE attrelid = c.oid AND attnum > 0 AND a.xmin = t.xmin AND a.cmin = t.cmin
+        SELECT FROM pg_attribute a JOIN pg_attribute t USING (attrelid)
+        WHERE attrelid = c.oid AND a.attnum > 0 AND t.attname = 'ctid'
+            AND a.xmin = t.xmin AND a.cmin = t.cmin
     )
     FROM tree JOIN pg_inherits i ON inhparent = tree.oid
     JOIN pg_class c ON c.oid = inhrelid AND relispartition

@@ -15,11 +15,12 @@ from psycopg import errors, sql
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.jobs.work import PossibleLoss
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
 
 from .catalog import Table
-from .connections import Connection
+from .connections import Connection, reason_of
 from .copy_stream import WAIT_S, CopyStream
 from .events import Moment, TableEvents
 from .losses import Loss
@@ -147,10 +148,17 @@ class Step:
         self._session.execute(f"SET LOCAL search_path = {schemas}; SET LOCAL enable_sort = off")
         query = _select(table, known) + _after_last_key(table, known)
         copy = CopyStream(self._session)
-        copy.run(f"COPY ({query.as_string(self._session)}) TO STDOUT", self._while_waiting)
-        while not copy.has_ended:
-            yield from map(parse_copy_line, copy.receive(WAIT_S))
-            self._while_waiting()
+        try:
+            copy.run(f"COPY ({query.as_string(self._session)}) TO STDOUT", self._while_waiting)
+            while not copy.has_ended:
+                yield from map(parse_copy_line, copy.receive(WAIT_S))
+                self._while_waiting()
+        except (errors.CharacterNotInRepertoire, errors.UntranslatableCharacter) as error:
+            # Each attempt would fail here, and may write all the earlier rows again.
+            raise PossibleLoss(
+                f"PostgreSQL can't send a row of {table.name} as UTF-8: {reason_of(error)}. "
+                "Correct that value, and start the capture again"
+            ) from None
 
     def _while_waiting(self) -> None:
         self._progress.check_stop()

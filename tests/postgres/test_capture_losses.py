@@ -130,6 +130,20 @@ def test_deleted_topics(pipeline: Pipeline, topics: list[str], reason: str) -> N
     check_stop_and_repair(pipeline, reason)
 
 
+@pytest.mark.long
+def test_a_new_owner_of_the_publication_hides_no_later_change(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    alter = f"ALTER PUBLICATION raftlog_{database.name}"
+    database.run(ORDERS, f"CREATE ROLE {database.name} SUPERUSER")
+    with pipeline.running("*") as capture:
+        capture.wait_until_caught_up()
+        database.run(f"{alter} OWNER TO {database.name}", "CREATE TABLE later (id int PRIMARY KEY)")
+        capture.wait_for(lambda: any("later: copied" in line for line in capture.said))
+    database.run(f"{alter} SET (publish = 'insert')", UPDATE)
+    database.run(f"{alter} SET (publish = 'insert, update, delete, truncate')")
+    assert "were changed" in pipeline.capture("*", status=1)
+
+
 def test_a_second_capture_does_not_write_into_the_same_topic(pipeline: Pipeline) -> None:
     pipeline.database.run(ORDERS)
     pipeline.capture("orders")
@@ -325,8 +339,11 @@ def test_text_that_is_not_utf8_is_a_loss(pipeline: Pipeline, server: PostgresSer
     legacy = pipeline._replace(database=Database(server, name))
     legacy.database.run("CREATE TABLE t (id int PRIMARY KEY, name text)")
     legacy.capture("t")
-    legacy.database.run(r"INSERT INTO t VALUES (1, E'caf\351')", "UPDATE t SET name = 'cafe'")
+    legacy.database.run(r"INSERT INTO t VALUES (1, E'caf\351')")
     assert "--accept-loss" in legacy.capture("t", status=1)
+    with legacy.running("t", accepts_loss=True) as capture:
+        assert "a row of public.t" in capture.wait_for_error()
+    legacy.database.run("UPDATE t SET name = 'cafe'")
     legacy.capture("t", "--accept-loss")
     legacy.database.run("INSERT INTO t VALUES (2, 'tea')")
     legacy.capture("t")

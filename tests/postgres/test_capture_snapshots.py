@@ -348,3 +348,13 @@ def test_the_publication_precedes_the_slot(
     pipeline.capture("orders")
     assert pipeline.ops("orders") == "rr"
     assert pipeline.is_equal("orders")
+
+
+@pytest.mark.long
+def test_a_new_partition_with_another_owner_was_not_attached(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run("CREATE TABLE t (id int PRIMARY KEY) PARTITION BY LIST (id)")
+    pipeline.capture("t")
+    database.run("CREATE TABLE one PARTITION OF t FOR VALUES IN (1)", "INSERT INTO t VALUES (1)")
+    database.run(f"CREATE ROLE {database.name}", f"ALTER TABLE one OWNER TO {database.name}")
+    assert "without events" not in pipeline.capture("t")

@@ -196,11 +196,23 @@ def test_a_table_that_was_created_again_is_filled_again(target: Target, database
     target.sink('{"n": 1}')
     database.run("DROP TABLE orders", create)
     target.sink('{"n": 2}')
-    # A restore also gives the table another id.
+    # A copy also gives the table another id.
     database.run("CREATE TABLE a AS TABLE orders", "DROP TABLE orders")
     database.run("ALTER TABLE a RENAME TO orders")
     target.sink('{"n": 3}')
     assert database.run("SELECT n FROM orders ORDER BY 1") == [(1,), (2,), (3,)]
+
+
+@long
+def test_a_restored_table_without_rows_is_not_filled_again(
+    target: Target, database: Database
+) -> None:
+    target.sink('{"n": 1}')
+    database.run("DELETE FROM orders")
+    database.server.run_program("pg_dump", "--format=custom", "--file=dump", database.url)
+    database.server.run_program("pg_restore", "--clean", "--dbname", database.url, "dump")
+    target.sink('{"n": 2}')
+    assert database.run("SELECT n FROM orders") == [(2,)]
 
 
 @long

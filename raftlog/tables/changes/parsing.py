@@ -404,8 +404,8 @@ def warn_of_deleted_start(topic: Topic, warn: Callable[[str], None]) -> None:
     """Warn if the rows that are built from the start of a topic may be incomplete."""
     if any(kept.start for kept in topic.offsets.values()):
         warn(
-            f"{topic.name}: its oldest records were deleted, so keys without a later record have "
-            "no row. cleanup.policy=compact prevents that, and a new snapshot brings them back"
+            f"{topic.name}: its oldest records were deleted, so rows may be missing, unless it has "
+            "a whole snapshot after them. cleanup.policy=compact prevents that"
         )
 
 

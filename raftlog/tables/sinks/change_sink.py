@@ -218,6 +218,7 @@ class ChangeSink(Sink, ABC):
         # The bad records go first. After a crash here, the next start finds the same problem.
         everything = [Truncation(partition, 0, "") for partition in self._topic.offsets]
         retire_bad_records(self.errors, self._topic_id, everything)
+        warn_of_deleted_start(self._topic, self._warn_once)
         self._offsets = self._starts()
         self._truncations.begin(None)
         self._last_records = {}

@@ -281,7 +281,7 @@ class PostgresStore(Store):
     def _was_replaced(self) -> bool:
         """True if the table was dropped and created again, so that its stored state is stale.
 
-        A table that was restored from a dump also has a new OID, but it is not empty.
+        A copy that has taken its place also has a new OID, but it is not empty.
         """
         query = f"SELECT 1 FROM {self._states} WHERE table_name = $1 AND id = to_regclass($2)"
         is_same = self._main is not self or self.database.run(query, self.name, self.sql_name)
@@ -446,4 +446,5 @@ class PostgresStore(Store):
 
 
 def _states_definition(name: str) -> str:
-    return f"CREATE TABLE {name} (table_name text PRIMARY KEY, state json NOT NULL, id oid)"
+    # A dump has the name of a `regclass`, so a restored state belongs to the restored table.
+    return f"CREATE TABLE {name} (table_name text PRIMARY KEY, state json NOT NULL, id regclass)"
