@@ -154,10 +154,20 @@ def _run(work: Path, problem: str, program: str, *arguments: str) -> None:
         raise RaftlogError(f"{problem}, so nodes run the source: {reason}")
 
 
+def _outcome() -> str:
+    """Say what a node would run now. Raises OSError."""
+    found = compiled.find_build()
+    if found is None:
+        return "run the source"
+    if found.parent == compiled.home():
+        return f"use the compiled modules in {found.parent}"
+    return f"use the compiled modules of the installed wheel, in {found.parent}"
+
+
 def main() -> int:
     description = (
         "Compile the modules on the path of a request, for nodes that start afterwards. "
-        "Needs a C compiler, and takes a minute."
+        "Needs a C compiler, and takes a few minutes."
     )
     parser = argparse.ArgumentParser(prog="python -m raftlog.compile", description=description)
     parser.add_argument("--remove", action="store_true", help="remove the compiled modules instead")
@@ -174,12 +184,9 @@ def main() -> int:
         if removes:
             for each in (*compiled.builds(compiled.home()), *_unfinished(compiled.home())):
                 shutil.rmtree(each)
-            print("nodes that start from now on run the source")
-        else:
-            print(
-                "nodes that start from now on use the compiled modules in "
-                f"{build(compiled.home()).parent}"
-            )
+        elif compiled.find_build() is None:
+            build(compiled.home())
+        print(f"nodes that start from now on {_outcome()}")
     except (RaftlogError, OSError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 1

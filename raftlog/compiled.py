@@ -194,7 +194,7 @@ def use() -> bool:
     if not is_expected() or any(name in sys.modules for name in MODULES):
         return False
     try:
-        build = _find_build()
+        build = find_build()
     except OSError:
         return False
     if build is not None:
@@ -202,7 +202,7 @@ def use() -> bool:
     return is_used()
 
 
-def _find_build() -> Path | None:
+def find_build() -> Path | None:
     """Return a usable build, or None. Raises OSError.
 
     A build of compile.py comes first. The wheel's build is ignored if VARIABLE is set.

@@ -297,3 +297,19 @@ def test_a_binary_that_is_too_large_to_read_is_damaged(
     pretend_build(home / "build")
     monkeypatch.setattr(compiled, "checksums", checksums)
     assert not compiled.is_whole(home / "build")
+
+
+@pytest.mark.parametrize("arguments", [[], ["--remove"]])
+def test_the_command_says_that_nodes_use_the_build_of_a_wheel(
+    home: pathlib.Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    arguments: list[str],
+) -> None:
+    monkeypatch.setattr(compiled, "PACKAGE", home.with_name("package"))
+    monkeypatch.delenv(compiled.VARIABLE)
+    monkeypatch.setattr(compiling, "missing_tools", lambda: "there is no compiler")
+    pretend_build(compiled.shipped_build(compiled.PACKAGE))
+    monkeypatch.setattr(sys, "argv", ["compile", *arguments])
+    assert compiling.main() == 0
+    assert "use the compiled modules of the installed wheel" in capsys.readouterr().out
