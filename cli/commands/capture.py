@@ -153,9 +153,7 @@ def _copy(
     report: OnReport,
 ) -> int:
     from raftlog.postgres.capture import Capture
-    from raftlog.system.memory import share_heap
 
-    share_heap()
     printer = ReportPrinter("capture", report)
     is_done = Capture(session, options, say=printer.say).run(is_stopped, printer.show)
     if session.as_json:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -117,12 +117,13 @@ class _AvroEncoding:
         self.key_form = "" if keys is None else f"schema {keys.schema_id}"
         self._keys = keys
         self._values = values
+        self.value: Callable[[Envelope], bytes] = self._encode_envelope
 
     def key(self, row: Row) -> bytes:
         assert self._keys is not None
         return self._keys(row)
 
-    def value(self, envelope: Envelope) -> bytes:
+    def _encode_envelope(self, envelope: Envelope) -> bytes:
         return self._values(asdict(envelope) | {"source": asdict(envelope.source)})
 
 

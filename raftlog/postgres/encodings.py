@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
@@ -61,9 +61,9 @@ class Encoding(Protocol):
     # another partition.
     key_form: str
 
-    def key(self, row: Row) -> bytes: ...
+    value: Callable[[Envelope], bytes]
 
-    def value(self, envelope: Envelope) -> bytes: ...
+    def key(self, row: Row) -> bytes: ...
 
 
 class Encodings(Protocol):
@@ -93,15 +93,17 @@ class _JsonEncoding:
         self.key_form = ", ".join(f"{name} {_form_of(columns[name])}" for name in key)
         self._key = key
         self._encode = msgspec.json.Encoder().encode
+        self.value: Callable[[Envelope], bytes] = self._encode
 
     def key(self, row: Row) -> bytes:
-        key = self._encode({name: row[name] for name in self._key})
+        # In Python 3.11, a comprehension is a call of its own, which takes as long as the rest.
+        columns = {}
+        for name in self._key:
+            columns[name] = row[name]
+        key = self._encode(columns)
         if key.isascii() and BACKSLASH not in key:
             return key
         return ESCAPED_BY_JAVA.sub(_as_in_java, key.decode()).encode()
-
-    def value(self, envelope: Envelope) -> bytes:
-        return self._encode(envelope)
 
 
 def _form_of(value_type: ValueType) -> str:

@@ -30,7 +30,13 @@ class Batch:
     def __init__(self) -> None:
         self.records: defaultdict[tuple[str, int], list[Record]] = defaultdict(list)
         self.size_bytes = 0
-        self.now_ns = 0  # The time of capture that new events get.
+        # The time of capture that new events get, in the three units of an envelope.
+        self.now_ms = self.now_us = self.now_ns = 0
+
+    def set_time(self, now_ns: int) -> None:
+        self.now_ns = now_ns
+        self.now_us = now_ns // 1000
+        self.now_ms = now_ns // 1_000_000
 
     @property
     def is_full(self) -> bool:
@@ -87,15 +93,26 @@ class TableEvents:
         type_names = msgspec.json.encode({fields[name]: each.name for name, each in shown.items()})
         self._headers: Headers = [(COLUMNS_HEADER, type_names)]
         self._overhead_bytes = RECORD_OVERHEAD_BYTES + len(type_names)
+        self._key_of: Callable[[Row], bytes | None] = self._encoding.key if table.key else _no_key
+        self._places = [(table.topic, number) for number in range(table.partition_count)]
+        # The changes of a transaction share one Source, because each is encoded at once.
+        self._moment = Moment(0, None, 0)
+        self._source = self.source(self._moment, 0)
 
     def add_row(self, values: Values, source: Source) -> None:
         """Add a row of a snapshot."""
         row = self._row(values)
-        self._add(self._key(row), self._value("r", None, row, source), self._headers)
+        self._add(self._key_of(row), "r", None, row, source, self._headers)
 
     def add_change(self, change: RowChange, moment: Moment) -> None:
         """Add an INSERT, UPDATE or DELETE."""
-        source = self.source(moment, change.lsn)
+        if moment is self._moment:
+            source = self._source
+            source.lsn = change.lsn
+            source.sequence = f'["{moment.commit_lsn}","{change.lsn}"]'
+        else:
+            self._moment = moment
+            source = self._source = self.source(moment, change.lsn)
         before = None if change.old is None else self._row(change.old)
         if change.new is None:
             assert before is not None
@@ -104,29 +121,26 @@ class TableEvents:
 
         after = self._row(change.new)
         is_whole = not change.unchanged or self._fill(after, before, change.unchanged)
-        key = self._key(after)
-        old_key = key if before is None else self._key(before)
+        key = self._key_of(after)
+        old_key = key if before is None else self._key_of(before)
         if not is_whole:
             self._on_placeholder(old_key != key)
         if old_key == key:
             old_row = before if change.is_old_whole else None
             op = "c" if change.is_insert else "u"
-            self._add(key, self._value(op, old_row, after, source), self._headers)
+            self._add(key, op, old_row, after, source, self._headers)
             return
 
         # The old key may be in another partition, so the row is deleted there and created here.
         assert before is not None
         self._delete(before, source, [("__debezium.newkey", key)])
-        headers = [*self._headers, ("__debezium.oldkey", old_key)]
-        self._add(key, self._value("c", None, after, source), headers)
+        self._add(key, "c", None, after, source, [*self._headers, ("__debezium.oldkey", old_key)])
 
     def add_truncation(self, source: Source) -> None:
         """Add an event to each partition, so that it is in order with the events of every key."""
-        value = self._value("t", None, None, source)
-        for partition in range(self._table.partition_count):
-            record = (self._encoding.truncation_key, value, self._headers)
-            self._batch.records[self._table.topic, partition].append(record)
-            self._batch.size_bytes += len(value) + self._overhead_bytes
+        key = self._encoding.truncation_key
+        for partition in range(len(self._places)):
+            self._add(key, "t", None, None, source, self._headers, partition)
 
     def source(self, moment: Moment, lsn: Lsn) -> Source:
         time_us, xid, commit_lsn = moment
@@ -173,22 +187,36 @@ class TableEvents:
         return is_whole
 
     def _delete(self, before: Row, source: Source, headers: Headers) -> None:
-        key = self._key(before)
-        self._add(key, self._value("d", before, None, source), self._headers + headers)
+        key = self._key_of(before)
+        records = self._add(key, "d", before, None, source, self._headers + headers)
         if key is not None:
-            self._add(key, None, headers or None)  # This tombstone lets compaction remove the key.
+            # This tombstone lets compaction remove the key.
+            records.append((key, None, headers or None))
+            self._batch.size_bytes += RECORD_OVERHEAD_BYTES
 
-    def _key(self, row: Row) -> bytes | None:
-        return self._encoding.key(row) if self._table.key else None
+    def _add(
+        self,
+        key: bytes | None,
+        op: str,
+        before: Row | None,
+        after: Row | None,
+        source: Source,
+        headers: Headers,
+        partition: int | None = None,
+    ) -> list[Record]:
+        """Add an event, by default to the partition of its key. Return that partition's records."""
+        batch = self._batch
+        value = self._encoding.value(
+            Envelope(before, after, source, None, op, batch.now_ms, batch.now_us, batch.now_ns)
+        )
+        if partition is None:
+            count = len(self._places)
+            partition = 0 if count == 1 or key is None else java_partition(key, count)
+        records = batch.records[self._places[partition]]
+        records.append((key, value, headers))
+        batch.size_bytes += len(value) + self._overhead_bytes
+        return records
 
-    def _value(self, op: str, before: Row | None, after: Row | None, source: Source) -> bytes:
-        now_ns = self._batch.now_ns
-        now_us = now_ns // 1000
-        envelope = Envelope(before, after, source, None, op, now_us // 1000, now_us, now_ns)
-        return self._encoding.value(envelope)
 
-    def _add(self, key: bytes | None, value: bytes | None, headers: Headers | None) -> None:
-        count = self._table.partition_count
-        partition = 0 if count == 1 or key is None else java_partition(key, count)
-        self._batch.records[self._table.topic, partition].append((key, value, headers))
-        self._batch.size_bytes += len(value or b"") + len(key or b"") + self._overhead_bytes
+def _no_key(_row: Row) -> None:
+    return None

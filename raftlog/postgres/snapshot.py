@@ -78,7 +78,7 @@ class Step:
 
     def _copy_table(self, table: Table) -> bool:
         """Return True if the snapshot of the table is complete."""
-        self._writer.batch.now_ns = time.time_ns()
+        self._writer.batch.set_time(time.time_ns())
         events = self._tables.continue_snapshot(table) or self._begin(table)
         known = self._writer.state.tables[table.name]
         self._lock(table, known)
@@ -167,7 +167,7 @@ class Step:
     def _commit(self, table: Table, **changes: object) -> None:
         self._writer.state.change_table(table.name, **changes)
         self._progress.note_commit(self._writer.commit())
-        self._writer.batch.now_ns = time.time_ns()
+        self._writer.batch.set_time(time.time_ns())
 
 
 def _select(table: Table, known: TableState) -> sql.Composed:

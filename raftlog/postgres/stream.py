@@ -147,14 +147,14 @@ class Stream:
         batch = self._writer.batch
         handle = self._decoder.handle
         if self._unread is not None:
-            batch.now_ns = time.time_ns()
+            batch.set_time(time.time_ns())
             if not handle(self._unread, end_lsn=end_lsn):
                 return
             self._unread = None
         count = 0
         for count, data in enumerate(self._copy.receive(self._wait_s()), 1):
             if count == 1:
-                batch.now_ns = time.time_ns()
+                batch.set_time(time.time_ns())
             if not handle(data, end_lsn=end_lsn):
                 self._unread = data
                 return

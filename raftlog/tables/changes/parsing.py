@@ -75,13 +75,10 @@ class Plan(NamedTuple):
     suspects: tuple[str, ...]  # The fields whose placeholder may be base64, a list or JSON.
 
 
-def _as_written(digits: str) -> Raw:
-    return Raw(digits.encode())
-
-
-ENVELOPES: Final = msgspec.json.Decoder(Envelope, float_hook=_as_written)
+# A fraction keeps its digits.
+ENVELOPES: Final = msgspec.json.Decoder(Envelope, float_hook=Raw)
 EMBEDDED: Final = msgspec.json.Decoder(Embedded)
-ANY_JSON: Final = msgspec.json.Decoder(float_hook=_as_written)
+ANY_JSON: Final = msgspec.json.Decoder(float_hook=Raw)
 
 
 class ChangeParser:
@@ -280,7 +277,7 @@ class ChangeParser:
             row = {}
         is_typed = header is not None or schema is not None
         plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
-        if op != "r":
+        if op != "r" and (plan is None or plan.suspects or PLACEHOLDER in row.values()):
             _take_placeholders(change, row, plan)
         _take_row(change, row, plan or self._guessed_plan(row, True))
 
