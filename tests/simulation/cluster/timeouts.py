@@ -26,9 +26,12 @@ def watching(report: Callable[[str], None]) -> Iterator[None]:
         right: Any, self: TransactionShard, transactional_id: str, *args: Any, **kwargs: Any
     ) -> Any:
         known = self.transactions.get(transactional_id)
+        # A refused request raises here, and begins nothing. The producer of a transaction that has
+        # timed out may send one between the abort and its markers.
+        outcome = right(self, transactional_id, *args, **kwargs)
         if known is None or known.state.label != "Ongoing":
             began_s[transactional_id] = loop.time()
-        return right(self, transactional_id, *args, **kwargs)
+        return outcome
 
     def end(right: Any, self: TransactionCoordinators, work: Any) -> Any:
         took_s = loop.time() - began_s[work.transactional_id]
