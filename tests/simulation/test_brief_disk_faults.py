@@ -1,17 +1,24 @@
-"""A disk fails so briefly that only work in the background notices it."""
+"""A disk fails so briefly that only work in the background, or a single append, notices it."""
 
 from __future__ import annotations
 
 import asyncio
 import dataclasses
+import random
 
 import pytest
 
+from raftlog.errors import KafkaStorageError
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Record, encode_batch
 from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.quorum.quorum import REPORT_MS, Quorum
+from raftlog.storage.manager import LogManager
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
+from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster
+from tests.simulation.cluster.history import Recorder
 from tests.simulation.cluster.nemesis import Nemesis
 from tests.simulation.cluster.plans import plan
 
@@ -65,3 +72,54 @@ def test_a_node_may_continue_without_its_report_of_missing_voters() -> None:
         assert cluster.nodes[1] is node
 
     virtual_time.run(main())
+
+
+async def fail_one_append(node_id: int) -> FragileCluster:
+    """Fill both disks of a node while it writes only to the first. Only node 1 is a voter."""
+    cluster = FragileCluster(nodes=2, voters=1, seed=1, has_second_disks=True)
+    for each in cluster.node_ids:
+        cluster.start(each)
+    await cluster.wait_until_ready()
+    network = cluster.network.view("admin")
+    recorder = Recorder(cluster.loop)
+    admin = Admin("admin", network, cluster.bootstrap_ports, recorder, random.Random(1), None, None)
+    await admin.create_topic("orders", partitions=2, replicas=1, configs={})
+    await asyncio.sleep(1)
+    broker = cluster.nodes[node_id].broker
+    assert broker is not None
+    states = cluster.newest.topics["orders"].partitions
+    (number,) = (number for number, state in states.items() if state.leader == node_id)
+
+    # The fault ends before a message can arrive, so the metadata log does not meet it.
+    fault = Fault(at_s=0.0, kind="disk full", for_s=2e-6, nodes=(node_id,), measure=0.0)
+    faults = dataclasses.replace(plan(1), faults=(fault,), until_s=1.0)
+    running = asyncio.create_task(Nemesis(cluster, faults).run())
+    await asyncio.sleep(fault.for_s / 2)
+    batch = encode_batch([Record(0, 0, None, b"refused")])
+    with pytest.raises(KafkaStorageError, match=f"/node-{node_id}/"):
+        broker.replicas.append(TopicPartition("orders", number), batch, acks=1, timeout_ms=1000)
+    await running
+    await cluster.wait_until_ready()
+    return cluster
+
+
+def test_a_broker_may_continue_with_its_other_disk() -> None:
+    cluster = virtual_time.run(fail_one_append(2))
+    assert not cluster.failures
+    logs = cluster.nodes[2].logs
+    assert logs is not None
+    assert not logs.offline  # The broker was restarted after the fault.
+
+
+def test_a_broker_that_keeps_a_failed_disk_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LogManager, "log_failed", lambda _logs, _log, _error: None)
+    (problem,) = virtual_time.run(fail_one_append(2)).failures
+    assert problem.startswith("disk error ignored: node 2")
+
+
+def test_a_voter_that_continues_without_its_metadata_disk_is_a_problem(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(LogManager, "can_continue", True)
+    (problem,) = virtual_time.run(fail_one_append(1)).failures
+    assert problem.startswith("disk error ignored: node 1")

@@ -38,15 +38,18 @@ HINT_FILES: Final = (missing.FILE, CLOCK_FILE)
 class DiskFault:
     """Makes `operation` ("write" or "sync") fail with `reason`.
 
-    `struck` is True once an operation has failed on a file other than HINT_FILES, `ended` once the
+    `paths` has the files on which it has failed, other than HINT_FILES. `ended` is True once the
     node has stopped because of it.
     """
 
     operation: str
     reason: str
-    struck: bool = False
+    paths: list[str] = dataclasses.field(default_factory=list)
     ended: bool = False
-    first_path: str = ""  # Of the first operation that has failed.
+
+    @property
+    def struck(self) -> bool:
+        return bool(self.paths)
 
 
 @dataclass(slots=True)
@@ -244,6 +247,19 @@ class FragileCluster(SimulatedCluster):
             if (partition := self.newest.partition(name)) is not None
         )
 
+    def continues_without(self, node_id: int, paths: list[str]) -> bool:
+        """True if the node has taken the disks of all these files offline, and may run without.
+
+        It needs one disk. A voter needs the first one, which has the metadata log.
+        """
+        logs = self.nodes[node_id].logs if self.is_ready(node_id) else None
+        if logs is None:
+            return False
+        needed = logs.directories[:1] if node_id in self.voters else logs.directories
+        has_needed_disk = any(directory.failure is None for directory in needed)
+        offline = tuple(f"{directory.path}/" for directory in logs.offline)
+        return has_needed_disk and all(f"{path}/".startswith(offline) for path in paths)
+
     def active_controller_port(self) -> int | None:
         """Return the port of the active controller's controller listener.
 
@@ -353,8 +369,7 @@ class FragileCluster(SimulatedCluster):
             self._count_down(node_id, disk, operation, path)
         elif disk is not None and operation == disk.operation:
             if not path.removesuffix(".tmp").endswith(HINT_FILES):
-                disk.struck = True
-                disk.first_path = disk.first_path or path
+                disk.paths.append(path)
             raise StorageError(f"can't {operation} {path}: {disk.reason}")
         if node_id in self.failed_directories and path.startswith(
             self.failed_directories[node_id] + "/"

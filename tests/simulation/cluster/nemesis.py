@@ -302,7 +302,8 @@ class Nemesis(nemesis.Nemesis):
     async def _break_disk(self, fault: Fault) -> None:
         """Make all writes or syncs fail.
 
-        The node must stop with one clear line and start again once the disk works.
+        The node must stop with one clear line and start again once the disk works. If it has used
+        only one of two disks meanwhile, it may take that one offline instead, until a restart.
         """
         node_id = fault.nodes[0]
         if node_id in self._cluster.disk_faults or not self._cluster.is_ready(node_id):
@@ -314,12 +315,15 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.disk_faults.pop(node_id, None)
         try:
             async with asyncio.timeout(STOPS_S_MAX):
-                while disk.struck and not disk.ended and node_id in self._cluster.running:  # noqa: ASYNC110 - there are several ways to stop
+                while disk.struck and not disk.ended and node_id in self._cluster.running:
+                    if self._cluster.continues_without(node_id, disk.paths):
+                        await self._cluster.kill(node_id)
+                        break
                     await asyncio.sleep(LOOK_EVERY_S)  # It is still stopping.
         except TimeoutError:
             self._cluster.failures.append(
                 f"disk error ignored: node {node_id} still runs {STOPS_S_MAX} s after it could "
-                f"not {disk.operation} {disk.first_path}"
+                f"not {disk.operation} {disk.paths[0]}"
             )
         self._start([node_id])
 
