@@ -14,6 +14,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from raftlog.client.session import Session
 from raftlog.records.sending.partitioners import java_partition
 from raftlog.registry.embedded import start_registry
+from tests.in_process import run_here
 
 from .captures import Pipeline, read_messages
 
@@ -257,3 +258,16 @@ def test_names_stay_names(pipeline: Pipeline) -> None:
     assert [each.after for each in pipeline.events("My__s.a___DROP__")] == [
         {'the "key" %s': "it's", "{}": number} for number in (1, 2)
     ]
+
+
+@pytest.mark.long
+def test_the_fields_of_json_output(pipeline: Pipeline) -> None:
+    def printed(*arguments: str) -> object:
+        return json.loads(run_here("-b", pipeline.servers, "--json", *arguments)[0])
+
+    database = pipeline.database
+    database.run(ORDERS, "INSERT INTO orders VALUES (1, 'tea')")
+    copied = printed("capture", database.url, "orders", "--until-end")
+    assert copied == {"records": 1, "complete": True}
+    requested = printed("jobs", "snapshot", database.name, "*")
+    assert requested == {"name": database.name, "tables": ["public.orders"]}
