@@ -18,6 +18,7 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
+from raftlog.text.shell import shell_command
 
 from .catalog import Table
 from .connections import Connection, reason_of
@@ -108,9 +109,12 @@ class Step:
         has_key = bool(table.root.key)
         count = ensure_event_topic(self._brokers, self._options, table.name, has_key=has_key)
         if not has_key and why_key_needed(self._brokers.session, topic):
+            alter = shell_command(
+                "raftlog", "topics", "alter", "--config", "cleanup.policy=delete", names=[topic]
+            )
             raise ClientError(
                 f"{table.name} has no key, but its topic is compacted; give it a primary key, "
-                f"or run: raftlog topics alter {topic} --config cleanup.policy=delete"
+                f"or run: {alter}"
             )
         is_repeated = table.name in self._writer.state.tables
         if not is_repeated and (problem := topic_problem(self._brokers, topic, {})):

@@ -358,3 +358,14 @@ def test_a_new_partition_with_another_owner_was_not_attached(pipeline: Pipeline)
     database.run("CREATE TABLE one PARTITION OF t FOR VALUES IN (1)", "INSERT INTO t VALUES (1)")
     database.run(f"CREATE ROLE {database.name}", f"ALTER TABLE one OWNER TO {database.name}")
     assert "without events" not in pipeline.capture("t")
+
+
+@pytest.mark.long
+def test_a_table_that_loses_its_key_needs_a_topic_without_compaction(pipeline: Pipeline) -> None:
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    pipeline.database.run("ALTER TABLE orders REPLICA IDENTITY FULL, DROP CONSTRAINT orders_pkey")
+    advice = pipeline.capture("orders", status=1).partition("or run: raftlog ")[2]
+    pipeline.command(*advice.split())
+    pipeline.capture("orders")
+    assert pipeline.ops("orders") == "rrtrr"
