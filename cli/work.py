@@ -87,7 +87,7 @@ class ReportPrinter:
         self._kind = kind
         self._on_report = on_report
         self._last = WorkReport()
-        self._errors: set[str] = set()  # Those of the current outage, without their numbers.
+        self._errors: set[str] = set()  # The errors of this outage, without their digits.
 
     def say(self, text: str) -> None:
         print_text(text, file=sys.stderr)

@@ -146,10 +146,15 @@ def each_item(convert: Convert, value: Any) -> Any:
     """Convert the items of an array. An array in PostgreSQL's own text stays."""
     if type(value) is not list:
         return value
-    return [
-        item if item is None else each_item(convert, item) if type(item) is list else convert(item)
-        for item in value
-    ]
+    items: list[Any] = []
+    for item in value:
+        if item is None:
+            items.append(None)
+        elif type(item) is list:
+            items.append(each_item(convert, item))
+        else:
+            items.append(convert(item))
+    return items
 
 
 SIMPLE: Final = {

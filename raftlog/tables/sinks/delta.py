@@ -87,7 +87,7 @@ class DeltaStore(LakeStore):
         place = place.rstrip("/") if "://" in place else os.path.abspath(place)
         super().__init__(place, os.path.basename(place), None if "://" in place else Path(place))
         self._table: Any = None
-        self._file_system: Any = None  # That of the last call of `_files`.
+        self._file_system: Any = None  # The file system that `_files` used last.
         # The table id, table version and topic id for which `state` is valid.
         self._known: tuple[str, int, str | None] | None = None
         # The offsets of the other topics that the table has, by the hashes of their ids.

@@ -33,7 +33,8 @@ from tests.waiting import until
 PARTITIONS = 3
 FOREVER_MS = 3_600_000
 PARTITION_BYTES_MAX = 30_000
-SIZES = (10,) * 12 + (10_000, 20_000)  # Of values: kept in memory, read from the file, not copied.
+# The sizes of values: small ones stay in memory, and larger ones are read from the file.
+SIZES = (10,) * 12 + (10_000, 20_000)
 OVERSIZED = 35_000
 
 
