@@ -17,8 +17,9 @@ from raftlog.client.session import Session
 from raftlog.records.schemas.registry import Failing, Missing
 from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, open_registry
 
-from .encodings import Encoding, Envelope, Row, Source
+from .encodings import Encoding, Envelope, Source
 from .options import Format
+from .pgoutput import Row
 from .values import ValueType
 
 SOURCE_TYPES: Final[Mapping[object, Any]] = {

@@ -123,10 +123,10 @@ class Decoder:
         if kind == pgoutput.TRUNCATE:
             self._truncate(data, self._moment)
             return
-        change = pgoutput.parse_row_change(data)
-        events = self._events.get(change.oid) or self._events_of(change.oid)
+        lsn, oid = pgoutput.parse_head(data)
+        events = self._events.get(oid) or self._events_of(oid)
         if events is not None:
-            events.add_change(change, self._moment)
+            events.add_change(pgoutput.parse_row_change(data, events.fields), self._moment, lsn)
 
     def _truncate(self, data: bytes, moment: Moment) -> None:
         lsn, oids = pgoutput.parse_truncate(data)

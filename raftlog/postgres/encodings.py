@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 import msgspec
 
 from .options import Format
+from .pgoutput import Row
 from .values import CONVERTERS, ValueType
-
-Row: TypeAlias = dict[str, Any]
 
 # In a key, Debezium escapes these differently from msgspec. The bytes choose the partition.
 ESCAPED_BY_JAVA: Final = re.compile(r"\\\\|\\u[0-9a-f]{4}|[\U00010000-\U0010ffff]")

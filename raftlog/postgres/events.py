@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from raftlog.records.sending.partitioners import java_partition
 from raftlog.version import VERSION
 
-from .encodings import Encodings, Envelope, Row, Source
-from .pgoutput import Lsn, RowChange, Values
+from .encodings import Encodings, Envelope, Source
+from .pgoutput import Fields, Lsn, Row, RowChange
 from .state import TableState
-from .values import COLUMNS_HEADER, ValueType, converter_of
+from .values import COLUMNS_HEADER, Values, ValueType, converter_of
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
 Record: TypeAlias = tuple[bytes | None, bytes | None, Headers | None]  # Key, value, headers.
@@ -82,15 +82,12 @@ class TableEvents:
         self._batch = batch
         self._on_placeholder = on_placeholder
         fields = self._encoding.fields
-        self._fields = [fields.get(name) for name in columns]
-        self._types = list(columns.values())
-        self._has_hidden = len(shown) < len(columns)
-        self._converters = [
-            (fields[name], convert)
-            for name, each in shown.items()
-            if (convert := converter_of(each, encodings.format)) is not None
+        self.fields: Fields = [
+            (None, None) if each is None else (fields[name], converter_of(each, encodings.format))
+            for name, each in columns.items()
         ]
-        type_names = msgspec.json.encode({fields[name]: each.name for name, each in shown.items()})
+        self._types = {fields[name]: each for name, each in shown.items()}
+        type_names = msgspec.json.encode({name: each.name for name, each in self._types.items()})
         self._headers: Headers = [(COLUMNS_HEADER, type_names)]
         self._overhead_bytes = RECORD_OVERHEAD_BYTES + len(type_names)
         self._key_of: Callable[[Row], bytes | None] = self._encoding.key if table.key else _no_key
@@ -101,25 +98,29 @@ class TableEvents:
 
     def add_row(self, values: Values, source: Source) -> None:
         """Add a row of a snapshot."""
-        row = self._row(values)
+        assert len(values) == len(self.fields)
+        row: Row = {}
+        for (field, convert), text in zip(self.fields, values):  # noqa: B905 (`strict` is slower.)
+            if field is not None:
+                row[field] = text if convert is None or text is None else convert(text)
         self._add(self._key_of(row), "r", None, row, source, self._headers)
 
-    def add_change(self, change: RowChange, moment: Moment) -> None:
+    def add_change(self, change: RowChange, moment: Moment, lsn: Lsn) -> None:
         """Add an INSERT, UPDATE or DELETE."""
         if moment is self._moment:
             source = self._source
-            source.lsn = change.lsn
-            source.sequence = f'["{moment.commit_lsn}","{change.lsn}"]'
+            source.lsn = lsn
+            source.sequence = f'["{moment.commit_lsn}","{lsn}"]'
         else:
             self._moment = moment
-            source = self._source = self.source(moment, change.lsn)
-        before = None if change.old is None else self._row(change.old)
-        if change.new is None:
+            source = self._source = self.source(moment, lsn)
+        before = change.old
+        after = change.new
+        if after is None:
             assert before is not None
             self._delete(before, source, [])
             return
 
-        after = self._row(change.new)
         is_whole = not change.unchanged or self._fill(after, before, change.unchanged)
         key = self._key_of(after)
         old_key = key if before is None else self._key_of(before)
@@ -160,29 +161,14 @@ class TableEvents:
             lsn,
         )
 
-    def _row(self, values: Values) -> Row:
-        assert len(values) == len(self._fields)
-        row: dict[Any, Any] = dict(zip(self._fields, values))  # noqa: B905 (`strict` is slower.)
-        if self._has_hidden:
-            del row[None]
-        for field, convert in self._converters:
-            text = row[field]
-            if text is not None:
-                row[field] = convert(text)
-        return row
-
-    def _fill(self, after: Row, before: Row | None, unchanged: list[int]) -> bool:
+    def _fill(self, after: Row, before: Row | None, unchanged: list[str]) -> bool:
         """Copy unchanged values from the old row. Return False if one needs the placeholder."""
         is_whole = True
-        for index in unchanged:
-            field = self._fields[index]
-            value_type = self._types[index]
-            if field is None or value_type is None:
-                continue
+        for field in unchanged:
             # A large value is never NULL, so None means that the old row does not have it.
             after[field] = None if before is None else before[field]
             if after[field] is None:
-                after[field] = value_type.placeholder
+                after[field] = self._types[field].placeholder
                 is_whole = False
         return is_whole
 

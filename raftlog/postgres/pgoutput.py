@@ -7,13 +7,16 @@ Formats". An LSN is a position in the write-ahead log (WAL).
 from __future__ import annotations
 
 import struct
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 Lsn: TypeAlias = int
-# The text of each column, or None for NULL.
-Values: TypeAlias = list[str | None]
+Row: TypeAlias = dict[str, Any]
+Convert: TypeAlias = Callable[[str], Any]
+# For each column: its field in a row, or None to leave it out, and the conversion of its text.
+Fields: TypeAlias = Sequence[tuple[str | None, Convert | None]]
 
 KEEPALIVE: Final = ord("k")
 BEGIN, COMMIT, RELATION, INSERT, UPDATE, DELETE, TRUNCATE = b"BCRIUDT"
@@ -25,7 +28,9 @@ EPOCH_US: Final = 946_684_800_000_000  # PostgreSQL counts time from the year 20
 
 _NEW_ROW, _WHOLE_OLD_ROW, _TEXT, _UNCHANGED = b"NOtu"
 _read_size: Final = struct.Struct(">I").unpack_from
-_read_head: Final = struct.Struct(">xQ17xI").unpack_from
+_read_value_size: Final = struct.Struct(">xI").unpack_from
+# Returns the LSN of a change, and the OID of its table. For a TRUNCATE, it counts the tables.
+parse_head: Final = struct.Struct(">xQ17xI").unpack_from
 
 
 class Transaction(NamedTuple):
@@ -54,13 +59,11 @@ class Relation(NamedTuple):
 class RowChange(msgspec.Struct, gc=False):
     """An INSERT, UPDATE or DELETE. An UPDATE has `old` only if it is needed to find the row."""
 
-    lsn: Lsn
-    oid: int
     is_insert: bool
-    old: Values | None
+    old: Row | None
     is_old_whole: bool  # False if `old` has only the key.
-    new: Values | None
-    unchanged: list[int]  # The columns of `new` with large values that were not sent again.
+    new: Row | None
+    unchanged: list[str]  # The fields of `new` with large values that were not sent again.
 
 
 def lsn_text(lsn: Lsn) -> str:
@@ -114,41 +117,45 @@ def parse_relation(data: bytes) -> Relation:
 
 def parse_truncate(data: bytes) -> tuple[Lsn, tuple[int, ...]]:
     """Return the LSN of a TRUNCATE, and the OIDs of its tables."""
-    lsn, count = _read_head(data)
+    lsn, count = parse_head(data)
     return lsn, struct.unpack_from(f">{count}I", data, BODY_POSITION + 5)
 
 
-def parse_row_change(data: bytes) -> RowChange:
-    lsn, oid = _read_head(data)
+def parse_row_change(data: bytes, fields: Fields) -> RowChange:
     at = BODY_POSITION + 4
     old = new = None
-    unchanged: list[int] = []
+    unchanged: list[str] = []
     first_kind = data[at]
     if first_kind != _NEW_ROW:
-        old, at = _read_row(data, at + 1, [])
+        old, at = _read_row(data, at + 1, fields, [])
     if at < len(data):
-        new, at = _read_row(data, at + 1, unchanged)
+        new, at = _read_row(data, at + 1, fields, unchanged)
     is_insert = data[KIND_POSITION] == INSERT
-    return RowChange(lsn, oid, is_insert, old, first_kind == _WHOLE_OLD_ROW, new, unchanged)
+    return RowChange(is_insert, old, first_kind == _WHOLE_OLD_ROW, new, unchanged)
 
 
-def _read_row(data: bytes, at: int, unchanged: list[int]) -> tuple[Values, int]:
-    """Return the values of a row, and the position after them. This adds to `unchanged`."""
-    count = data[at] << 8 | data[at + 1]
+def _read_row(data: bytes, at: int, fields: Fields, unchanged: list[str]) -> tuple[Row, int]:
+    """Return a row, and the position after it. This adds to `unchanged`.
+
+    Converting the values in a second loop would take a quarter longer.
+    """
+    assert data[at] << 8 | data[at + 1] == len(fields)
     at += 2
-    values: Values = []
-    for index in range(count):
-        kind = data[at]
-        if kind == _TEXT:
+    row: Row = {}
+    for field, convert in fields:
+        if data[at] == _TEXT:
             start = at + 5
-            at = start + _read_size(data, at + 1)[0]
-            values.append(data[start:at].decode())
+            at = start + _read_value_size(data, at)[0]
+            if field is not None:
+                text = data[start:at].decode()
+                row[field] = text if convert is None else convert(text)
             continue
-        if kind == _UNCHANGED:
-            unchanged.append(index)
-        values.append(None)
+        if field is not None:
+            row[field] = None
+            if data[at] == _UNCHANGED:
+                unchanged.append(field)
         at += 1
-    return values, at
+    return row, at
 
 
 def _read_name(data: bytes, at: int) -> tuple[str, int]:

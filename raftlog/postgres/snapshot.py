@@ -26,12 +26,12 @@ from .copy_stream import WAIT_S, CopyStream
 from .events import Moment, TableEvents
 from .losses import Loss
 from .options import CaptureOptions
-from .pgoutput import Lsn, Values
+from .pgoutput import Lsn
 from .progress import Progress
 from .state import TableState
 from .tables import FollowedTables
 from .topics import ensure_event_topic, topic_problem
-from .values import parse_copy_line
+from .values import Values, parse_copy_line
 from .writer import Writer
 
 # The changes of all tables wait during a step, and the database keeps old rows for it.

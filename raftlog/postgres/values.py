@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from .options import Format
-from .pgoutput import Values
+from .pgoutput import Convert
 
-Convert: TypeAlias = Callable[[str], Any]
+Values: TypeAlias = list[str | None]  # The text of each column, or None for NULL.
 
 # Debezium's stand-in for a large value that an UPDATE has not changed, and has not sent.
 PLACEHOLDER: Final = "__debezium_unavailable_value"

@@ -32,10 +32,11 @@ if TYPE_CHECKING:
 # After a capture is killed, consumers wait this long, unless it starts again.
 TRANSACTION_S_MAX: Final = 60
 ABORT_S_MAX: Final = 1.0
+REQUEST_BYTES_MAX: Final = 1_000_000  # This is librdkafka's `batch.size`.
 SETTINGS: Final = {
     "transaction.timeout.ms": TRANSACTION_S_MAX * 1000,
     "compression.type": "lz4",
-    "linger.ms": 20,  # Each commit flushes, so no record waits this long.
+    "linger.ms": 100,  # Each commit flushes, so no record waits this long.
     "message.max.bytes": 1_000_000_000,  # The topic decides what is too large.
     "queue.buffering.max.kbytes": 8 * QUEUE_KIB_MAX,
     "queue.buffering.max.messages": 0,
@@ -88,7 +89,7 @@ class Writer:
         count = sum(map(len, self.batch.records.values()))
         with self._kafka_errors():
             self._producer.begin_transaction()
-            for key, offset in self._send_batch().items():
+            for key, offset in self._send_batch(count).items():
                 self._note_end(key, offset)
             records = self.state.records()
             for name, value in records.items():
@@ -100,23 +101,41 @@ class Writer:
         self.batch.clear()
         return count
 
-    def _send_batch(self) -> dict[TopicPartition, Offset]:
+    def _send_batch(self, record_count: int) -> dict[TopicPartition, Offset]:
         """Return the offset of the last record in each partition."""
         offsets: dict[TopicPartition, Offset] = {}
+        on_delivery = partial(_note_offset, self._refusals, offsets)
         produce: Any = self._producer.produce
+        per_request = REQUEST_BYTES_MAX * record_count // (self.batch.size_bytes + 1) + 1
         for (topic, partition), records in self.batch.records.items():
             self._look_up(topic)
-            for key, value, headers in records[:-1]:
-                produce(topic, value, key, partition, headers=headers)
+            self._send_records(topic, partition, records[:-1], per_request)
             key, value, headers = records[-1]
-            on_delivery = partial(_note_offset, self._refusals, offsets)
             produce(topic, value, key, partition, headers=headers, on_delivery=on_delivery)
+        self._flush()
+        return offsets
+
+    def _send_records(
+        self, topic: TopicName, partition: int, records: list[Record], per_request: int
+    ) -> None:
+        """Queue about one request at a time.
+
+        librdkafka has one request of a partition in flight. It spins while a second one is full.
+        """
+        produce: Any = self._producer.produce
+        for start in range(0, len(records), per_request):
+            if start:
+                self._flush()
+            for key, value, headers in records[start : start + per_request]:
+                # With the headers as a keyword, this call takes a third longer.
+                produce(topic, value, key, partition, None, None, 0, headers)
+
+    def _flush(self) -> None:
         started_s = time.monotonic()
         while self._producer.flush(STEP_S):
             self._on_wait(time.monotonic() - started_s)
         if self._refusals:
             raise self._explained(*self._refusals[0])
-        return offsets
 
     def _note_end(self, key: TopicPartition, offset: Offset) -> None:
         state = self.state
