@@ -96,6 +96,9 @@ class ChangeParser:
         self._declared: Mapping[str, str] = {}
         self._takes_whole = True
         self._plan = lru_cache(PLANS_KEPT_MAX)(self._make_plan)
+        # The header, schema and fields of the last typed envelope, and the plan for these.
+        self._last_shape: object = None
+        self._last_plan = Plan(Form(), (), ())
 
     def use(self, declared: Mapping[str, str], *, has_fields: bool) -> None:
         """Set the declared kinds. If the table `has_fields`, a value without fields is bad."""
@@ -103,6 +106,7 @@ class ChangeParser:
         if declared != self._declared:
             self._declared = declared
             self._plan.cache_clear()
+            self._last_shape = None
 
     def parse(self, raw: pa.RecordBatch) -> list[Change]:
         """Return one change for each record of a Scanner. Raises ClientError."""
@@ -224,34 +228,33 @@ class ChangeParser:
         else:
             self._take_plain(change, value, schema.root)
 
-    def _read_json(self, change: Change, data: Any, header: bytes | None) -> None:
+    def _read_json(self, change: Change, data: bytes, header: bytes | None) -> None:
         schema = None
-        if header is None and data.find(b'"payload"') >= 0:
-            with suppress(ValueError):
-                embedded = EMBEDDED.decode(data)
-                text = bytes(embedded.schema)
-                is_typed = text.startswith(b"{") and b'"type"' in text
-                if (is_typed or text == b"null") and bytes(embedded.payload) == b"null":
-                    change.op = TOMBSTONE
-                    return
-                if is_typed:
-                    schema = text
-                    data = bytes(embedded.payload)
-        if header is not None or data.find(b'"op"') >= 0:
-            try:
-                envelope = ENVELOPES.decode(data)
-            except ValueError:
-                if header is not None:
-                    raise
-            else:
-                # A plain value may also have `op` and `source`. A real truncation has no row's key.
-                is_truncation = envelope.op == TRUNCATE and change.key in TRUNCATION_KEYS
-                if is_truncation or envelope.after or envelope.before:
-                    self._take_envelope(change, envelope, header, schema)
-                    return
-                if envelope.op == DELETE and data.find(b'"before"') >= 0:
-                    change.op = DELETE
-                    return
+        if header is not None:
+            envelope: Envelope | None = ENVELOPES.decode(data)
+        else:
+            schema, payload = _split_embedded(data)
+            if payload is None:
+                change.op = TOMBSTONE
+                return
+            data = payload
+            envelope = _envelope_in(data)
+
+        # A plain value may also have `op` and `source`. A real truncation has no row's key.
+        if envelope is None:
+            self._read_plain(change, data, schema)
+        elif (
+            envelope.after
+            or envelope.before
+            or (envelope.op == TRUNCATE and change.key in TRUNCATION_KEYS)
+        ):
+            self._take_envelope(change, envelope, header, schema)
+        elif envelope.op == DELETE and b'"before"' in data:
+            change.op = DELETE
+        else:
+            self._read_plain(change, data, schema)
+
+    def _read_plain(self, change: Change, data: bytes, schema: bytes | None) -> None:
         try:
             row = ANY_JSON.decode(data)
         except ValueError:
@@ -275,11 +278,21 @@ class ChangeParser:
             if op != DELETE:
                 raise Mismatch("the envelope has no row in `after`")
             row = {}
-        is_typed = header is not None or schema is not None
-        plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
-        if op != "r" and (plan is None or plan.suspects or PLACEHOLDER in row.values()):
+        if header is None and schema is None:
+            if op != "r":
+                _take_placeholders(change, row, None)
+            _take_row(change, row, self._guessed_plan(row, True))
+            return
+
+        # Comparing with the previous record takes a third of the time of a lookup in the cache.
+        shape = (header, schema, (*row,))
+        if shape != self._last_shape:
+            self._last_plan = self._plan(header, schema, True, (*row,), ())
+            self._last_shape = shape
+        plan = self._last_plan
+        if op != "r" and (plan.suspects or PLACEHOLDER in row.values()):
             _take_placeholders(change, row, plan)
-        _take_row(change, row, plan or self._guessed_plan(row, True))
+        _take_row(change, row, plan)
 
     def _take_plain(self, change: Change, row: dict[str, Any], schema: Any) -> None:
         plan = None if schema is None else self._plan(None, schema, False, (*row,), ())
@@ -299,16 +312,11 @@ class ChangeParser:
     ) -> Plan:
         """Return the plan for rows with these fields. `classes` are those of untyped values."""
         if header is not None:
-            named = msgspec.json.decode(header, type=dict[str, Any])
-            encodings = {name: Encoding(known(kind)) for name, kind in named.items()}
+            encodings = _encodings_in_header(header)
         elif schema is not None:
             encodings = _encodings_in(schema, is_envelope=is_envelope)
         else:
-            encodings = {
-                name: Encoding(GUESSED.get(each, JSONB))
-                for name, each in zip(names, classes, strict=True)
-                if each is not type(None)
-            }
+            encodings = _guessed_encodings(names, classes)
         guessed = set(encodings) if classes else set(names) - set(encodings)
         encodings |= {name: Encoding(TEXT) for name in guessed - set(encodings)}
 
@@ -349,6 +357,44 @@ def _take_row(change: Change, row: dict[str, Any], plan: Plan) -> None:
                 raise Mismatch(f"{name}: {problem}") from None
     change.row = row
     change.form = plan.form
+
+
+def _split_embedded(data: bytes) -> tuple[bytes | None, bytes | None]:
+    """Return the schema that Connect has embedded, if any, and the payload. None is a tombstone."""
+    if b'"payload"' not in data:
+        return None, data
+    try:
+        embedded = EMBEDDED.decode(data)
+    except ValueError:
+        return None, data
+    schema = bytes(embedded.schema)
+    payload = bytes(embedded.payload)
+    is_typed = schema.startswith(b"{") and b'"type"' in schema
+    if (is_typed or schema == b"null") and payload == b"null":
+        return None, None
+    return (schema, payload) if is_typed else (None, data)
+
+
+def _envelope_in(data: bytes) -> Envelope | None:
+    if b'"op"' not in data:
+        return None
+    try:
+        return ENVELOPES.decode(data)
+    except ValueError:
+        return None
+
+
+def _encodings_in_header(header: bytes) -> dict[str, Encoding]:
+    kinds = msgspec.json.decode(header, type=dict[str, Any])
+    return {name: Encoding(known(kind)) for name, kind in kinds.items()}
+
+
+def _guessed_encodings(names: tuple[str, ...], classes: tuple[type, ...]) -> dict[str, Encoding]:
+    return {
+        name: Encoding(GUESSED.get(each, JSONB))
+        for name, each in zip(names, classes, strict=True)
+        if each is not type(None)
+    }
 
 
 def _encodings_in(schema: Any, *, is_envelope: bool) -> dict[str, Encoding]:
