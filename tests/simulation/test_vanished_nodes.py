@@ -122,9 +122,7 @@ def test_a_node_that_pauses_for_a_second_stays(role: str, is_slow: bool) -> None
             if partition.leader_epoch
         ]
 
-    # With slow links and a new controller, about one seed in ten fences a broker for a moment. Its
-    # heartbeat has too little time left, so it closes its connection, which looks like a crash.
-    for seed in (0, 2):
+    for seed in SEEDS:
         virtual_time.run(main(seed))
 
 

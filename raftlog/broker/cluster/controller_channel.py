@@ -31,6 +31,9 @@ RETRY_PAUSE_MS_MAX: Final = 100
 CONNECT_TIMEOUT_MS: Final = 1000  # Then the next controller is tried.
 # For one attempt, so that a hanging controller does not use up a request's whole timeout.
 TRY_TIMEOUT_MS: Final = 10_000
+# An attempt that times out closes the connection, which the controller takes for a crash of this
+# broker. So a late retry still gets this much time, and may end after the request's deadline.
+TRY_TIMEOUT_MS_MIN: Final = 1000
 
 logger = logging.getLogger(__name__)
 
@@ -140,9 +143,8 @@ class ControllerChannel:
                 peer = await self._connected()
                 was_sent = is_sent
                 is_sent = True
-                answer = await peer.request(
-                    api_key, fields, version=version, timeout_ms=min(left_ms, TRY_TIMEOUT_MS)
-                )
+                try_ms = min(max(left_ms, TRY_TIMEOUT_MS_MIN), timeout_ms, TRY_TIMEOUT_MS)
+                answer = await peer.request(api_key, fields, version=version, timeout_ms=try_ms)
                 # Another cluster may use an address that is not in the settings. Try the next
                 # controller in that case, and do not return the error.
                 code = getattr(answer, "error_code", None)
