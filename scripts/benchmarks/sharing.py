@@ -22,6 +22,7 @@ from confluent_kafka import Producer, ShareConsumer
 from benchmarks.client import BATCH_BYTES, RECORD_BYTES, SAMPLE_TIMEOUT_S, admin_of
 from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, joined, timed, warm
 from benchmarks.measures import Measure
+from benchmarks.replication import SENT_AT
 from benchmarks.requests import Client
 from benchmarks.shared import shared_clusters
 from raftlog.admin.queries.configs import Resource, alter_configs, parse_changes
@@ -142,7 +143,7 @@ class Worker(threading.Thread):
 
     def __init__(self, servers: str, group: str, topic: str) -> None:
         super().__init__(daemon=True)
-        self.times_ms: list[float] = []  # From the producer's timestamp.
+        self.times_ms: list[float] = []  # From the send time in each value.
         self.is_over = False
         self._consumer = ShareConsumer(
             {
@@ -163,8 +164,10 @@ class Worker(threading.Thread):
             for message in messages:
                 self._consumer.acknowledge(message)
             self._consumer.commit_sync()
-            now_ms = time.time() * 1000
-            self.times_ms.extend(now_ms - message.timestamp()[1] for message in messages)
+            now_s = time.monotonic()
+            for message in messages:
+                (sent_s,) = SENT_AT.unpack_from(message.value())
+                self.times_ms.append(1000 * (now_s - sent_s))
         self._consumer.close()
 
 
@@ -182,9 +185,10 @@ def produce(
         }
     )
     producer.list_topics(topic, timeout=SAMPLE_TIMEOUT_S)
-    value = b"v" * RECORD_BYTES
     began_s = time.monotonic()
     for number in range(count):
+        # A record's own timestamp has whole milliseconds, which is more than a delivery takes.
+        value = SENT_AT.pack(time.monotonic()).ljust(RECORD_BYTES)
         producer.produce(topic, value, partition=number % partitions)
         while rate_per_s and (left_s := began_s + number / rate_per_s - time.monotonic()) > 0:
             producer.poll(left_s)  # Returns early when a record has arrived.
