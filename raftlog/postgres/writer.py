@@ -22,7 +22,7 @@ from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.sending.producers import QUEUE_KIB_MAX, has_topic
 from raftlog.records.sending.transaction_calls import STEP_S, finish, kafka_error_of
 
-from .events import Batch, Record
+from .events import BATCH_BYTES_MAX, Batch, Record
 from .state import LastRecord, state_partition
 from .topics import checksum_of, partition_problem, read_state
 
@@ -106,7 +106,9 @@ class Writer:
         offsets: dict[TopicPartition, Offset] = {}
         on_delivery = partial(_note_offset, self._refusals, offsets)
         produce: Any = self._producer.produce
-        per_request = REQUEST_BYTES_MAX * record_count // (self.batch.size_bytes + 1) + 1
+        # Only the last change can exceed the limit. A huge one must not shrink all other requests.
+        size_bytes = min(self.batch.size_bytes, BATCH_BYTES_MAX)
+        per_request = REQUEST_BYTES_MAX * record_count // (size_bytes + 1) + 1
         for (topic, partition), records in self.batch.records.items():
             self._look_up(topic)
             self._send_records(topic, partition, records[:-1], per_request)
@@ -132,7 +134,8 @@ class Writer:
 
     def _flush(self) -> None:
         started_s = time.monotonic()
-        while self._producer.flush(STEP_S):
+        # After a refusal, librdkafka may keep the later records until they time out.
+        while self._producer.flush(STEP_S) and not self._refusals:
             self._on_wait(time.monotonic() - started_s)
         if self._refusals:
             raise self._explained(*self._refusals[0])
@@ -215,8 +218,12 @@ def _last_record(record: Record, offset: Offset) -> LastRecord:
 def _note_refusal(
     refusals: list[tuple[TopicName, KafkaError]], error: KafkaError | None, message: Message
 ) -> None:
-    if error is not None:
-        refusals.append((str(message.topic()), error))
+    if error is None:
+        return
+    # A refusal purges the queue. Those records may be reported first, but they are not the cause.
+    if refusals and refusals[0][1].code() in (error._PURGE_QUEUE, error._PURGE_INFLIGHT):
+        refusals.clear()
+    refusals.append((str(message.topic()), error))
 
 
 def _note_offset(

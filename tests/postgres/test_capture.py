@@ -12,6 +12,7 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 from raftlog.client.session import Session
+from raftlog.postgres import writer
 from raftlog.records.sending.partitioners import java_partition
 from raftlog.registry.embedded import start_registry
 from tests.in_process import run_here
@@ -165,6 +166,21 @@ def test_a_row_of_several_megabytes(pipeline: Pipeline) -> None:
     pipeline.capture("orders", "--prefix", "roomy" + pipeline.database.name)
     (large, _) = read_messages(pipeline.servers, "roomy" + pipeline.topic("orders"))
     assert len(json.loads(large.value())["after"]["item"]) == 6_400_000
+
+
+def test_a_refused_row_does_not_wait_for_later_rows(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The later rows would otherwise time out, which also ends the wait.
+    monkeypatch.setitem(writer.SETTINGS, "transaction.timeout.ms", 900_000)
+    body = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 60000) n)"
+    pipeline.database.run(
+        ORDERS,
+        f"INSERT INTO orders VALUES (0, {body})",
+        "INSERT INTO orders SELECT n, 'small' FROM generate_series(1, 500) n",
+    )
+    output = pipeline.capture("orders", "--topic-config", "max.message.bytes=1000000", status=1)
+    assert "larger than max.message.bytes=1000000" in output
 
 
 def test_a_table_without_a_key(pipeline: Pipeline) -> None:
