@@ -361,7 +361,7 @@ def _take_row(change: Change, row: dict[str, Any], plan: Plan) -> None:
 
 def _split_embedded(data: bytes) -> tuple[bytes | None, bytes | None]:
     """Return the schema that Connect has embedded, if any, and the payload. None is a tombstone."""
-    if b'"payload"' not in data:
+    if data.find(b'"payload"') < 0:  # For bytes, `in` is slower.
         return None, data
     try:
         embedded = EMBEDDED.decode(data)
@@ -376,7 +376,7 @@ def _split_embedded(data: bytes) -> tuple[bytes | None, bytes | None]:
 
 
 def _envelope_in(data: bytes) -> Envelope | None:
-    if b'"op"' not in data:
+    if data.find(b'"op"') < 0:
         return None
     try:
         return ENVELOPES.decode(data)
