@@ -127,6 +127,19 @@ def test_a_node_that_pauses_for_a_second_stays(role: str, is_slow: bool) -> None
 
 
 @pytest.mark.long
+def test_frequent_heartbeats_on_slow_links_fence_no_broker() -> None:
+    async def main(seed: int) -> None:
+        cluster = await started(seed, broker_heartbeat_interval_ms="100")
+        cluster.network.quality = SLOW
+        await asyncio.sleep(8)
+        partitions = cluster.newest.topics["t"].partitions.values()
+        assert not any(partition.leader_epoch for partition in partitions)
+
+    for seed in SEEDS:
+        virtual_time.run(main(seed))
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("pause_s", [1, 3, 8], ids=["pause of 1 s", "pause of 3 s", "pause of 8 s"])
 def test_a_controller_that_pauses_reads_the_heartbeats_first(pause_s: float) -> None:
     """No other one can take over, and it must not blame the brokers for its own silence."""

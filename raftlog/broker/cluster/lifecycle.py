@@ -40,8 +40,9 @@ from raftlog.protocol.apis import ApiKey
 FENCED_PAUSE_MS: Final = 20
 # A shutdown waits this long for an active controller. Longer than an election takes.
 LEAVING_SILENCE_MS_MAX: Final = 2000
-# A heartbeat times out after at most this many intervals, because the controller may be gone.
+# A heartbeat times out after this many intervals, because the controller may be gone.
 HEARTBEATS_PER_TRY: Final = 3
+TRY_MS_MIN: Final = 1500  # A shorter interval does not make the links or the controller faster.
 CUT_OFF_HEARTBEATS: Final = 2  # One late response may be a short network problem.
 # The exponential backoff after a refused registration or heartbeat.
 RETRY_PAUSE_MS_MIN: Final = 50
@@ -454,7 +455,7 @@ class BrokerLifecycle:
         }
         session_share_ms = self._settings.broker_session_timeout_ms // 3
         intervals_ms = HEARTBEATS_PER_TRY * self._settings.broker_heartbeat_interval_ms
-        timeout_ms = max(min(session_share_ms, intervals_ms), 1)
+        timeout_ms = max(min(session_share_ms, max(intervals_ms, TRY_MS_MIN)), 1)
         answer = await self._channel.request(ApiKey.BROKER_HEARTBEAT, fields, timeout_ms=timeout_ms)
 
         code = ErrorCode(answer.error_code)
