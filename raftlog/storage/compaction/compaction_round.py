@@ -24,6 +24,7 @@ from msgspec import Struct
 
 from raftlog.core.log.compaction import CompactionFilter, Joining, KeyOffsets
 from raftlog.environment import Buffer, Clock, Files
+from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import at_once, in_slices
@@ -366,21 +367,22 @@ class CompactionRound:
         """
         self._check()  # The file may be gone, which is not a disk error.
         file = self._files.open(segment.path())
+        scan = Scan(0, segment.size_bytes, crc=True)
         try:
-            scan = Scan(0, segment.size_bytes, crc=True)
             async for found in chunks(lambda: file, scan):
                 await self._throttle.spend(sum(len(batch) for _, _, batch in found))
                 for item in found:
                     self._check()
                     yield item
                     await self._count_batch()
-            if scan.problem is not None:
-                self._check()
-                raise self._log.suspect(
-                    segment.base_offset, f"at byte {scan.position}, {scan.problem}"
-                )
+            problem = scan.problem
+        except StorageError as error:
+            problem = str(error)  # A bad block needs a repair. The directory can stay in use.
         finally:
             file.close()
+        if problem is not None:
+            self._check()
+            raise self._log.suspect(segment.base_offset, f"at byte {scan.position}, {problem}")
 
     async def _count_batch(self) -> None:
         self._batches_in_slice += 1

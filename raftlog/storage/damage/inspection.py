@@ -145,6 +145,9 @@ async def inspect(
 def _require_whole_file(reader: SegmentReader, expected: ExpectedSegment) -> None:
     if reader.is_missing:
         raise CorruptMessage("the file is missing")
+    # An unreadable block reads as zeros. If it had only zeros, the batches look intact.
+    if reader.read_error is not None:
+        raise CorruptMessage(reader.read_error)
     if reader.size_bytes < expected.size_bytes:
         raise CorruptMessage(f"the file was cut: it had {expected.size_bytes} bytes")
 

@@ -39,6 +39,7 @@ from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.repairs import Replacement, SegmentRepairs
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.segments import segment_reader
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
 
@@ -558,6 +559,32 @@ def test_a_damaged_segment_is_not_changed() -> None:
         clean(log, files)
     assert files.read(f"{DIRECTORY}/{0:020d}.log") == content
     assert not [name for name in names(files) if name.endswith((".cleaned", ".swap"))]
+
+
+def test_an_unreadable_block_of_zeros_is_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(segment_reader, "BLOCK_BYTES", 1)
+    files = MemoryFiles()
+    log = filled(files)
+    segment = log.segments.holding(0)
+    # The last byte is a record's count of headers.
+    assert files.read(segment.path())[-1] == 0
+    files._names[segment.path()].unreadable = range(segment.size_bytes - 1, segment.size_bytes)
+    with pytest.raises(RecordsDamaged, match="input/output error"):
+        run(log.require_intact(segment))
+
+
+def test_a_block_that_fails_during_a_round_is_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = MemoryFiles()
+    log = filled(files)
+    require_intact = Log.require_intact
+
+    async def fail_after_inspection(log: Log, segment: Any) -> None:
+        await require_intact(log, segment)
+        files._names[segment.path()].unreadable = range(1)
+
+    monkeypatch.setattr(Log, "require_intact", fail_after_inspection)
+    with pytest.raises(RecordsDamaged, match="input/output error"):
+        clean(log, files)
 
 
 def test_which_segments_a_round_takes() -> None:
