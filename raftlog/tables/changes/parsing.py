@@ -10,7 +10,8 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Annotated, Any, Final, Literal, NamedTuple
+from itertools import chain, repeat
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 import numpy as np
@@ -67,13 +68,24 @@ class Embedded(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     payload: Raw
 
 
-class Plan(NamedTuple):
+class Plan(msgspec.Struct, frozen=True):
     """The form of some rows, and the conversions that their fields need, in order."""
 
     form: Form
     conversions: tuple[tuple[str, Convert], ...]
     suspects: tuple[str, ...]  # The fields whose placeholder may be base64, a list or JSON.
 
+
+class _Records(NamedTuple):
+    """Each list has one item for each record."""
+
+    values: list[Any]
+    headers: list[bytes | None]  # The header of `raftlog capture`.
+    schema_headers: list[bytes | None]
+
+
+# The partitions, offsets, timestamps and keys of records: the first fields of their changes.
+Places: TypeAlias = tuple[list[Any], ...]
 
 # A fraction keeps its digits.
 ENVELOPES: Final = msgspec.json.Decoder(Envelope, float_hook=Raw)
@@ -96,9 +108,6 @@ class ChangeParser:
         self._declared: Mapping[str, str] = {}
         self._takes_whole = True
         self._plan = lru_cache(PLANS_KEPT_MAX)(self._make_plan)
-        # The header, schema and fields of the last typed envelope, and the plan for these.
-        self._last_shape: object = None
-        self._last_plan = Plan(Form(), (), ())
 
     def use(self, declared: Mapping[str, str], *, has_fields: bool) -> None:
         """Set the declared kinds. If the table `has_fields`, a value without fields is bad."""
@@ -106,21 +115,62 @@ class ChangeParser:
         if declared != self._declared:
             self._declared = declared
             self._plan.cache_clear()
-            self._last_shape = None
 
     def parse(self, raw: pa.RecordBatch) -> list[Change]:
         """Return one change for each record of a Scanner. Raises ClientError."""
         self._has_looked = False
-        numbers = (raw[name].to_numpy().tolist() for name in ("partition", "offset"))
+        numbers = [raw[name].to_numpy().tolist() for name in ("partition", "offset")]
         times_ms = raw["timestamp_ms"].to_numpy()
-        changes = list(map(Change, *numbers, times_ms.tolist(), self._keys(raw)))
-        for change, value, header, schema_header in zip(
-            changes,
+        places = (*numbers, times_ms.tolist(), self._keys(raw))
+        records = _Records(
             raw["value"].to_pylist(),
             _last_headers(raw, COLUMNS_HEADER),
             _last_headers(raw, header_of("value")),
-            strict=True,
-        ):
+        )
+        changes = None if raw["value"].null_count else self._read_alike(places, records)
+        if changes is None:
+            changes = self._read_each(places, records)
+
+        is_odd = (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
+        for index in np.flatnonzero(is_odd).tolist():
+            change = changes[index]
+            change.error = f"the timestamp {change.timestamp_ms} is not within the years 1 to 9999"
+            change.timestamp_ms = NO_TIME
+        return changes
+
+    def _read_alike(self, places: Places, records: _Records) -> list[Change] | None:
+        """Read JSON events of a capture that all write the same fields, or else return None.
+
+        Large backlogs are usually like this. The result equals that of `_read_each`, which takes
+        a third longer because of its calls for each record.
+        """
+        headers = set(records.headers)
+        if len(headers) != 1 or None in headers or self._declared:
+            return None
+        if set(records.schema_headers) != {None}:
+            return None
+        try:
+            envelopes = list(map(ENVELOPES.decode, records.values))
+            rows: list[Any] = [each.after for each in envelopes]
+            ops = [each.op for each in envelopes]
+            names = [*rows[0]]
+            is_alike = all(map(names.__eq__, map(list, rows)))
+            if not names or not is_alike or DELETE in ops or TRUNCATE in ops:
+                return None
+            plan = self._plan(headers.pop(), None, True, (*names,), ())
+        except UNREADABLE:
+            return None
+        times_us = [each.ts_us for each in envelopes]
+        changes = list(map(Change, *places, ops, rows, repeat(plan.form), repeat(()), times_us))
+        if plan.suspects or PLACEHOLDER in chain.from_iterable(map(dict.values, rows)):
+            for change in changes:
+                if change.op != "r":
+                    _take_placeholders(change, change.row, plan)
+        return changes
+
+    def _read_each(self, places: Places, records: _Records) -> list[Change]:
+        changes = list(map(Change, *places))
+        for change, value, header, schema_header in zip(changes, *records, strict=True):
             try:
                 if value is None:
                     change.op = TOMBSTONE
@@ -132,12 +182,6 @@ class ChangeParser:
                 change.error = f"the value {problem}"
             except UNREADABLE as problem:
                 change.error = f"the value can't be read: {problem}"
-
-        is_odd = (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
-        for index in np.flatnonzero(is_odd).tolist():
-            change = changes[index]
-            change.error = f"the timestamp {change.timestamp_ms} is not within the years 1 to 9999"
-            change.timestamp_ms = NO_TIME
         return changes
 
     def _keys(self, raw: pa.RecordBatch) -> list[str | None]:
@@ -278,21 +322,11 @@ class ChangeParser:
             if op != DELETE:
                 raise Mismatch("the envelope has no row in `after`")
             row = {}
-        if header is None and schema is None:
-            if op != "r":
-                _take_placeholders(change, row, None)
-            _take_row(change, row, self._guessed_plan(row, True))
-            return
-
-        # Comparing with the previous record takes a third of the time of a lookup in the cache.
-        shape = (header, schema, (*row,))
-        if shape != self._last_shape:
-            self._last_plan = self._plan(header, schema, True, (*row,), ())
-            self._last_shape = shape
-        plan = self._last_plan
-        if op != "r" and (plan.suspects or PLACEHOLDER in row.values()):
+        is_typed = header is not None or schema is not None
+        plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
+        if op != "r" and (plan is None or plan.suspects or PLACEHOLDER in row.values()):
             _take_placeholders(change, row, plan)
-        _take_row(change, row, plan)
+        _take_row(change, row, plan or self._guessed_plan(row, True))
 
     def _take_plain(self, change: Change, row: dict[str, Any], schema: Any) -> None:
         plan = None if schema is None else self._plan(None, schema, False, (*row,), ())

@@ -27,6 +27,8 @@ ISO_YEAR: Final = re.compile(r"([+-][0-9]{4,9}|0000)(-.*)")
 # PostgreSQL would also take words such as `now`, and dates in other orders.
 MOMENT: Final = r"^([+-]?[0-9]{4,9}-[0-9]{2}-[0-9]{2}|-?infinity$)"
 ZONED: Final = r"(:[0-9.]+ ?([Zz]|[+-][0-9:]+)|infinity)$"
+# A time in this form passes all checks for `timestamp with time zone`. One check is faster.
+USUAL: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,6})?Z$"
 TIME_DIGITS_MAX: Final = 6
 
 
@@ -78,8 +80,9 @@ def _strings(values: list[Any]) -> pa.Array:
     if classes == {Raw}:
         return pa.array([each if each is None else bytes(each) for each in values], pa.string())
     if classes in ({int}, {bool}):
+        kind = pa.int64() if int in classes else pa.bool_()
         try:
-            return pa.array(values).cast(pa.string())
+            return pa.array(values, kind).cast(pa.string())
         except OverflowError:
             pass
     return pa.array([each if each is None else text_of(each) for each in values], pa.string())
@@ -115,6 +118,8 @@ def quoted_item(text: str | None) -> str:
 def _check_exact(texts: pa.Array, actual: str) -> None:
     """Raise Unfit for a text that PostgreSQL would round, cut or guess without an error."""
     base, sizes, _ = kinds.parts_of(actual)
+    if actual == kinds.TIMESTAMPTZ and not pc.match_substring_regex(texts, USUAL).false_count:
+        return
     if base in MOMENTS and pc.match_substring_regex(texts, MOMENT).false_count:
         raise Unfit("it is not a date or time in ISO 8601")
     if base == kinds.TIMESTAMPTZ and pc.match_substring_regex(texts, ZONED).false_count:
