@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from typing import Final
 
 from clusters.local_cluster import LocalCluster, running_cluster, wait_until
@@ -199,14 +200,16 @@ def idle_partitions(runs: int, kinds: Kinds) -> Comparison:
     what = "one small record a request, 1 connection"
     names = [f"idle-{number}" for number in range(IDLE_PARTITIONS // IDLE_PARTITIONS_PER_TOPIC)]
     with ExitStack() as stack:
-        clusters = [stack.enter_context(running_cluster(3, kind)) for kind in kinds]
+        # Each kind has two clusters that are measured alternately, because machines drift.
+        clusters = [stack.enter_context(running_cluster(3, kind)) for kind in (*kinds, *kinds)]
         for cluster in clusters:
             first_write(cluster, TOPIC, acks=-1)
-        alone = small_writes(runs, clusters, TOPIC, f"{what}, no other partitions")
-        for cluster in clusters:
+        for cluster in clusters[len(kinds) :]:
             create_topics(cluster, names, partitions=IDLE_PARTITIONS_PER_TOPIC)
-        what += f", beside {IDLE_PARTITIONS:,} idle partitions"
-        return joined(alone, small_writes(runs, clusters, TOPIC, what))
+        rows = small_writes(runs, clusters, TOPIC, f"{what}, no other partitions")
+    beside = f"{what}, beside {IDLE_PARTITIONS:,} idle partitions, 3 replicas"
+    crowded = [[replace(rate, what=beside), cost] for rate, cost in rows[len(kinds) :]]
+    return joined(rows[: len(kinds)], crowded)
 
 
 def create_topics(cluster: LocalCluster, names: Sequence[str], *, partitions: int) -> None:
