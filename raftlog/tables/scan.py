@@ -95,7 +95,12 @@ class Scanner:
             known[batches.leader_epoch] = range(start, batches.end_offset)
 
     def chunks(
-        self, offsets: Offsets, *, rows_max: int = ROWS_MAX, part_bytes: int | None = None
+        self,
+        offsets: Offsets,
+        *,
+        rows_max: int = ROWS_MAX,
+        bytes_max: int = BYTES_MAX,
+        part_bytes: int | None = None,
     ) -> Generator[Chunk]:
         """Yield the records at these offsets, in the order of each partition.
 
@@ -130,7 +135,7 @@ class Scanner:
                     ends[part.partition] = part.offset + 1
                     rows += 1
                     size_bytes += len(part.key or b"") + len(part.value or b"")
-                if rows >= rows_max or size_bytes >= BYTES_MAX:
+                if rows >= rows_max or size_bytes >= bytes_max:
                     yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
                     parts = []
                     ends = {}

@@ -49,6 +49,8 @@ FIELD_BYTES: Final = 80
 
 class ChangeSink(Sink, ABC):
     NAMING: ClassVar[Naming] = Naming()
+    # A chunk is copied several times. With twice this size, page faults cost 5 % of the CPU time.
+    CHUNK_BYTES_MAX = 4 * 2**20
 
     def __init__(
         self,

@@ -45,7 +45,7 @@ ROW_STATES: Final = ("22", "23", "44", "54", "P0")
 # The input functions of some types, such as tsvector, report a syntax error.
 SYNTAX_ERROR: Final = "42601"
 STAGE: Final = "pg_temp.raftlog_stage"
-COPY_ROWS: Final = 4096
+COPY_ROWS: Final = 16_384
 OWN_COLUMNS: Final = {
     PARTITION: "integer",
     OFFSET: "bigint",

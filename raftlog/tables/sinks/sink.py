@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, ClassVar, Final, NoReturn
 
 import numpy as np
 import pyarrow as pa
@@ -45,7 +45,7 @@ from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..declared import Wanted
 from ..sampling import sample_of
-from ..scan import Offsets, Scanner, count_of
+from ..scan import BYTES_MAX, Offsets, Scanner, count_of
 from . import INTERVAL_S_DEFAULT
 from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
 from .column_choice import ColumnChoice
@@ -193,6 +193,8 @@ class _ScanEvents(Events):
 
 class Sink:
     """Copies one topic into one table. Call `run` once."""
+
+    CHUNK_BYTES_MAX: ClassVar[int] = BYTES_MAX
 
     def __init__(
         self,
@@ -413,9 +415,10 @@ class Sink:
         chunks or the offsets were rewound.
         """
         rows_max, part_bytes = self._chunk_limits
-        with closing(
-            scanner.chunks(self._unread(), rows_max=rows_max, part_bytes=part_bytes)
-        ) as chunks:
+        chunks = scanner.chunks(
+            self._unread(), rows_max=rows_max, bytes_max=self.CHUNK_BYTES_MAX, part_bytes=part_bytes
+        )
+        with closing(chunks):
             for raw, covered in chunks:
                 if self._rewind_if_truncated(self._truncations.before_new_epochs(scanner, covered)):
                     return False
