@@ -99,7 +99,13 @@ async def assess(
         if segment_end > stable_offset:
             break
         if config.min_compaction_lag_ms > 0 or config.max_compaction_lag_ms < INT64_MAX:
-            await segment.load_ages()
+            try:
+                await segment.load_ages()
+            except StorageError as error:
+                # A bad block needs a repair. The directory can stay in use.
+                if changes == log.segments.changes:
+                    log.suspect(segment.base_offset, str(error))
+                break
             # The files may be gone, which is not a disk error.
             if changes != log.segments.changes:
                 break

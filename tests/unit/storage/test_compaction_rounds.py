@@ -587,6 +587,16 @@ def test_a_block_that_fails_during_a_round_is_damage(monkeypatch: pytest.MonkeyP
         clean(log, files)
 
 
+def test_a_block_that_fails_while_a_round_is_planned_is_damage() -> None:
+    files = MemoryFiles()
+    log = filled(files, max_compaction_lag_ms=1000)
+    segment = log.segments.holding(0)
+    segment.first_timestamp_ms = None  # As after a restart.
+    files._names[segment.path()].unreadable = range(1)
+    run(assess(log, cleaned_offset=0, stable_offset=log.log_end_offset, now_ms=T0))
+    assert log.damage.covers(log.offsets_of(segment))
+
+
 def test_which_segments_a_round_takes() -> None:
     files = MemoryFiles()
     clock = ManualClock()
