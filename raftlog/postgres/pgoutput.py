@@ -29,7 +29,7 @@ EPOCH_US: Final = 946_684_800_000_000  # PostgreSQL counts time from the year 20
 _NEW_ROW, _WHOLE_OLD_ROW, _TEXT, _UNCHANGED = b"NOtu"
 _read_size: Final = struct.Struct(">I").unpack_from
 _read_value_size: Final = struct.Struct(">xI").unpack_from
-# Returns the LSN of a change, and the OID of its table. For a TRUNCATE, it counts the tables.
+# Returns the LSN of a change, and the OID of its table or, for a TRUNCATE, the number of tables.
 parse_head: Final = struct.Struct(">xQ17xI").unpack_from
 
 

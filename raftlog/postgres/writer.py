@@ -106,30 +106,32 @@ class Writer:
         offsets: dict[TopicPartition, Offset] = {}
         on_delivery = partial(_note_offset, self._refusals, offsets)
         produce: Any = self._producer.produce
-        # Only the last change can exceed the limit. A huge one must not shrink all other requests.
-        size_bytes = min(self.batch.size_bytes, BATCH_BYTES_MAX)
-        per_request = REQUEST_BYTES_MAX * record_count // (size_bytes + 1) + 1
+        # The estimate uses the average size of a record. Only the last change can exceed the
+        # batch's limit, and a huge one must not shrink all other requests.
+        average_bytes = min(self.batch.size_bytes, BATCH_BYTES_MAX) // max(record_count, 1)
+        records_per_request = max(REQUEST_BYTES_MAX // max(average_bytes, 1), 1)
         for (topic, partition), records in self.batch.records.items():
             self._look_up(topic)
-            self._send_records(topic, partition, records[:-1], per_request)
+            self._send_records(topic, partition, records[:-1], records_per_request)
             key, value, headers = records[-1]
             produce(topic, value, key, partition, headers=headers, on_delivery=on_delivery)
         self._flush()
         return offsets
 
     def _send_records(
-        self, topic: TopicName, partition: int, records: list[Record], per_request: int
+        self, topic: TopicName, partition: int, records: list[Record], records_per_request: int
     ) -> None:
         """Queue about one request at a time.
 
-        librdkafka has one request of a partition in flight. It spins while a second one is full.
+        librdkafka sends one request of a partition at a time. It busy-waits if the next is full.
         """
         produce: Any = self._producer.produce
-        for start in range(0, len(records), per_request):
+        for start in range(0, len(records), records_per_request):
             if start:
                 self._flush()
-            for key, value, headers in records[start : start + per_request]:
-                # With the headers as a keyword, this call takes a third longer.
+            for key, value, headers in records[start : start + records_per_request]:
+                # With `headers` as a keyword, this call takes a third longer. So it passes the
+                # defaults of `callback`, `on_delivery` and `timestamp`.
                 produce(topic, value, key, partition, None, None, 0, headers)
 
     def _flush(self) -> None:

@@ -40,9 +40,10 @@ from raftlog.protocol.apis import ApiKey
 FENCED_PAUSE_MS: Final = 20
 # A shutdown waits this long for an active controller. Longer than an election takes.
 LEAVING_SILENCE_MS_MAX: Final = 2000
-# A heartbeat times out after this many intervals, because the controller may be gone.
+# A heartbeat times out after this many intervals, because the controller may be gone. It never
+# gets more than a third of the session.
 HEARTBEATS_PER_TRY: Final = 3
-TRY_MS_MIN: Final = 1500  # A shorter interval does not make the links or the controller faster.
+HEARTBEAT_TIMEOUT_MS_MIN: Final = 1500  # A short interval does not make the links faster.
 CUT_OFF_HEARTBEATS: Final = 2  # One late response may be a short network problem.
 # The exponential backoff after a refused registration or heartbeat.
 RETRY_PAUSE_MS_MIN: Final = 50
@@ -455,7 +456,8 @@ class BrokerLifecycle:
         }
         session_share_ms = self._settings.broker_session_timeout_ms // 3
         intervals_ms = HEARTBEATS_PER_TRY * self._settings.broker_heartbeat_interval_ms
-        timeout_ms = max(min(session_share_ms, max(intervals_ms, TRY_MS_MIN)), 1)
+        wanted_ms = max(intervals_ms, HEARTBEAT_TIMEOUT_MS_MIN)
+        timeout_ms = max(min(session_share_ms, wanted_ms), 1)
         answer = await self._channel.request(ApiKey.BROKER_HEARTBEAT, fields, timeout_ms=timeout_ms)
 
         code = ErrorCode(answer.error_code)

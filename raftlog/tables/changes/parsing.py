@@ -160,6 +160,7 @@ class ChangeParser:
             plan = self._plan(headers.pop(), None, True, (*names,), ())
         except UNREADABLE:
             return None
+        assert not plan.conversions  # With this header, only a declared kind needs one.
         times_us = [each.ts_us for each in envelopes]
         changes = list(map(Change, *places, ops, rows, repeat(plan.form), repeat(()), times_us))
         if plan.suspects or PLACEHOLDER in chain.from_iterable(map(dict.values, rows)):
