@@ -267,7 +267,7 @@ class _Walk:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
         rest = range(self.next_offset, expected.end_offset)
         reach = expected.base_offset + RELATIVE_OFFSET_MAX
-        if expected.is_closed and rest and any(each.stop == reach for each in self.result.missing):
+        if expected.is_closed and rest and any(each.stop >= reach for each in self.result.missing):
             # The placeholder could reach no further. A new segment here might split a batch.
             self._note_missing(rest)
             self.result.ends_early = True

@@ -60,9 +60,10 @@ class SegmentWriter:
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
         """Append placeholders for `offsets`, up to the last offset that fits into the index."""
-        offsets = range(
-            offsets.start, min(offsets.stop, self.segment.base_offset + RELATIVE_OFFSET_MAX)
-        )
+        # The placeholder must reach as far as a batch can. Otherwise the next segment could begin
+        # inside that batch. One batch has at most RELATIVE_OFFSET_MAX offsets.
+        reach = min(self.segment.base_offset + 1, offsets.start) + RELATIVE_OFFSET_MAX
+        offsets = range(offsets.start, min(offsets.stop, reach))
         if not offsets:
             return
         for batch in placeholders(kind, offsets, self._epochs, timestamp_ms=self._timestamp_ms):

@@ -217,7 +217,7 @@ class SegmentRepairs:
                 found = piece
                 if isinstance(piece, Salvaged) and is_missing(piece.header):
                     found = range(piece.header.base_offset, piece.header.end_offset)
-                if isinstance(found, range) and found.stop == limit < expected.end_offset:
+                if isinstance(found, range) and limit <= found.stop < expected.end_offset:
                     # The index ends here, perhaps inside a missing batch. So these offsets are
                     # requested together with the following ones.
                     following = await anext(pieces)

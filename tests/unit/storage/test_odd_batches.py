@@ -8,6 +8,7 @@ import pytest
 from storage_helpers import T0, append, batch, new_log, open_log, read_all, run
 
 from raftlog.core.log.compaction import CompactionFilter, KeyOffsets
+from raftlog.core.log.placeholders import Placeholder
 from raftlog.errors import InvalidRecord
 from raftlog.protocol.batches import (
     HEADER_BYTES,
@@ -20,6 +21,7 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.compression import Compression
 from raftlog.slices import at_once
+from raftlog.storage.damage.rewriting import SegmentWriter
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -108,3 +110,12 @@ def test_compaction_keeps_the_tombstones_after_a_batch_that_is_too_large() -> No
         ]
     assert batches[0] == large
     assert [record.value for record in decode_records(batches[1])] == [None]
+
+
+def test_a_placeholder_reaches_as_far_as_a_batch() -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    writer = SegmentWriter(log.segments.begin_cleaned(0), files, log.epochs, timestamp_ms=0)
+    writer.append_placeholder(Placeholder.COMPACTED, range(2**31 - 4))
+    writer.append_placeholder(Placeholder.MISSING, range(2**31 - 4, 2**31 + 9))
+    assert writer.missing == [range(2**31 - 4, 2**31)]
