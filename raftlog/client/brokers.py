@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -378,14 +378,15 @@ class Brokers:
         *,
         leaders: Leaders | None = None,
         retry_s: float | None = None,
+        retried_codes: Collection[int] = RETRIABLE_CODES,
     ) -> dict[TopicPartition, T | ClientError]:
         """Ask the leader of each partition, and return each partition's result or error.
 
         `ask` sends one request to one node, about the partitions that it leads. Pass `leaders` if
         they were just looked up, to save a Metadata request.
 
-        A partition whose leader is changing is retried for up to `self.retry_s`. The argument
-        `retry_s` can shorten that time.
+        A partition is retried for up to `self.retry_s` if its leader is unreachable, or answers
+        with one of `retried_codes`. The argument `retry_s` can shorten that time.
         """
         limit_s = self.retry_s if retry_s is None else min(retry_s, self.retry_s)
         deadline_s = time.monotonic() + limit_s
@@ -395,7 +396,7 @@ class Brokers:
             leaders = leaders or self.leaders({partition.topic for partition in pending})
             outcomes.update(self._ask_leaders_once(pending, ask, leaders))
             leaders = None  # They may change before the next attempt.
-            pending = [partition for partition in pending if is_retriable(outcomes[partition])]
+            pending = [key for key in pending if is_retriable(outcomes[key], retried_codes)]
             if pending and time.monotonic() + RETRY_PAUSE_S >= deadline_s:
                 break
             if pending:
@@ -467,8 +468,8 @@ class Brokers:
             client.close()
 
 
-def is_retriable(outcome: object) -> bool:
+def is_retriable(outcome: object, codes: Collection[int] = RETRIABLE_CODES) -> bool:
     """True for an error that may go away by itself."""
     return isinstance(outcome, Unreachable) or (
-        isinstance(outcome, Refused) and outcome.code in RETRIABLE_CODES
+        isinstance(outcome, Refused) and outcome.code in codes
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from raftlog.client.brokers import Brokers, Leaders
+from raftlog.client.brokers import RETRIABLE_CODES, Brokers, Leaders
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.lookups import EARLIEST as EARLIEST
 from raftlog.client.lookups import LATEST as LATEST
@@ -37,6 +37,9 @@ VERSION_MIN: Final[Mapping[int, int]] = {
 # Longer than an election. Offsets that are still unknown are shown as unknown.
 VIEW_RETRY_S: Final = 1.0
 CONSUMER: Final = -1  # The replica id of a client that is not a broker.
+# When Kafka searches the archive for several partitions, it may report a timeout at once for a
+# search that has just succeeded.
+LOOKUP_RETRIED_CODES: Final = RETRIABLE_CODES | {Code.REQUEST_TIMED_OUT}
 
 
 class OffsetAt(NamedTuple):
@@ -103,7 +106,9 @@ def list_offsets(
             for key, item in partitions_in(answer.topics)
         }
 
-    return brokers.ask_leaders(times, ask, leaders=leaders, retry_s=retry_s)
+    return brokers.ask_leaders(
+        times, ask, leaders=leaders, retry_s=retry_s, retried_codes=LOOKUP_RETRIED_CODES
+    )
 
 
 class EpochEnd(NamedTuple):

@@ -17,6 +17,7 @@ from raftlog.admin.queries.topics import describe_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.messages import Fields, decode_request, encode_response, parse_request_header
 
@@ -182,6 +183,19 @@ def test_permanent_errors_are_returned_at_once_and_others_after_the_time_out() -
         "gone-0": "no such partition",
     }
     assert nodes[0].asked.count(LIST_OFFSETS) == 1
+
+
+def test_a_lookup_of_offsets_is_repeated_after_an_early_timeout() -> None:
+    nodes: list[FakeBroker] = []
+    codes = iter([Code.REQUEST_TIMED_OUT])
+
+    def answer(key: int, request: Any) -> Mapping[str, Any]:
+        if key == METADATA:
+            return metadata_of(nodes, {0: 1})
+        return offsets_of(request, error_code=next(codes, 0))
+
+    with played(answer, nodes=nodes) as brokers:
+        assert list_offsets(brokers, {FIRST: 5}) == {FIRST: OffsetAt(10, 5)}
 
 
 def test_a_broken_connection_is_opened_again() -> None:
