@@ -8,11 +8,13 @@ from collections.abc import Iterator
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
 
+from raftlog import Admin
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 
 from .captures import Pipeline
 from .databases import Database
+from .targets import Target
 
 NUMBERS = itertools.count()
 
@@ -65,3 +67,14 @@ def pipeline(database: Database, cluster: Cluster, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr("raftlog.postgres.stream.STATUS_INTERVAL_S", 0.1)
     monkeypatch.setattr("raftlog.postgres.start.SECOND_LOOK_AFTER_S", 0)
     return Pipeline(database, cluster.bootstrap_servers)
+
+
+@pytest.fixture
+def target(
+    cluster: Cluster, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Target]:
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+    with Admin(cluster.bootstrap_servers) as admin:
+        found = Target(admin, database)
+        cluster.create_topic(found.topic)
+        yield found

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
 from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import Admin, Record
+from raftlog import Record
 from raftlog.tables.client import TableClient
 from raftlog.tables.sinks import postgres_sink, postgres_store
 from raftlog.tables.sinks.postgres_sink import PostgresSink
@@ -25,34 +24,9 @@ from tests.in_process import run_here
 from tests.tables.envelopes import change, tombstone
 
 from .databases import Database
+from .targets import Target
 
 long = pytest.mark.long
-
-
-class Target:
-    """A topic, and the table `orders` that it is copied to."""
-
-    def __init__(self, admin: Admin, database: Database) -> None:
-        self.admin = admin
-        self.database = database
-        self.topic = f"{database.name}.orders"
-
-    def sink(self, *records: Record | str, options: str = "", status: int = 0) -> str:
-        if records:
-            self.admin.produce(self.topic, records)
-        where = ("--postgres", self.database.url, "--until-end")
-        return run_here("sink", self.topic, *where, *options.split(), status=status)[1]
-
-
-@pytest.fixture
-def target(
-    cluster: Cluster, database: Database, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Target]:
-    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
-    with Admin(cluster.bootstrap_servers) as admin:
-        found = Target(admin, database)
-        cluster.create_topic(found.topic)
-        yield found
 
 
 def test_each_record_is_appended_once(target: Target, database: Database) -> None:

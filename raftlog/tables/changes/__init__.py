@@ -4,6 +4,7 @@ Start with change.py, and then read parsing.py.
 
 change.py      one change, and the net effect of many
 parsing.py     turns records into changes
+whole_rows.py  reads records that all write a whole row as columns, which is faster
 encodings.py   the types and values of Debezium, Kafka Connect and Avro
 kinds.py       the names of types, and the common type of two types
 layout.py      the columns of a table, and how they grow

@@ -103,6 +103,13 @@ class ChangeLayout(NamedTuple):
                 change.error = change.error or problems.get(change.form)
         return layout
 
+    def fits(self, form: Form, naming: Naming) -> bool:
+        """True if rows of this form need no other layout."""
+        try:
+            return self._with_form(form, naming) == self
+        except Mismatch:
+            return False
+
     def _with_form(self, form: Form, naming: Naming) -> ChangeLayout:
         columns = {column.field: column for column in self.columns}
         for field, kind in form.kinds.items():

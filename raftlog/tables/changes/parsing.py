@@ -10,8 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain, repeat
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal
 
 import msgspec
 import numpy as np
@@ -46,6 +45,7 @@ from .encodings import (
     text_of,
 )
 from .kinds import JSONB, TEXT, known
+from .whole_rows import EventTime, WholeRows, whole_rows
 
 PLANS_KEPT_MAX: Final = 1000
 HEX_PREFIX: Final = "\\x"
@@ -58,7 +58,7 @@ class Envelope(msgspec.Struct, gc=False):
     source: Raw
     before: dict[str, Any] | None = None
     after: dict[str, Any] | None = None
-    ts_us: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None = None
+    ts_us: EventTime | None = None
 
 
 class Embedded(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -75,17 +75,6 @@ class Plan(msgspec.Struct, frozen=True):
     conversions: tuple[tuple[str, Convert], ...]
     suspects: tuple[str, ...]  # The fields whose placeholder may be base64, a list or JSON.
 
-
-class _Records(NamedTuple):
-    """Each list has one item for each record."""
-
-    values: list[Any]
-    headers: list[bytes | None]  # The header of `raftlog capture`.
-    schema_headers: list[bytes | None]
-
-
-# The partitions, offsets, timestamps and keys of records: the first fields of their changes.
-Places: TypeAlias = tuple[list[Any], ...]
 
 # A fraction keeps its digits.
 ENVELOPES: Final = msgspec.json.Decoder(Envelope, float_hook=Raw)
@@ -120,58 +109,15 @@ class ChangeParser:
         """Return one change for each record of a Scanner. Raises ClientError."""
         self._has_looked = False
         numbers = [raw[name].to_numpy().tolist() for name in ("partition", "offset")]
-        times_ms = raw["timestamp_ms"].to_numpy()
-        places = (*numbers, times_ms.tolist(), self._keys(raw))
-        records = _Records(
+        times_ms = raw["timestamp_ms"].to_numpy().tolist()
+        changes = list(map(Change, *numbers, times_ms, self._keys(raw)))
+        for change, value, header, schema_header in zip(
+            changes,
             raw["value"].to_pylist(),
             _last_headers(raw, COLUMNS_HEADER),
             _last_headers(raw, header_of("value")),
-        )
-        changes = None if raw["value"].null_count else self._read_alike(places, records)
-        if changes is None:
-            changes = self._read_each(places, records)
-
-        is_odd = (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
-        for index in np.flatnonzero(is_odd).tolist():
-            change = changes[index]
-            change.error = f"the timestamp {change.timestamp_ms} is not within the years 1 to 9999"
-            change.timestamp_ms = NO_TIME
-        return changes
-
-    def _read_alike(self, places: Places, records: _Records) -> list[Change] | None:
-        """Read JSON events of a capture that all write the same fields, or else return None.
-
-        Large backlogs are usually like this. The result equals that of `_read_each`, which takes
-        a third longer because of its calls for each record.
-        """
-        headers = set(records.headers)
-        if len(headers) != 1 or None in headers or self._declared:
-            return None
-        if set(records.schema_headers) != {None}:
-            return None
-        try:
-            envelopes = list(map(ENVELOPES.decode, records.values))
-            rows: list[Any] = [each.after for each in envelopes]
-            ops = [each.op for each in envelopes]
-            names = [*rows[0]]
-            is_alike = all(map(names.__eq__, map(list, rows)))
-            if not names or not is_alike or DELETE in ops or TRUNCATE in ops:
-                return None
-            plan = self._plan(headers.pop(), None, True, (*names,), ())
-        except UNREADABLE:
-            return None
-        assert not plan.conversions  # With this header, only a declared kind needs one.
-        times_us = [each.ts_us for each in envelopes]
-        changes = list(map(Change, *places, ops, rows, repeat(plan.form), repeat(()), times_us))
-        if plan.suspects or PLACEHOLDER in chain.from_iterable(map(dict.values, rows)):
-            for change in changes:
-                if change.op != "r":
-                    _take_placeholders(change, change.row, plan)
-        return changes
-
-    def _read_each(self, places: Places, records: _Records) -> list[Change]:
-        changes = list(map(Change, *places))
-        for change, value, header, schema_header in zip(changes, *records, strict=True):
+            strict=True,
+        ):
             try:
                 if value is None:
                     change.op = TOMBSTONE
@@ -183,19 +129,43 @@ class ChangeParser:
                 change.error = f"the value {problem}"
             except UNREADABLE as problem:
                 change.error = f"the value can't be read: {problem}"
+
+        for index in np.flatnonzero(_has_odd_time(raw)).tolist():
+            change = changes[index]
+            change.error = f"the timestamp {change.timestamp_ms} is not within the years 1 to 9999"
+            change.timestamp_ms = NO_TIME
         return changes
+
+    def parse_whole_rows(self, raw: pa.RecordBatch) -> WholeRows | None:
+        """Return the values that `parse` would find, as columns, or else None.
+
+        All records must be good events of a capture, with the same header and a key that is text.
+        """
+        if self._declared or raw["value"].null_count or raw["key"].null_count:
+            return None
+        if _has_odd_time(raw).any() or _text_keys(raw) is None:
+            return None
+        if set(_last_headers(raw, header_of("value"))) != {None}:
+            return None
+        header, *others = set(_last_headers(raw, COLUMNS_HEADER))
+        if header is None or others:
+            return None
+        try:
+            plan = self._plan(header, None, True, (), ())
+            assert not plan.conversions  # With this header, only a declared kind needs one.
+            return whole_rows(raw["value"].to_pylist(), plan.form, plan.suspects)
+        except UNREADABLE:
+            return None
 
     def _keys(self, raw: pa.RecordBatch) -> list[str | None]:
         """Return each key as a text that does not depend on the version of its schema."""
-        keys = raw["key"]
+        texts = _text_keys(raw)
+        if texts is not None:
+            return list(texts.to_pylist())
         headers = _last_headers(raw, header_of("key"))
-        is_special = pc.match_substring_regex(keys, r'\x00|^\x01|^\\x|"payload"')
-        if not is_special.true_count and not any(headers):
-            with suppress(pa.ArrowInvalid):
-                return list(keys.cast(pa.string()).to_pylist())
         return [
             None if key is None else self._key(key, header)
-            for key, header in zip(keys.to_pylist(), headers, strict=True)
+            for key, header in zip(raw["key"].to_pylist(), headers, strict=True)
         ]
 
     def _key(self, key: bytes, header: bytes | None) -> str:
@@ -448,6 +418,22 @@ def _lenient_json(data: bytes) -> Any:
     except ValueError:
         return None
     return value
+
+
+def _has_odd_time(raw: pa.RecordBatch) -> np.ndarray:
+    times_ms: np.ndarray = raw["timestamp_ms"].to_numpy()
+    return (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
+
+
+def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:
+    """Return the keys if each is its own text. Return None if one may need decoding."""
+    is_special = pc.match_substring_regex(raw["key"], r'\x00|^\x01|^\\x|"payload"')
+    if is_special.true_count or any(_last_headers(raw, header_of("key"))):
+        return None
+    try:
+        return raw["key"].cast(pa.string())
+    except pa.ArrowInvalid:
+        return None
 
 
 def _last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:

@@ -47,6 +47,12 @@ CHANGE_BYTES: Final = 400
 FIELD_BYTES: Final = 80
 
 
+def size_as_changes(raw: pa.RecordBatch, field_count: int) -> int:
+    """Estimate the memory of the changes of these records, whose rows have this many fields."""
+    record_bytes: int = raw["value"].nbytes + raw["key"].nbytes
+    return record_bytes + CHANGE_BYTES * len(raw) + FIELD_BYTES * field_count
+
+
 class ChangeSink(Sink, ABC):
     NAMING: ClassVar[Naming] = Naming()
     # A chunk is copied several times. With twice this size, page faults cost 5 % of the CPU time.
@@ -345,10 +351,9 @@ class ChangeSink(Sink, ABC):
         if bad:
             self._bad.append(self._bad_rows(raw.take(bad), [changes[index] for index in bad]))
             self._size_bytes += self._bad[-1].nbytes
-        self._rows.append(changes)
-        field_count = sum([len(change.row) for change in changes])
-        self._size_bytes += raw["value"].nbytes + raw["key"].nbytes
-        self._size_bytes += CHANGE_BYTES * len(changes) + FIELD_BYTES * field_count
+        if changes:
+            self._rows.append(changes)
+            self._size_bytes += size_as_changes(raw, sum([len(each.row) for each in changes]))
 
     def _bad_rows(self, raw: pa.RecordBatch, changes: Sequence[Change]) -> pa.RecordBatch:
         texts = [(change.error or "").encode(errors="backslashreplace") for change in changes]

@@ -4,17 +4,20 @@ A commit first tries the net effect of all its changes at once. The database may
 of one row, or because two rows have swapped a unique value. The changes are then split in halves
 recursively, and applied in order. A single change that is still refused is a bad record: the
 transaction is rolled back, and the sink reads the records again.
+
+A backlog that only writes whole rows takes a shortcut: each chunk is converted to the table's texts
+at once, without changes. The shortcut handles no problem. If there is any, the chunks become
+changes after all.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
-from itertools import repeat
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
-import numpy as np
 import psycopg
 import pyarrow as pa
 
@@ -23,6 +26,7 @@ from raftlog.postgres.connections import reason_of
 
 from ..changes.change import (
     DELETE,
+    NO_HORIZON,
     TOMBSTONE,
     TRUNCATE,
     Change,
@@ -31,12 +35,13 @@ from ..changes.change import (
     unavailable_warning,
 )
 from ..changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
-from ..changes.layout import EVENT_US, OP, UNAVAILABLE, ChangeLayout, Column
-from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP
-from ..table import NO_TIME
-from .change_sink import ChangeSink
+from ..changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
+from ..columns import KEY, PARTITION
+from .change_sink import ChangeSink, size_as_changes
+from .last_records import last_records_of
+from .postgres_rows import newest_rows, rows_of_changes, rows_of_columns, wanted_columns
 from .postgres_store import NAMING, PostgresStore, quote
-from .postgres_text import Unfit, as_csv, quoted_item, sql_type, texts_of
+from .postgres_text import Unfit, as_csv, sql_type
 from .store import RowsRefused
 
 # The classes of SQLSTATE that the values of a row cause: wrong data, constraints, check options,
@@ -46,24 +51,81 @@ ROW_STATES: Final = ("22", "23", "44", "54", "P0")
 SYNTAX_ERROR: Final = "42601"
 STAGE: Final = "pg_temp.raftlog_stage"
 COPY_ROWS: Final = 16_384
-OWN_COLUMNS: Final = {
-    PARTITION: "integer",
-    OFFSET: "bigint",
-    TIMESTAMP: TIMESTAMPTZ,
-    KEY: "text",
-    UNAVAILABLE: "text[]",
-}
+# For fewer records, the shortcut costs more than it saves.
+BACKLOG_RECORDS_MIN: Final = 500
 SAME_ROW: Final = f"t.{KEY} = s.{KEY} AND t.{PARTITION} = s.{PARTITION}"
 
 
-def _wanted_columns(layout: ChangeLayout) -> dict[str, str]:
-    columns = {column.name: sql_type(column.kind) for column in layout.columns}
-    return columns | OWN_COLUMNS | ({EVENT_US: "bigint"} if layout.is_upsert else {OP: "text"})
+class _Converted(NamedTuple):
+    """A chunk on the shortcut: its records, and their rows for columns of these `types`."""
+
+    raw: pa.RecordBatch
+    rows: pa.Table
+    types: Mapping[str, str]
+
+
+class _NeedsChanges(Exception):
+    """The shortcut has met a problem, and has written no row."""
 
 
 class PostgresSink(ChangeSink):
     NAMING = NAMING
     _store: PostgresStore
+    # The types of the table's columns in the last transaction. The user may change them any time.
+    _types: Mapping[str, str] = {}
+
+    # --- the shortcut ---
+
+    def _add(self, raw: pa.RecordBatch) -> bool:
+        converted = self._convert(raw) if self._may_take_shortcut(len(raw)) else None
+        if converted is None:
+            return super()._add(raw)
+        self._rows.append(converted)
+        self._size_bytes += size_as_changes(raw, len(raw) * len(self._changes_layout.columns))
+        self._last_records |= last_records_of(raw)
+        return True
+
+    def _may_take_shortcut(self, record_count: int) -> bool:
+        # In these cases, what a record does depends on more than its content.
+        if self._refused or self._bad_ahead or self._changes_layout.horizon != NO_HORIZON:
+            return False
+        if self._rows:
+            return isinstance(self._rows[-1], _Converted)
+        return record_count >= BACKLOG_RECORDS_MIN
+
+    def _convert(self, raw: pa.RecordBatch) -> _Converted | None:
+        layout = self._changes_layout
+        if any(column.name not in self._types for column in layout.columns):
+            return None
+        whole = self._parser.parse_whole_rows(raw)
+        if whole is None or not layout.fits(whole.form, NAMING):
+            return None
+        try:
+            return _Converted(raw, rows_of_columns(raw, whole, layout, self._types), self._types)
+        except Unfit:
+            return None
+
+    def _commit_rows(self, parts: list[Any]) -> int:
+        if parts and all(isinstance(part, _Converted) for part in parts):
+            with suppress(_NeedsChanges):
+                self._store.write(self._state(), partial(self._write_converted, parts))
+                return sum(len(part.raw) for part in parts)
+        return super()._commit_rows(
+            [
+                self._parser.parse(part.raw) if isinstance(part, _Converted) else part
+                for part in parts
+            ]
+        )
+
+    def _write_converted(self, parts: list[_Converted]) -> None:
+        writer = self._new_writer()
+        if any(part.types != writer.types for part in parts):
+            raise _NeedsChanges
+        if not writer.try_whole_rows(pa.concat_tables(part.rows for part in parts)):
+            raise _NeedsChanges
+        self._warn_of_findings(writer)
+
+    # --- columns ---
 
     def _commit_layout(self, before: ChangeLayout | None) -> None:
         self._store.write(self._state(), partial(self._alter, before))
@@ -72,7 +134,7 @@ class PostgresSink(ChangeSink):
         layout = self._changes_layout
         run = self._store.database.run
         table = self._store.sql_name
-        is_new = self._store.ensure_columns(_wanted_columns(layout))
+        is_new = self._store.ensure_columns(wanted_columns(layout))
         if before is None and layout.is_upsert:
             if run("SELECT 1 FROM pg_partitioned_table WHERE partrelid = to_regclass($1)", table):
                 raise ClientError(
@@ -87,6 +149,7 @@ class PostgresSink(ChangeSink):
             is_ours = actual[old.name] == sql_type(old.kind)
             if (is_ours or new.is_declared) and actual[old.name] != sql_type(new.kind):
                 self._retype(new, actual[old.name])
+        self._types = self._store.base_types()
 
     def _retype(self, column: Column, actual: str) -> None:
         run = self._store.database.run
@@ -118,6 +181,8 @@ class PostgresSink(ChangeSink):
                 "create it again"
             ) from None
 
+    # --- rows ---
+
     def _commit_empty(self) -> None:
         # Unlike TRUNCATE, this follows foreign keys and fires the triggers of rows.
         def delete() -> None:
@@ -131,13 +196,21 @@ class PostgresSink(ChangeSink):
     def _write(self, changes: list[Change]) -> None:
         if not changes:
             return
-        layout = self._changes_layout
-        self._store.ensure_columns(_wanted_columns(layout))  # Somebody may have dropped one.
-        writer = _Writer(self._store, layout)
-        writer.looks_for_split_keys = len(self._offsets) > 1 and not self._has_split_keys
+        writer = self._new_writer()
         writer.apply_in_order(changes)
         if writer.refused:
             raise RowsRefused(writer.refused)
+        self._warn_of_findings(writer)
+
+    def _new_writer(self) -> _Writer:
+        layout = self._changes_layout
+        self._store.ensure_columns(wanted_columns(layout))  # Somebody may have dropped one.
+        writer = _Writer(self._store, layout)
+        writer.looks_for_split_keys = len(self._offsets) > 1 and not self._has_split_keys
+        self._types = writer.types
+        return writer
+
+    def _warn_of_findings(self, writer: _Writer) -> None:
         if writer.has_unavailable:
             self._warn_once(unavailable_warning(self._store.place))
         if writer.split_key is not None:
@@ -154,8 +227,8 @@ class _Writer:
         self._table = store.sql_name
         self._place = store.place
         self._layout = layout
-        self._types: Mapping[str, str] = store.base_types()
-        self._names = [quote(name) for name in _wanted_columns(layout)]
+        self.types: Mapping[str, str] = store.base_types()
+        self._names = [quote(name) for name in wanted_columns(layout)]
         self._listed = ", ".join(self._names)
         self.refused: dict[tuple[int, int], str] = {}
         self.has_unavailable = False
@@ -164,7 +237,7 @@ class _Writer:
         self._refuse_generated_columns()
         if layout.is_upsert:
             self._run(
-                f"CREATE TEMPORARY TABLE {STAGE} ON COMMIT DROP AS "
+                f"CREATE TEMPORARY TABLE IF NOT EXISTS {STAGE} ON COMMIT DROP AS "
                 f"SELECT {self._listed} FROM {self._table} WITH NO DATA"
             )
 
@@ -186,8 +259,14 @@ class _Writer:
                     f"ALTER TABLE {self._table} ALTER {quote(name)} {change};"
                 )
 
+    def try_whole_rows(self, rows: pa.Table) -> bool:
+        """Write rows that lack no value. If one is refused, write none and return False."""
+        if self._layout.is_upsert:
+            return self._refusal_of(lambda: self._upsert([newest_rows(rows)], set())) is None
+        return self._refusal_of(lambda: self._copy(self._table, [rows])) is None
+
     def apply_in_order(self, changes: Sequence[Change]) -> None:
-        reason = self._refusal_of(changes)
+        reason = self._refusal_of(lambda: self._apply(changes))
         if reason is None:
             return
         if len(changes) > 1:
@@ -205,14 +284,11 @@ class _Writer:
         self.refused[change.record_id] = reason
         self.apply_in_order([msgspec.structs.replace(change, error=reason)])
 
-    def _refusal_of(self, changes: Sequence[Change]) -> str | None:
-        """Apply all of these changes, or else none of them and return why."""
+    def _refusal_of(self, write: Callable[[], None]) -> str | None:
+        """Call `write`. If a row is refused, undo all that it has written, and return why."""
         try:
             with self._database.connection.transaction():
-                if self._layout.is_upsert:
-                    self._apply(NetChanges(changes, horizon=self._layout.horizon))
-                else:
-                    self._copy(self._table, [each for each in changes if each.error is None])
+                write()
         except Unfit as problem:
             return str(problem)
         except psycopg.Error as error:
@@ -223,8 +299,12 @@ class _Writer:
             return f"PostgreSQL has refused the row: {reason_of(error)}"
         return None
 
-    def _apply(self, net: NetChanges) -> None:
+    def _apply(self, changes: Sequence[Change]) -> None:
         table = self._table
+        if not self._layout.is_upsert:
+            self._copy(table, self._rows_of([each for each in changes if each.error is None]))
+            return
+        net = NetChanges(changes, horizon=self._layout.horizon)
         if net.truncated:
             self._run(
                 f"DELETE FROM {table} WHERE {PARTITION} = ANY($1::int[]) "
@@ -240,11 +320,15 @@ class _Writer:
                 f"WHERE t.{KEY} = s.{KEY} AND t.{PARTITION} = s.number::int",
                 *(msgspec.json.encode(each).decode() for each in zip(*net.deleted, strict=True)),
             )
-        if not net.rows:
-            return
-        rows = list(net.rows.values())
-        self._copy(STAGE, rows)
-        self._complete({field for change in rows for field in change.unavailable})
+        if net.rows:
+            newest = list(net.rows.values())
+            unavailable = {field for change in newest for field in change.unavailable}
+            self._upsert(self._rows_of(newest), unavailable)
+
+    def _upsert(self, parts: Iterable[pa.Table], unavailable_fields: set[str]) -> None:
+        table = self._table
+        self._copy(STAGE, parts)
+        self._complete(unavailable_fields)
         updates = ", ".join(f"{name} = excluded.{name}" for name in self._names)
         self._run(
             f"INSERT INTO {table} ({self._listed}) "
@@ -274,42 +358,14 @@ class _Writer:
         if fields and self._run(f"SELECT 1 FROM {STAGE} WHERE {UNAVAILABLE} IS NOT NULL LIMIT 1"):
             self.has_unavailable = True
 
-    def _copy(self, table: str, changes: Sequence[Change]) -> None:
-        statement = f"COPY {table} ({self._listed}) FROM STDIN (FORMAT csv)"
+    def _rows_of(self, changes: Sequence[Change]) -> Iterable[pa.Table]:
         for start in range(0, len(changes), COPY_ROWS):
-            part = changes[start : start + COPY_ROWS]
+            yield rows_of_changes(changes[start : start + COPY_ROWS], self._layout, self.types)
+
+    def _copy(self, table: str, parts: Iterable[pa.Table]) -> None:
+        statement = f"COPY {table} ({self._listed}) FROM STDIN (FORMAT csv)"
+        for rows in parts:
             # Convert first, because no timeout ends a sink that freezes during COPY.
-            data = as_csv([*self._values(part), *self._own_values(part)])
+            data = as_csv(rows.columns)
             with self._database.connection.cursor() as cursor, cursor.copy(statement) as copy:
                 copy.write(data)
-
-    def _values(self, changes: Sequence[Change]) -> list[pa.Array]:
-        rows = [change.row for change in changes]
-        columns = []
-        for field, name, kind, _ in self._layout.columns:
-            try:
-                values = list(map(dict.get, rows, repeat(field)))
-                columns.append(texts_of(values, kind, self._types[name]))
-            except Unfit as problem:
-                raise Unfit(f"the column {name} can't hold the value: {problem}") from None
-        return columns
-
-    def _own_values(self, changes: Sequence[Change]) -> list[pa.Array]:
-        names = {column.field: column.name for column in self._layout.columns}
-        times_ms = np.array([each.timestamp_ms for each in changes], np.int64)
-        unavailable = [
-            f"{{{','.join(quoted_item(names.get(field, field)) for field in each.unavailable)}}}"
-            if each.unavailable
-            else None
-            for each in changes
-        ]
-        return [
-            pa.array([each.partition for each in changes], pa.int32()),
-            pa.array([each.offset for each in changes], pa.int64()),
-            pa.array(times_ms, mask=times_ms == NO_TIME).view(pa.timestamp("ms")),
-            pa.array([each.key for each in changes], pa.string()),
-            pa.array(unavailable, pa.string()),
-            pa.array([each.event_us for each in changes], pa.int64())
-            if self._layout.is_upsert
-            else pa.array([each.op for each in changes], pa.string()),
-        ]

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
@@ -77,14 +78,11 @@ def _strings(values: list[Any]) -> pa.Array:
     classes = set(map(type, values)) - {type(None)}
     if classes <= {str}:
         return pa.array(values, pa.string())
-    if classes == {Raw}:
-        return pa.array([each if each is None else bytes(each) for each in values], pa.string())
-    if classes in ({int}, {bool}):
-        kind = pa.int64() if int in classes else pa.bool_()
-        try:
-            return pa.array(values, kind).cast(pa.string())
-        except OverflowError:
-            pass
+    if classes <= {Raw, int, bool}:
+        # Numbers and booleans have no comma, so the JSON of the whole list can be split.
+        listed = pa.array([msgspec.json.encode(values)[1:-1]], pa.string())
+        texts = pc.split_pattern(listed, ",").flatten()
+        return pc.if_else(pc.equal(texts, "null"), None, texts)
     return pa.array([each if each is None else text_of(each) for each in values], pa.string())
 
 

@@ -1,0 +1,75 @@
+"""Reads JSON envelopes that all write a whole row of the same form, as columns.
+
+A snapshot consists of such records, and so does a backlog of inserts and updates. Columns need no
+dict and no `Change` for each record. Any other record is left to parsing.py.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from itertools import chain
+from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
+
+import msgspec
+from msgspec import Raw
+
+from raftlog.postgres.values import PLACEHOLDER
+
+from .change import Form
+from .encodings import PLACEHOLDERS
+from .layout import COLUMNS_MAX
+
+DECODERS_KEPT_MAX: Final = 8
+
+EventTime: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+Row = TypeVar("Row")
+
+
+class _Envelope(msgspec.Struct, Generic[Row], kw_only=True, gc=False):
+    """Accepts a part of what `parsing.Envelope` accepts."""
+
+    before: dict[str, Any] | None = None
+    after: Row
+    source: Raw
+    op: Literal["r", "c", "u"]
+    ts_us: EventTime | None = None
+
+
+class WholeRows(NamedTuple):
+    """Each list has one item for each record."""
+
+    form: Form
+    ops: list[str]
+    times_us: list[int | None]
+    columns: dict[str, list[Any]]  # By field.
+
+
+def whole_rows(values: list[bytes], form: Form, suspects: tuple[str, ...]) -> WholeRows | None:
+    """Return None if a row may have a placeholder. For `suspects`, see `parsing.Plan`.
+
+    Raises one of UNREADABLE if a value is not an envelope with exactly the fields of `form`.
+    """
+    fields = tuple(form.kinds)
+    if not 0 < len(fields) <= COLUMNS_MAX:
+        return None
+    envelopes = list(map(_decoder_for(fields).decode, values))
+    rows = [each.after for each in envelopes]
+    cells = list(chain.from_iterable(map(msgspec.structs.astuple, rows)))
+    columns = {field: cells[index :: len(fields)] for index, field in enumerate(fields)}
+
+    suspected = chain.from_iterable(columns[field] for field in suspects)
+    if PLACEHOLDER in cells or any(cell in PLACEHOLDERS for cell in suspected):
+        return None
+    ops: list[str] = [each.op for each in envelopes]
+    return WholeRows(form, ops, [each.ts_us for each in envelopes], columns)
+
+
+@lru_cache(DECODERS_KEPT_MAX)
+def _decoder_for(fields: tuple[str, ...]) -> msgspec.json.Decoder[_Envelope[Any]]:
+    # The name of a field need not be a name in Python.
+    attributes = {f"field_{index}": field for index, field in enumerate(fields)}
+    row_type = msgspec.defstruct(
+        "Row", list(attributes), rename=attributes, forbid_unknown_fields=True, gc=False
+    )
+    # A fraction keeps its digits.
+    return msgspec.json.Decoder(_Envelope[row_type], float_hook=Raw)  # type: ignore[valid-type]

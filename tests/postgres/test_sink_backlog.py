@@ -1,0 +1,128 @@
+"""The shortcut of `sink --postgres` for a backlog of whole rows, and the ways back from it."""
+
+from __future__ import annotations
+
+import random
+from decimal import Decimal
+
+import pytest
+
+from raftlog import Record
+from raftlog.tables.sinks import postgres_sink
+from raftlog.tables.sinks.postgres_sink import BACKLOG_RECORDS_MIN, PostgresSink
+from tests.seeds import seeds
+from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
+
+from .databases import Database
+from .targets import Target
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def shortcuts(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """For each commit that has tried the shortcut, whether it has written its rows."""
+    outcomes: list[bool] = []
+    write = PostgresSink._write_converted
+
+    def watched(sink: PostgresSink, parts: list) -> None:
+        outcomes.append(False)
+        write(sink, parts)
+        outcomes[-1] = True
+
+    monkeypatch.setattr(PostgresSink, "_write_converted", watched)
+    return outcomes
+
+
+def backlog() -> list[Record]:
+    return [change("u", n % 3, n=n, big="a") for n in range(BACKLOG_RECORDS_MIN)]
+
+
+def test_the_newest_row_of_each_key_stays(
+    target: Target, database: Database, shortcuts: list[bool]
+) -> None:
+    target.sink(*backlog(), options="--upsert")
+    assert shortcuts == [True]
+    newest = range(BACKLOG_RECORDS_MIN)[-3:]
+    assert database.run("SELECT id, n FROM orders ORDER BY n") == [(n % 3, n) for n in newest]
+
+
+def test_each_record_is_appended_once(
+    target: Target, database: Database, shortcuts: list[bool]
+) -> None:
+    target.sink(*backlog())
+    target.sink()
+    assert shortcuts == [True]
+    expected = [(n, n, "u") for n in range(BACKLOG_RECORDS_MIN)]
+    assert database.run("SELECT _offset, n, _op FROM orders ORDER BY 1") == expected
+
+
+@pytest.mark.parametrize("options", ["", "--upsert"])
+def test_only_the_refused_row_is_a_bad_record(
+    target: Target, database: Database, shortcuts: list[bool], options: str
+) -> None:
+    database.run("CREATE TABLE orders (n int CHECK (n >= 0))")
+    target.sink(*backlog(), change("c", 7, n=-1, big=None), options=options)
+    assert shortcuts == [False]
+    assert database.run("SELECT _offset FROM orders_errors") == [(BACKLOG_RECORDS_MIN,)]
+    assert database.value("SELECT count(*) FROM orders") == (3 if options else BACKLOG_RECORDS_MIN)
+
+
+def test_a_column_that_was_narrowed_after_the_conversion_rounds_nothing(
+    target: Target, database: Database, shortcuts: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    convert = PostgresSink._convert
+
+    def narrowing(sink: PostgresSink, raw: object) -> object:
+        database.run("ALTER TABLE orders ALTER n TYPE numeric(4, 1)")
+        return convert(sink, raw)
+
+    monkeypatch.setattr(PostgresSink, "_convert", narrowing)
+    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    columns = {"id": "integer", "n": "numeric"}
+    target.sink(*(change("c", 1, columns=columns, n=n) for n in ("1.5", "1.25")))
+    assert shortcuts == [False]
+    assert database.run("SELECT n FROM orders") == [(Decimal("1.5"),)]
+
+
+def odd_record(chance: random.Random, key: int) -> Record:
+    wider = COLUMNS | {"more": "text"}
+    return chance.choice(
+        [
+            change("d", key),
+            tombstone(key),
+            change("t"),
+            change("u", key, n=1, big=UNCHANGED),
+            change("u", key, n="many", big=None),
+            change("u", key, columns=wider, n=1, big=None, more="b"),
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", seeds(2, short=1))
+@pytest.mark.parametrize("options", ["", "--upsert"])
+def test_the_shortcut_gives_the_same_table(
+    target: Target,
+    database: Database,
+    shortcuts: list[bool],
+    monkeypatch: pytest.MonkeyPatch,
+    options: str,
+    seed: int,
+) -> None:
+    chance = random.Random(seed)
+    for number in range(60):
+        records = [change("u", chance.randrange(30), n=number, big="a") for _ in range(3)]
+        if number > 5 and chance.random() < 0.2:
+            records.insert(1, odd_record(chance, chance.randrange(30)))
+        target.admin.produce(target.topic, records)
+    # Each chunk has one batch, and each commit has a few chunks.
+    monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.tables.sinks.sink.BATCHES_MAX", 3)
+
+    target.sink(options=f"{options} --table expected")
+    assert shortcuts == []
+    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    target.sink(options=f"{options} --table found")
+    assert True in shortcuts
+    query = "SELECT * FROM {} ORDER BY _offset"
+    assert database.run(query.format("found")) == database.run(query.format("expected"))
