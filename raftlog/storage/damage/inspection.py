@@ -266,6 +266,7 @@ class _Walk:
         if expected.is_end_known and self.next_offset > expected.end_offset:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
         rest = range(self.next_offset, expected.end_offset)
+        # A placeholder ends here if it begins with the segment, and else one offset later.
         reach = expected.base_offset + RELATIVE_OFFSET_MAX
         if expected.is_closed and rest and any(each.stop >= reach for each in self.result.missing):
             # The placeholder could reach no further. A new segment here might split a batch.

@@ -59,11 +59,12 @@ class SegmentWriter:
         self.end_offset = header.end_offset
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
-        """Append placeholders for `offsets`, up to the last offset that fits into the index."""
-        # The placeholder must reach as far as a batch can. Otherwise the next segment could begin
-        # inside that batch. One batch has at most RELATIVE_OFFSET_MAX offsets.
-        reach = min(self.segment.base_offset + 1, offsets.start) + RELATIVE_OFFSET_MAX
-        offsets = range(offsets.start, min(offsets.stop, reach))
+        """Append placeholders for as many of `offsets` as fit. `end_offset` tells how many did."""
+        # A damaged batch may end with the last offset that the index can hold. If the placeholder
+        # ended earlier, the next segment would begin inside that batch.
+        index_end = self.segment.base_offset + RELATIVE_OFFSET_MAX + 1
+        batch_end = offsets.start + RELATIVE_OFFSET_MAX  # No batch has more offsets.
+        offsets = range(offsets.start, min(offsets.stop, index_end, batch_end))
         if not offsets:
             return
         for batch in placeholders(kind, offsets, self._epochs, timestamp_ms=self._timestamp_ms):

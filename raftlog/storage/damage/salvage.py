@@ -119,7 +119,7 @@ async def salvage(
 def _end_offset_max(expected: ExpectedSegment) -> Offset:
     if expected.is_end_known:
         return expected.end_offset
-    return expected.base_offset + RELATIVE_OFFSET_MAX
+    return expected.base_offset + RELATIVE_OFFSET_MAX + 1
 
 
 def _is_inside(header: BatchHeader, next_offset: Offset, expected: ExpectedSegment) -> bool:

@@ -252,6 +252,8 @@ class SegmentRepairs:
                     # A new segment should begin where a batch did, not where this index ends.
                     return False
                 writer.append_placeholder(how.unfound, piece)
+                if piece and writer.end_offset < piece.stop:
+                    return False  # Otherwise the rest would be filled like a gap from compaction.
             elif first_offset < writer.end_offset or piece.header.end_offset > offsets.stop:
                 # The batch overlaps this replica's own batches. It may be skipped only if it is
                 # empty.

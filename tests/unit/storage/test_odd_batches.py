@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import tracemalloc
+from collections.abc import AsyncIterator
 
 import pytest
-from storage_helpers import T0, append, batch, new_log, open_log, read_all, run
+from storage_helpers import T0, ManualClock, append, batch, new_log, open_log, read_all, run
 
 from raftlog.core.log.compaction import CompactionFilter, KeyOffsets
 from raftlog.core.log.placeholders import Placeholder
@@ -22,6 +23,7 @@ from raftlog.protocol.batches import (
 from raftlog.protocol.compression import Compression
 from raftlog.slices import at_once
 from raftlog.storage.damage.rewriting import SegmentWriter
+from raftlog.storage.log.repairs import Replacement, SegmentRepairs
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -119,3 +121,17 @@ def test_a_placeholder_reaches_as_far_as_a_batch() -> None:
     writer.append_placeholder(Placeholder.COMPACTED, range(2**31 - 4))
     writer.append_placeholder(Placeholder.MISSING, range(2**31 - 4, 2**31 + 9))
     assert writer.missing == [range(2**31 - 4, 2**31)]
+
+
+@pytest.mark.parametrize("end_offset", [2**31, 2**31 + 9])
+def test_no_missing_offset_counts_as_compacted_at_the_end_of_an_index(end_offset: int) -> None:
+    async def no_copies(offsets: range) -> AsyncIterator[range]:
+        yield offsets
+
+    files = MemoryFiles()
+    log = new_log(files)
+    log.append_as_follower(batch(base_offset=0, leader_epoch=0))
+    log.roll(end_offset)
+    how = Replacement(copies=no_copies, is_copied_whole=True)
+    missing = run(SegmentRepairs(log, files, ManualClock()).replace(log.segments.holding(0), how))
+    assert sum(map(len, missing)) == end_offset, missing

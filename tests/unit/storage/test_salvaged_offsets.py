@@ -120,3 +120,24 @@ def test_an_impossible_offset_costs_its_neighbour_nothing() -> None:
 def test_a_log_from_kafka_that_was_never_compacted_moves_no_record() -> None:
     kept = kept_by_a_start(range(6), [2 * SIZE + 62, 3 * SIZE + 7], is_taken_over=True)
     assert kept == [0, 1, 4, 5]
+
+
+def test_a_batch_may_end_with_the_last_offset_of_an_index() -> None:
+    offsets = [0, 2**31 - 1]
+    files = MemoryFiles()
+    files.make_directory("/data")
+    files.replace("/data/segment", b"".join(batch(b"x", base_offset=each) for each in offsets))
+    reader = SegmentReader.open(files, "/data/segment")
+    expected = ExpectedSegment(
+        base_offset=0,
+        end_offset=2**31,
+        size_bytes=reader.size_bytes,
+        epochs=EpochCache(),
+        is_end_known=False,
+    )
+
+    async def kept_offsets() -> list[int]:
+        pieces = salvage(reader, expected, ends_early=False, is_dense=False)
+        return [each.header.base_offset async for each in pieces if not isinstance(each, range)]
+
+    assert run(kept_offsets()) == offsets
