@@ -13,7 +13,7 @@ import pytest
 
 from raftlog import Record
 from raftlog.tables.client import TableClient
-from raftlog.tables.sinks import postgres_sink, postgres_store
+from raftlog.tables.sinks import postgres_store, postgres_writer
 from raftlog.tables.sinks.postgres_sink import PostgresSink
 from raftlog.tables.sinks.postgres_store import Database as Connection
 from raftlog.tables.sinks.postgres_store import PostgresStore
@@ -210,7 +210,7 @@ def test_a_frozen_sink_loses_its_lock_and_continues_later(
         return as_csv(columns)
 
     monkeypatch.setattr(postgres_store, "FROZEN_TIMEOUT", "1s")
-    monkeypatch.setattr(postgres_sink, "as_csv", frozen)
+    monkeypatch.setattr(postgres_writer, "as_csv", frozen)
     target.sink('{"n": 1}')
     assert lock_counts == [0]
     assert database.run("SELECT n FROM orders") == [(1,)]

@@ -1,4 +1,4 @@
-"""The shortcut of `sink --postgres` for a backlog of whole rows, and the ways back from it."""
+"""The fast path of `sink --postgres` for a backlog of whole rows, and the ways back from it."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from decimal import Decimal
 import pytest
 
 from raftlog import Record
+from raftlog.tables.changes.parsing import ChangeParser
 from raftlog.tables.sinks import postgres_sink
 from raftlog.tables.sinks.postgres_sink import BACKLOG_RECORDS_MIN, PostgresSink
 from tests.seeds import seeds
@@ -20,8 +21,8 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture
-def shortcuts(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """For each commit that has tried the shortcut, whether it has written its rows."""
+def fast_commits(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """For each commit that has tried the fast path, whether it has written its rows."""
     outcomes: list[bool] = []
     write = PostgresSink._write_converted
 
@@ -39,37 +40,51 @@ def backlog() -> list[Record]:
 
 
 def test_the_newest_row_of_each_key_stays(
-    target: Target, database: Database, shortcuts: list[bool]
+    target: Target, database: Database, fast_commits: list[bool]
 ) -> None:
     target.sink(*backlog(), options="--upsert")
-    assert shortcuts == [True]
+    assert fast_commits == [True]
     newest = range(BACKLOG_RECORDS_MIN)[-3:]
     assert database.run("SELECT id, n FROM orders ORDER BY n") == [(n % 3, n) for n in newest]
 
 
+def test_large_headers_fill_the_buffer(
+    target: Target, fast_commits: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    monkeypatch.setattr("raftlog.tables.sinks.sink.BUFFER_BYTES", 10_000)
+    record = change("c", 1, n=1, big="a")
+    headers = dict(record.headers) | {"trace": "x" * 10_000}
+    for _ in range(2):
+        target.admin.produce(target.topic, [Record(record.value, key=record.key, headers=headers)])
+    target.sink()
+    assert fast_commits == [True, True]
+
+
 def test_each_record_is_appended_once(
-    target: Target, database: Database, shortcuts: list[bool]
+    target: Target, database: Database, fast_commits: list[bool]
 ) -> None:
     target.sink(*backlog())
     target.sink()
-    assert shortcuts == [True]
+    assert fast_commits == [True]
     expected = [(n, n, "u") for n in range(BACKLOG_RECORDS_MIN)]
     assert database.run("SELECT _offset, n, _op FROM orders ORDER BY 1") == expected
 
 
 @pytest.mark.parametrize("options", ["", "--upsert"])
 def test_only_the_refused_row_is_a_bad_record(
-    target: Target, database: Database, shortcuts: list[bool], options: str
+    target: Target, database: Database, fast_commits: list[bool], options: str
 ) -> None:
     database.run("CREATE TABLE orders (n int CHECK (n >= 0))")
     target.sink(*backlog(), change("c", 7, n=-1, big=None), options=options)
-    assert shortcuts == [False]
+    assert fast_commits == [False]
     assert database.run("SELECT _offset FROM orders_errors") == [(BACKLOG_RECORDS_MIN,)]
     assert database.value("SELECT count(*) FROM orders") == (3 if options else BACKLOG_RECORDS_MIN)
 
 
 def test_a_column_that_was_narrowed_after_the_conversion_rounds_nothing(
-    target: Target, database: Database, shortcuts: list[bool], monkeypatch: pytest.MonkeyPatch
+    target: Target, database: Database, fast_commits: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     convert = PostgresSink._convert
 
@@ -81,8 +96,43 @@ def test_a_column_that_was_narrowed_after_the_conversion_rounds_nothing(
     monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
     columns = {"id": "integer", "n": "numeric"}
     target.sink(*(change("c", 1, columns=columns, n=n) for n in ("1.5", "1.25")))
-    assert shortcuts == [False]
+    assert fast_commits == [False]
     assert database.run("SELECT n FROM orders") == [(Decimal("1.5"),)]
+
+
+def test_a_record_that_fails_only_on_the_way_back_is_a_bad_record(
+    target: Target, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = ChangeParser._read_json
+
+    def overflowing(parser: ChangeParser, found: object, data: bytes, header: bytes) -> None:
+        if b"deep" in data:
+            raise RecursionError
+        read(parser, found, data, header)
+
+    monkeypatch.setattr(ChangeParser, "_read_json", overflowing)
+    monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    target.admin.produce(target.topic, [change("c", 1, n=1, big="a")])
+    target.admin.produce(target.topic, [change("c", 2, n=1, big="deep")])
+    target.sink(change("d", 1))
+    assert database.run("SELECT _offset FROM orders ORDER BY 1") == [(0,), (2,)]
+    assert database.run("SELECT _offset FROM orders_errors") == [(1,)]
+
+
+def test_a_trigger_sees_a_parent_before_its_child(
+    target: Target, database: Database, fast_commits: list[bool]
+) -> None:
+    database.run(
+        "CREATE TABLE orders (id int, n int, has_parent boolean)",
+        "CREATE FUNCTION look() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN "
+        "NEW.has_parent = EXISTS (SELECT FROM orders WHERE id = NEW.n); RETURN NEW; END$$",
+        "CREATE TRIGGER look BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION look()",
+    )
+    parent, child = change("c", 7, n=None, big="a"), change("c", 8, n=7, big="a")
+    target.sink(*backlog(), parent, child, change("u", 7, n=None, big="b"), options="--upsert")
+    assert fast_commits == [True]
+    assert database.value("SELECT has_parent FROM orders WHERE id = 8")
 
 
 def odd_record(chance: random.Random, key: int) -> Record:
@@ -101,10 +151,10 @@ def odd_record(chance: random.Random, key: int) -> Record:
 
 @pytest.mark.parametrize("seed", seeds(2, short=1))
 @pytest.mark.parametrize("options", ["", "--upsert"])
-def test_the_shortcut_gives_the_same_table(
+def test_the_fast_path_gives_the_same_table(
     target: Target,
     database: Database,
-    shortcuts: list[bool],
+    fast_commits: list[bool],
     monkeypatch: pytest.MonkeyPatch,
     options: str,
     seed: int,
@@ -120,9 +170,17 @@ def test_the_shortcut_gives_the_same_table(
     monkeypatch.setattr("raftlog.tables.sinks.sink.BATCHES_MAX", 3)
 
     target.sink(options=f"{options} --table expected")
-    assert shortcuts == []
+    assert fast_commits == []
     monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
     target.sink(options=f"{options} --table found")
-    assert True in shortcuts
+    assert True in fast_commits
     query = "SELECT * FROM {} ORDER BY _offset"
     assert database.run(query.format("found")) == database.run(query.format("expected"))
+
+
+def test_a_backlog_takes_the_fast_path_after_a_restart(
+    target: Target, fast_commits: list[bool]
+) -> None:
+    target.sink(change("c", 1, n=1, big="a"))
+    target.sink(*backlog())
+    assert fast_commits == [True]

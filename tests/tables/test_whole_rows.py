@@ -14,7 +14,7 @@ from raftlog.tables.changes.change import NetChanges
 from raftlog.tables.changes.layout import ChangeLayout, Column
 from raftlog.tables.changes.parsing import ChangeParser
 from raftlog.tables.client import NO_REGISTRY
-from raftlog.tables.sinks.postgres_rows import newest_rows, rows_of_changes, rows_of_columns
+from raftlog.tables.sinks.postgres_rows import newest_rows, rows_of_changes, rows_of_chunk
 from raftlog.tables.unpacking import RAW
 from tests.seeds import seeds
 
@@ -82,8 +82,8 @@ def test_columns_give_the_same_rows_as_changes(seed: int) -> None:
         assert all(each.error is None and each.form.kinds == whole.form.kinds for each in changes)
 
         layout = ChangeLayout(chance.random() < 0.5, COLUMNS)
-        rows = rows_of_columns(raw, whole, layout, TYPES)
+        rows = rows_of_chunk(raw, whole, layout, TYPES)
         assert rows == rows_of_changes(changes, layout, TYPES)
-        newest = sorted(NetChanges(changes).rows.values(), key=lambda each: each.offset)
+        newest = list(NetChanges(changes).rows.values())
         assert newest_rows(rows) == rows_of_changes(newest, layout, TYPES)
     assert compared_count > 300

@@ -38,7 +38,7 @@ VERSION_MIN: Final[Mapping[int, int]] = {
 VIEW_RETRY_S: Final = 1.0
 CONSUMER: Final = -1  # The replica id of a client that is not a broker.
 # When Kafka searches the archive for several partitions, it may report a timeout at once for a
-# search that has just succeeded.
+# search that has just succeeded. A real timeout takes most of the time for retries.
 LOOKUP_RETRIED_CODES: Final = RETRIABLE_CODES | {Code.REQUEST_TIMED_OUT}
 
 

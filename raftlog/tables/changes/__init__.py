@@ -4,7 +4,7 @@ Start with change.py, and then read parsing.py.
 
 change.py      one change, and the net effect of many
 parsing.py     turns records into changes
-whole_rows.py  reads records that all write a whole row as columns, which is faster
+whole_rows.py  the fast path: decodes a chunk of inserts and updates into columns
 encodings.py   the types and values of Debezium, Kafka Connect and Avro
 kinds.py       the names of types, and the common type of two types
 layout.py      the columns of a table, and how they grow

@@ -104,7 +104,7 @@ class ChangeLayout(NamedTuple):
         return layout
 
     def fits(self, form: Form, naming: Naming) -> bool:
-        """True if rows of this form need no other layout."""
+        """True if rows of this form need no new column and no other type."""
         try:
             return self._with_form(form, naming) == self
         except Mismatch:

@@ -130,7 +130,7 @@ class ChangeParser:
             except UNREADABLE as problem:
                 change.error = f"the value can't be read: {problem}"
 
-        for index in np.flatnonzero(_has_odd_time(raw)).tolist():
+        for index in np.flatnonzero(_is_time_out_of_range(raw)).tolist():
             change = changes[index]
             change.error = f"the timestamp {change.timestamp_ms} is not within the years 1 to 9999"
             change.timestamp_ms = NO_TIME
@@ -139,11 +139,12 @@ class ChangeParser:
     def parse_whole_rows(self, raw: pa.RecordBatch) -> WholeRows | None:
         """Return the values that `parse` would find, as columns, or else None.
 
-        All records must be good events of a capture, with the same header and a key that is text.
+        All records must be inserts, updates or snapshot rows from `raftlog capture`, with the same
+        header, a key that needs no decoding, and no placeholder.
         """
         if self._declared or raw["value"].null_count or raw["key"].null_count:
             return None
-        if _has_odd_time(raw).any() or _text_keys(raw) is None:
+        if _is_time_out_of_range(raw).any() or _text_keys(raw) is None:
             return None
         if set(_last_headers(raw, header_of("value"))) != {None}:
             return None
@@ -151,7 +152,7 @@ class ChangeParser:
         if header is None or others:
             return None
         try:
-            plan = self._plan(header, None, True, (), ())
+            plan = self._plan(header, schema=None, is_envelope=True, names=(), classes=())
             assert not plan.conversions  # With this header, only a declared kind needs one.
             return whole_rows(raw["value"].to_pylist(), plan.form, plan.suspects)
         except UNREADABLE:
@@ -420,13 +421,13 @@ def _lenient_json(data: bytes) -> Any:
     return value
 
 
-def _has_odd_time(raw: pa.RecordBatch) -> np.ndarray:
+def _is_time_out_of_range(raw: pa.RecordBatch) -> np.ndarray:
     times_ms: np.ndarray = raw["timestamp_ms"].to_numpy()
     return (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
 
 
 def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:
-    """Return the keys if each is its own text. Return None if one may need decoding."""
+    """Return the keys as strings, or None if one may need decoding or escaping."""
     is_special = pc.match_substring_regex(raw["key"], r'\x00|^\x01|^\\x|"payload"')
     if is_special.true_count or any(_last_headers(raw, header_of("key"))):
         return None

@@ -1,7 +1,8 @@
-"""Reads JSON envelopes that all write a whole row of the same form, as columns.
+"""Decodes a chunk of JSON change events into one list for each column.
 
-A snapshot consists of such records, and so does a backlog of inserts and updates. Columns need no
-dict and no `Change` for each record. Any other record is left to parsing.py.
+Each event must have a whole row: the same fields as the others, and no placeholder for a value that
+the source has left out. Snapshots are like this, and so are most inserts and updates. This is
+faster than a dict and a `Change` for each record. One other record leaves the chunk to parsing.py.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ Row = TypeVar("Row")
 
 
 class _Envelope(msgspec.Struct, Generic[Row], kw_only=True, gc=False):
-    """Accepts a part of what `parsing.Envelope` accepts."""
+    """A stricter `parsing.Envelope`. It keeps the unused fields, to refuse the same bad values."""
 
     before: dict[str, Any] | None = None
     after: Row
@@ -36,7 +37,7 @@ class _Envelope(msgspec.Struct, Generic[Row], kw_only=True, gc=False):
 
 
 class WholeRows(NamedTuple):
-    """Each list has one item for each record."""
+    """The events of one chunk, as columns. Each list has one item for each record."""
 
     form: Form
     ops: list[str]
@@ -45,8 +46,10 @@ class WholeRows(NamedTuple):
 
 
 def whole_rows(values: list[bytes], form: Form, suspects: tuple[str, ...]) -> WholeRows | None:
-    """Return None if a row may have a placeholder. For `suspects`, see `parsing.Plan`.
+    """Return the events as columns, or None if a row may have a placeholder.
 
+    Also return None if `form` has no fields, or too many. In the fields `suspects`, a placeholder
+    may be base64, a list or JSON.
     Raises one of UNREADABLE if a value is not an envelope with exactly the fields of `form`.
     """
     fields = tuple(form.kinds)
@@ -66,7 +69,7 @@ def whole_rows(values: list[bytes], form: Form, suspects: tuple[str, ...]) -> Wh
 
 @lru_cache(DECODERS_KEPT_MAX)
 def _decoder_for(fields: tuple[str, ...]) -> msgspec.json.Decoder[_Envelope[Any]]:
-    # The name of a field need not be a name in Python.
+    # The name of a field need not be a Python identifier.
     attributes = {f"field_{index}": field for index, field in enumerate(fields)}
     row_type = msgspec.defstruct(
         "Row", list(attributes), rename=attributes, forbid_unknown_fields=True, gc=False

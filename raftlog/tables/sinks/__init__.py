@@ -16,6 +16,7 @@ missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
 lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
+postgres_writer.py   runs the SQL that writes the rows of one commit
 postgres_rows.py     builds the rows that are sent to PostgreSQL
 postgres_text.py     converts values to PostgreSQL's text
 

@@ -48,7 +48,7 @@ FIELD_BYTES: Final = 80
 
 
 def size_as_changes(raw: pa.RecordBatch, field_count: int) -> int:
-    """Estimate the memory of the changes of these records, whose rows have this many fields."""
+    """Estimate the bytes that these records need as changes. `field_count` is for all rows."""
     record_bytes: int = raw["value"].nbytes + raw["key"].nbytes
     return record_bytes + CHANGE_BYTES * len(raw) + FIELD_BYTES * field_count
 
@@ -351,7 +351,7 @@ class ChangeSink(Sink, ABC):
         if bad:
             self._bad.append(self._bad_rows(raw.take(bad), [changes[index] for index in bad]))
             self._size_bytes += self._bad[-1].nbytes
-        if changes:
+        if changes:  # A chunk without records must not end the fast path of postgres_sink.py.
             self._rows.append(changes)
             self._size_bytes += size_as_changes(raw, sum([len(each.row) for each in changes]))
 
@@ -372,9 +372,14 @@ class ChangeSink(Sink, ABC):
         has_other_records = committed.last_records != self._last_records
         return is_old or has_other_records or super()._has_changes_since(committed)
 
+    def _changes_of(self, part: Any) -> list[Change]:
+        """Return the changes of a buffered part. Raises RowsRefused."""
+        changes: list[Change] = part
+        return changes
+
     def _commit_rows(self, parts: list[Any]) -> int:
-        changes: list[Change] = list(chain.from_iterable(parts))
         try:
+            changes = list(chain.from_iterable(map(self._changes_of, parts)))
             self._commit_changes(changes)
         except RowsRefused as refusal:
             self._refused |= refusal.reasons

@@ -60,7 +60,7 @@ def rows_of_changes(
     return pa.table(columns, list(wanted_columns(layout)))
 
 
-def rows_of_columns(
+def rows_of_chunk(
     raw: pa.RecordBatch, whole: WholeRows, layout: ChangeLayout, types: Mapping[str, str]
 ) -> pa.Table:
     """Return what `rows_of_changes` returns for the changes of these records. Raises Unfit."""
@@ -80,13 +80,20 @@ def rows_of_columns(
 
 
 def newest_rows(rows: pa.Table) -> pa.Table:
-    """Return the last row of each key in each partition. No key may be null."""
+    """Return the last row of each key in each partition. No key may be null.
+
+    As in `NetChanges`, a row has the position of its key's first row. So a trigger sees a parent
+    before its child, even if the parent was updated later.
+    """
     key_numbers = rows[KEY].combine_chunks().dictionary_encode().indices.to_numpy()
     row_ids = (rows[PARTITION].to_numpy().astype(np.int64) << 32) | key_numbers
-    _, distances = np.unique(row_ids[::-1], return_index=True)
-    if len(distances) == len(rows):
+    # np.unique finds the first of equal values, so search from the end.
+    _, places_from_end = np.unique(row_ids[::-1], return_index=True)
+    if len(places_from_end) == len(rows):
         return rows
-    return rows.take(np.sort(len(rows) - 1 - distances))
+    last_places = len(rows) - 1 - places_from_end
+    _, first_places = np.unique(row_ids, return_index=True)
+    return rows.take(last_places[np.argsort(first_places)])
 
 
 def _texts(

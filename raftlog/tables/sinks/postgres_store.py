@@ -120,7 +120,7 @@ class Database:
 class PostgresStore(Store):
     """The state of a table, and the rows of a table of bad records.
 
-    postgres_sink.py writes the rows of the main table, through `write`.
+    postgres_writer.py writes the rows of the main table, within `write`.
     """
 
     FORMAT = "postgres"
@@ -229,17 +229,17 @@ class PostgresStore(Store):
 
     def base_types(self) -> dict[str, str]:
         """Return `column_types`, with each domain replaced by the type that it is based on."""
-        found = self.database.run(
+        query = (
             "WITH RECURSIVE found (name, type, modifier, suffix, depth) AS ("
             "SELECT attname::text, atttypid, atttypmod, '', 0 FROM pg_attribute "
             "WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped UNION ALL "
             "SELECT name, typbasetype, typtypmod, "
             "CASE WHEN type = typarray THEN '[]' ELSE suffix END, depth + 1 "
             "FROM found JOIN pg_type ON typtype = 'd' AND type IN (oid, typarray)) "
-            "SELECT name, format_type(type, modifier) || suffix FROM found ORDER BY depth",
-            self.sql_name,
+            "SELECT name, format_type(type, modifier) || suffix FROM found ORDER BY depth"
         )
-        return dict(found)
+        with self._errors():
+            return dict(self.database.run(query, self.sql_name))
 
     def _load(self, topic_id: str) -> State | None:
         self._refuse_unlogged()

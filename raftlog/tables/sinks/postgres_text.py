@@ -79,7 +79,8 @@ def _strings(values: list[Any]) -> pa.Array:
     if classes <= {str}:
         return pa.array(values, pa.string())
     if classes <= {Raw, int, bool}:
-        # Numbers and booleans have no comma, so the JSON of the whole list can be split.
+        # A Raw holds the digits of a number, so no value has a comma. To encode the whole list and
+        # split it is faster than to convert each value.
         listed = pa.array([msgspec.json.encode(values)[1:-1]], pa.string())
         texts = pc.split_pattern(listed, ",").flatten()
         return pc.if_else(pc.equal(texts, "null"), None, texts)
