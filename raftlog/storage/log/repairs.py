@@ -212,12 +212,11 @@ class SegmentRepairs:
         expected = self._log.expected(segment)
         limit = segment.base_offset + RELATIVE_OFFSET_MAX
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
-            pieces = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
+            salvaged = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
+            pieces = (_offsets_if_missing(piece) async for piece in salvaged)
             async for piece in pieces:
                 found = piece
-                if isinstance(piece, Salvaged) and is_missing(piece.header):
-                    found = range(piece.header.base_offset, piece.header.end_offset)
-                if isinstance(found, range) and limit <= found.stop < expected.end_offset:
+                while isinstance(found, range) and limit <= found.stop < expected.end_offset:
                     # The index ends here, perhaps inside a missing batch. So these offsets are
                     # requested together with the following ones.
                     following = await anext(pieces)
@@ -281,6 +280,13 @@ class SegmentRepairs:
         await self._files.sync_directory_later(log.directory)
         await segment.wait_until_free()
         await segment.remove_later()
+
+
+def _offsets_if_missing(piece: Piece) -> Piece:
+    """Replace a placeholder that waits for a repair with its offsets."""
+    if isinstance(piece, Salvaged) and is_missing(piece.header):
+        return range(piece.header.base_offset, piece.header.end_offset)
+    return piece
 
 
 async def _remove_unless_used(segment: Segment) -> None:

@@ -135,3 +135,19 @@ def test_no_missing_offset_counts_as_compacted_at_the_end_of_an_index(end_offset
     how = Replacement(copies=no_copies, is_copied_whole=True)
     missing = run(SegmentRepairs(log, files, ManualClock()).replace(log.segments.holding(0), how))
     assert sum(map(len, missing)) == end_offset, missing
+
+
+def test_the_last_offset_of_an_index_stays_missing_after_another_repair() -> None:
+    async def no_copies(offsets: range) -> AsyncIterator[range]:
+        yield offsets[:-1]
+        yield offsets[-1:]
+
+    files = MemoryFiles()
+    log = new_log(files)
+    log.append_as_follower(batch(base_offset=0, leader_epoch=0))
+    log.roll(2**31)
+    repairs = SegmentRepairs(log, files, ManualClock())
+    for is_copied_whole in (True, False):
+        how = Replacement(copies=no_copies, is_copied_whole=is_copied_whole)
+        missing = run(repairs.replace(log.segments.holding(0), how))
+        assert sum(map(len, missing)) == 2**31, missing
