@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from raftlog.broker.repair.history import SCRUB_FILE
 from raftlog.config.node import Settings
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
@@ -31,7 +32,7 @@ from tests.simulation.cluster.windows import WindowsMounts
 METADATA_DIRECTORY: Final = "/__cluster_metadata-0/"
 FAIL_LINE_CHARACTERS_MAX: Final = 400
 # A node continues if it can't write these files, and replaces them whole the next time.
-HINT_FILES: Final = (missing.FILE, CLOCK_FILE)
+HINT_FILES: Final = (missing.FILE, CLOCK_FILE, SCRUB_FILE)
 
 
 @dataclass(slots=True)
