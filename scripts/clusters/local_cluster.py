@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar, Final, TypeVar
@@ -89,7 +89,8 @@ class LocalCluster:
     Use it as a context manager, which stops the nodes and removes their data.
 
     In the values of `settings`, {node} stands for the node's id, and {listeners} for its listeners.
-    With `metrics` each node serves its metrics over HTTP.
+    With `metrics` each node serves its metrics over HTTP. `ports` has three ports for each node;
+    by default, free ones are chosen.
     """
 
     name: ClassVar[str] = "raftlog"
@@ -101,12 +102,13 @@ class LocalCluster:
         directory: Path | None = None,
         settings: Mapping[str, str] | None = None,
         metrics: bool = False,
+        ports: Sequence[int] = (),
     ) -> None:
         self.temporary = directory is None
         self.directory = (
             Path(tempfile.mkdtemp(prefix="raftlog-")) if directory is None else directory
         )
-        ports = free_ports(3 * count)
+        ports = ports or free_ports(3 * count)
         self.nodes = {
             i: Node(i, ports[i - 1], self.directory / f"node-{i}", ports[2 * count + i - 1])
             for i in range(1, count + 1)

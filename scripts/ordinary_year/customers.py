@@ -1,0 +1,105 @@
+"""Sends orders and clicks to the shop, and notes in the ledger what the shop owes for them."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import itertools
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
+from random import Random
+from typing import Any, Final
+
+from clusters.local_cluster import HOST
+from confluent_kafka import Producer
+
+from tests.waiting import WAIT_S
+
+from .answers import Json, Ledger
+
+NAMES: Final = ("anna", "ben", "Zoë", "O'Neill", "李明")
+PAGES: Final = ("/", "/tea", "/cups", "/cart")
+REQUESTS_AT_ONCE: Final = 16
+CLICKS_PER_REQUEST: Final = 50
+
+
+class Customers:
+    def __init__(self, ledger: Ledger, random: Random, *, web_port: int, servers: str) -> None:
+        self._ledger = ledger
+        self._random = random
+        self._web_port = web_port
+        self._servers = servers
+        self._numbers = itertools.count(1)
+
+    def new_orders(self, count: int, **fields: Any) -> list[Json]:
+        """Return orders that are not sent yet."""
+        return [
+            {
+                "id": f"order-{next(self._numbers)}",
+                "customer": self._random.choice(NAMES),
+                "cents": self._random.randint(1, 50_000),
+                **fields,
+            }
+            for _ in range(count)
+        ]
+
+    def send(self, orders: list[Json]) -> None:
+        self._ledger.expect_orders(orders)
+        self._post_all("/orders", orders)
+
+    def order(self, count: int, **fields: Any) -> list[Json]:
+        """Send new orders to the web service, and return them."""
+        orders = self.new_orders(count, **fields)
+        self.send(orders)
+        return orders
+
+    def click(self, count: int) -> None:
+        now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        clicks = [
+            {"id": f"click-{next(self._numbers)}", "page": self._random.choice(PAGES), "at": now}
+            for _ in range(count)
+        ]
+        self._ledger.expect("clicks", clicks)
+        starts = range(0, count, CLICKS_PER_REQUEST)
+        self._post_all("/clicks", [clicks[start : start + CLICKS_PER_REQUEST] for start in starts])
+
+    def import_orders(self, count: int, *, age_s: float = 0, **fields: Any) -> list[Json]:
+        """Write new orders straight to the topic, as if that was `age_s` ago. Return them."""
+        orders = self.new_orders(count, **fields)
+        self._ledger.expect_orders(orders)
+        self._produce([json.dumps(order).encode() for order in orders], age_s=age_s)
+        return orders
+
+    def import_malformed(self, values: list[bytes | None]) -> None:
+        self._ledger.expect_malformed(values)
+        self._produce(values, age_s=0)
+
+    def post(self, path: str, body: object) -> int:
+        """Send one request to the web service, and return the status of its answer."""
+        connection = http.client.HTTPConnection(HOST, self._web_port, timeout=WAIT_S)
+        with contextlib.closing(connection):
+            connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
+            answer = connection.getresponse()
+            answer.read()
+            return answer.status
+
+    def _post_all(self, path: str, bodies: list[Any]) -> None:
+        with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:
+            for status in threads.map(lambda body: self.post(path, body), bodies):
+                assert status == HTTPStatus.ACCEPTED, f"POST {path} was answered with {status}"
+
+    def _produce(self, values: list[bytes | None], *, age_s: float) -> None:
+        producer = Producer({"bootstrap.servers": self._servers, "enable.idempotence": True})
+        timestamp_ms = round(1000 * (time.time() - age_s))
+        errors = []
+        for value in values:
+            producer.produce(
+                "orders",
+                value,
+                timestamp=timestamp_ms,
+                on_delivery=lambda error, _: errors.append(error),
+            )
+        assert producer.flush(WAIT_S) == 0, "an import was not acknowledged"
+        assert not any(errors), f"an import has failed: {next(filter(None, errors))}"

@@ -1,0 +1,24 @@
+"""An event of the year."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from .world import World
+
+
+@dataclass(frozen=True)
+class Event:
+    """Something that happens, and what the operator does about it.
+
+    `happen` finds the shop running and healthy, and leaves it so. Therefore events can come in any
+    order. The year checks answers, health and costs after it has returned.
+    """
+
+    happen: Callable[[World], None]
+    is_short: bool = False  # It belongs to `--short`.
+
+    @property
+    def name(self) -> str:
+        return self.happen.__name__.replace("_", "-")

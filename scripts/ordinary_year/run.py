@@ -1,0 +1,141 @@
+"""Runs the events of the year, and prints a verdict for each. `scripts/year` has the options."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from clusters.local_cluster import remove_later
+from confluent_kafka import KafkaException
+
+from raftlog import ClientError
+from raftlog.local.ports import free_ports
+
+from . import costs
+from .event import Event
+from .parts import OPENING, PARTS
+from .programs import BILLING
+from .world import PORT_COUNT, World
+
+FAILURES: Final = (AssertionError, ClientError, KafkaException, OSError)
+
+
+def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
+    """Return the events of these parts and with these names, or all, in the order of the seed."""
+    events = [(part, event) for part, events in PARTS.items() for event in events]
+    Random(seed).shuffle(events)
+    chosen = [event for part, event in events if not names or {part, event.name} & set(names)]
+    return [OPENING, *(event for event in chosen if event.is_short or not is_short)]
+
+
+class Year:
+    def __init__(self, world: World, *, shows_costs: bool) -> None:
+        self._world = world
+        self._shows_costs = shows_costs
+        self._first_costs: costs.Costs | None = None
+        self._is_broken = False  # After a wrong answer, later verdicts would only repeat it.
+
+    def judge(self, event: Event) -> bool:
+        """Let an event happen, and print its verdict. Return True if it has passed."""
+        if self._is_broken:
+            print(f"{'not run':8}{event.name}")
+            return False
+        started_s = time.monotonic()
+        try:
+            failures, notes = self._live_through(event)
+        except FAILURES as error:
+            self._is_broken = True
+            failures, notes = [str(error)], []
+        failures += self._world.health.take_complaints()
+
+        verdict = "FAILED" if failures else "ok"
+        heading = f"{verdict:8}{event.name:40}{time.monotonic() - started_s:4.0f} s"
+        print(heading, *failures, *notes, sep="\n" + 10 * " ", flush=True)
+        return not failures
+
+    def _live_through(self, event: Event) -> tuple[list[str], list[str]]:
+        """Return the costs that are too high, and the figures to show. Raises FAILURES."""
+        world = self._world
+        before = costs.measure(world.cluster, world.programs)
+        event.happen(world)
+        world.settle()
+        after = costs.measure(world.cluster, world.programs)
+        world.recount()
+        world.health.diagnose()
+
+        notes = list(costs.summary(before, after)) if self._shows_costs else []
+        if self._first_costs is None:
+            self._first_costs = after
+            return [], notes
+        return [*costs.growth(self._first_costs, after), *costs.waste(before, after)], notes
+
+
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="scripts/year")
+    parser.add_argument("names", nargs="*", metavar="PART | EVENT")
+    parser.add_argument("--short", action="store_true")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--list", action="store_true")
+    parser.add_argument("--costs", action="store_true")
+    parser.add_argument("--worker", type=Path)
+    parser.add_argument("--base-port", type=int)
+    parser.add_argument("--dir", type=Path)
+    options = parser.parse_intermixed_args(arguments)
+
+    known = {*PARTS, *(event.name for event in calendar([], seed=0, is_short=False))}
+    if unknown := set(options.names) - known:
+        parser.error(f"no part or event is called {min(unknown)}; --list shows the events")
+    if options.dir and options.dir.exists():
+        parser.error(f"{options.dir} exists; --dir needs a new directory")
+    if options.worker and not options.worker.is_file():
+        parser.error(f"{options.worker} is not a file")
+    if options.base_port is not None and not 0 < options.base_port <= 65536 - PORT_COUNT:
+        parser.error(f"--base-port must be from 1 to {65536 - PORT_COUNT}")
+    return options
+
+
+def run(events: list[Event], directory: Path, options: argparse.Namespace) -> int:
+    """Return the number of events that have passed."""
+    first_port = options.base_port
+    ports = range(first_port, first_port + PORT_COUNT) if first_port else free_ports(PORT_COUNT)
+    with contextlib.ExitStack() as stack:
+        world = World(stack, directory, ports=ports, seed=options.seed)
+        if options.worker:
+            world.programs.commands[BILLING] = [str(options.worker)]
+        year = Year(world, shows_costs=options.costs)
+        return sum(year.judge(event) for event in events)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    options = parse(arguments)
+    events = calendar(options.names, seed=options.seed, is_short=options.short)
+    if options.list:
+        print(*(event.name for event in events), sep="\n")
+        return 0
+
+    directory = (options.dir or Path(tempfile.mkdtemp(prefix="raftlog-year-"))).resolve()
+    started_s = time.monotonic()
+    passed = 0
+    try:
+        passed = run(events, directory, options)
+        took_s = time.monotonic() - started_s
+        print(f"{passed} of {len(events)} events passed in {took_s:.0f} s, seed {options.seed}")
+    except (*FAILURES, KeyboardInterrupt) as error:
+        print(f"the year has ended early: {str(error) or 'interrupted'}", file=sys.stderr)
+    if passed < len(events):
+        print(f"the data and the logs are in {directory}")
+        return 1
+    if options.dir is None:
+        remove_later(directory)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

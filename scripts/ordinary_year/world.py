@@ -1,0 +1,117 @@
+"""The shop, its cluster and its surroundings: all that an event can use."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from clusters.local_cluster import HOST, running_cluster
+
+import raftlog
+from raftlog.local.files.node_files import cluster_settings
+from tests.waiting import PATIENCE, PATIENT, WAIT_S, GaveUp, eventually
+
+from .answers import BILLS, Differences, Json, Ledger, TopicReader
+from .customers import Customers
+from .health import Cause, Health
+from .payments import Payments
+from .programs import BILLING, Programs
+
+NODES: Final = 3
+PORT_COUNT: Final = 3 * NODES + 2
+QUIET_AGAIN_S: Final = 15 * PATIENCE  # How long a finding may outlast its cause.
+
+
+class World:
+    """Starts the cluster and the payment service, but not the shop. `stack` ends all of them.
+
+    Each wait raises AssertionError as soon as an answer is wrong or a program has crashed.
+    """
+
+    def __init__(
+        self, stack: contextlib.ExitStack, directory: Path, *, ports: Sequence[int], seed: int
+    ) -> None:
+        *node_ports, web_port, payments_port = ports
+        settings = cluster_settings(NODES) | PATIENT
+        self.cluster = stack.enter_context(
+            running_cluster(
+                NODES, directory=directory, settings=settings, metrics=True, ports=node_ports
+            )
+        )
+        servers = self.cluster.bootstrap_servers
+        self.admin = stack.enter_context(raftlog.Admin(servers, timeout_s=WAIT_S))
+
+        self.payments = stack.enter_context(contextlib.closing(Payments(payments_port)))
+        variables = {
+            "KAFKA_BOOTSTRAP_SERVERS": servers,
+            "PAYMENTS_URL": self.payments.url,
+            "no_proxy": HOST,
+        }
+        self.programs = Programs(directory, variables, web_port=web_port)
+        stack.callback(self.programs.close)
+
+        self.random = Random(seed)
+        self.ledger = Ledger()
+        self.customers = Customers(self.ledger, self.random, web_port=web_port, servers=servers)
+        self.topics = TopicReader(servers, timeout_s=WAIT_S)
+        stack.callback(lambda: self.topics.close())
+        self.health = stack.enter_context(Health(self.admin, servers, directory))
+
+    def wait(self, condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
+        def is_reached() -> object:
+            self.programs.check_alive()
+            wrong = self._compare().wrong
+            assert not wrong, "; ".join(wrong)
+            return condition()
+
+        try:
+            eventually(is_reached, what, timeout_s=timeout_s)
+        except GaveUp as error:
+            raise GaveUp("; ".join([str(error), *self._compare().missing])) from None
+
+    def wait_for_bills(self, orders: list[Json]) -> None:
+        ids = {order["id"] for order in orders}
+        self.wait(lambda: ids <= self.payments.billed, f"the bills of {len(ids)} orders")
+
+    @contextlib.contextmanager
+    def lasting(self, seconds: float) -> Iterator[None]:
+        """Let the block take at least this long."""
+        end_s = time.monotonic() + seconds
+        yield
+        self.wait(lambda: time.monotonic() >= end_s, "time to pass", seconds + WAIT_S)
+
+    @contextlib.contextmanager
+    def trouble(self, *causes: Cause) -> Iterator[None]:
+        """Let the doctor name these causes, from now until the answers are right again."""
+        self.health.set_causes(*causes)
+        yield
+        self.settle()
+        self.wait(
+            lambda: not any(map(self.health.names, causes)), "doctor to be quiet", QUIET_AGAIN_S
+        )
+        self.health.set_causes()
+
+    def expect_finding(self, cause: Cause, *, saying: str = "") -> None:
+        what = f"doctor to say {saying or cause.pattern!r}"
+        self.wait(lambda: self.health.names(cause, saying=saying), what)
+
+    def settle(self) -> None:
+        """Wait until the shop owes nothing, and no job is left that could run again."""
+        self.wait(lambda: not self._compare().missing, "the answers")
+        self.wait(lambda: self.admin.describe_group(BILLING).lag == 0, "the queue to be empty")
+
+    def recount(self) -> None:
+        """Read the topics again from their start: all answers of the year must still be right."""
+        self.topics.close()
+        self.topics = TopicReader(self.cluster.bootstrap_servers, timeout_s=WAIT_S)
+        eventually(self.topics.read, "the ends of the topics")
+        wrong, missing = self._compare()
+        assert not wrong + missing, "; ".join(wrong + missing)
+
+    def _compare(self) -> Differences:
+        self.topics.read()
+        return self.ledger.compare({BILLS: self.payments.bills(), **self.topics.values})

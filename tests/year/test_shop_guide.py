@@ -1,0 +1,27 @@
+"""The shop's own tests pass, and its guide quotes its source."""
+
+from __future__ import annotations
+
+import re
+
+from shop.test_shop import *  # noqa: F403
+
+from tests.manual_pages import ROOT, blocks
+
+SHOP = ROOT / "scripts/shop"
+
+
+def test_the_guide_quotes_the_shop() -> None:
+    guide = (ROOT / "raftlog/docs/guides/application.md").read_text(encoding="utf-8")
+    quotes = [text for language, text in blocks(guide) if language == "python"]
+    assert quotes
+    for quote in quotes:
+        heading, _, code = quote.partition("\n")
+        source = (SHOP / heading.removeprefix("# shop/")).read_text(encoding="utf-8")
+        assert code in source
+
+
+def test_the_shop_imports_only_public_modules() -> None:
+    source = "".join(path.read_text(encoding="utf-8") for path in SHOP.glob("*.py"))
+    imported = re.findall(r"(?m)^(?:from|import) (raftlog\S*)", source)
+    assert set(imported) == {"raftlog", "raftlog.testing"}

@@ -1,0 +1,44 @@
+"""`scripts/year` on real processes. Continuous integration also runs `scripts/year --short`."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.manual_pages import ROOT
+from tests.seeds import SEED
+
+
+def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-m", "ordinary_year.run", f"--dir={directory / 'year'}", *arguments],
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": str(ROOT / "scripts")},
+        stdout=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+
+
+@pytest.mark.soak
+def test_the_shop_lives_through_the_events_of_its_application(tmp_path: Path) -> None:
+    done = year(tmp_path, "application", f"--seed={SEED}")
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.parametrize(
+    ("event", "place"),
+    [
+        pytest.param("payment-service-is-down", "dlq.billing", marks=pytest.mark.long),
+        pytest.param("one-slow-job", "bills", marks=pytest.mark.soak),
+    ],
+)
+def test_the_year_fails_with_a_plain_share_consumer(tmp_path: Path, event: str, place: str) -> None:
+    done = year(tmp_path, event, f"--worker={Path(__file__).with_name('plain_worker.py')}")
+    assert done.returncode == 1
+    assert re.search(rf"FAILED +{event} .*\n +{place}: \d+ too many", done.stdout), done.stdout

@@ -1,0 +1,101 @@
+"""The checks of `scripts/year` notice what they are meant to notice."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from ordinary_year import answers, costs, run
+from ordinary_year.health import Cause, Health
+
+from raftlog.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
+
+ORDER = {"id": "1", "customer": "anna", "cents": 1200}
+BILL = b'{"currency":"EUR","id":"1","customer":"anna","cents":1200}'
+INVOICE = b'{"order":"1","customer":"anna","net_cents":1000,"tax_cents":200,"currency":"EUR"}'
+CAUSE = Cause("queues", "group billing", logged_by="billing")
+
+
+@pytest.mark.parametrize(
+    ("changed", "wrong", "missing"),
+    [
+        ({}, [], []),
+        ({"bills": []}, [], ["bills"]),
+        ({"bills": [BILL, BILL]}, ["bills"], []),
+        ({"invoices": [INVOICE.replace(b"200", b"201")]}, ["invoices"], ["invoices"]),
+        ({"dlq.billing": [b"\xff"]}, ["dlq.billing"], []),
+    ],
+)
+def test_answers(changed: dict[str, list[bytes]], wrong: list[str], missing: list[str]) -> None:
+    ledger = answers.Ledger()
+    ledger.expect_orders([ORDER])
+    given = {"bills": [BILL], "invoices": [INVOICE]} | changed
+    found = ledger.compare({name: Counter(map(answers.normalized, given[name])) for name in given})
+    assert [[line.partition(":")[0] for line in lines] for lines in found] == [wrong, missing]
+
+
+def test_the_checker_of_answers_is_independent() -> None:
+    source = Path(answers.__file__).read_text(encoding="utf-8")
+    assert not re.search(r"(?m)^ *(from|import) (\.|raftlog|shop|clusters|tests)", source)
+
+
+def health_with(directory: Path, diagnosis: Diagnosis) -> Health:
+    return Health(mock.Mock(diagnose=lambda: diagnosis), "", directory)
+
+
+@pytest.mark.parametrize(
+    ("causes", "count"), [([], 1), ([CAUSE], 0), ([CAUSE._replace(pattern="group mail")], 1)]
+)
+def test_a_finding_needs_its_cause(tmp_path: Path, causes: list[Cause], count: int) -> None:
+    finding = Finding(Level.WARNING, "group billing is late", "", check="queues")
+    health = health_with(tmp_path, Diagnosis((finding,), ()))
+    health.set_causes(*causes)
+    health.diagnose()
+    assert len(health.take_complaints()) == count
+
+
+def test_a_skipped_check_is_no_good_health(tmp_path: Path) -> None:
+    health = health_with(tmp_path, Diagnosis((), (SkippedCheck("queues", "timed out"),)))
+    assert not health.names(CAUSE)
+    assert health.take_complaints() == ["doctor has skipped the check queues: timed out"]
+
+
+def test_trouble_excuses_only_its_own_program_and_only_while_it_lasts(tmp_path: Path) -> None:
+    health = health_with(tmp_path, Diagnosis((), ()))
+    health.set_causes(CAUSE)
+    (tmp_path / "node-1").mkdir()
+    (tmp_path / "node-1/node.log").write_text("INFO fine\nERROR of the node\n")
+    (tmp_path / "billing-1.log").write_text("ERROR during\n")
+    health.set_causes()
+    (tmp_path / "billing-1.log").write_text("ERROR during\nERROR afterwards\n")
+    assert health.take_complaints() == [
+        "node-1/node.log has an error: ERROR of the node",
+        "billing-1.log has an error: ERROR afterwards",
+    ]
+    assert health.take_complaints() == []
+
+
+def test_costs() -> None:
+    first = costs.Costs({("web", "descriptors"): 20}, 0, 0, 0, time_s=0)
+    flat = costs.Costs({("web", "descriptors"): 25}, 10**7, 10**7, 10**7, time_s=10)
+    assert [*costs.growth(first, flat), *costs.waste(first, flat)] == []
+    assert any(costs.growth(first, replace(flat, held={("web", "descriptors"): 120})))
+    assert any(costs.waste(first, replace(flat, read_bytes=10**8)))
+    assert any(costs.waste(first, replace(flat, written_bytes=10**5)))
+
+
+def test_the_seed_decides_the_order() -> None:
+    first, again, other = (run.calendar([], seed=seed, is_short=False) for seed in (1, 1, 2))
+    assert first == again != other
+    assert set(first) == set(other)
+    assert first[0] == other[0] == run.OPENING
+
+
+@pytest.mark.parametrize("argument", ["easter", "--dir=.", "--worker=.", "--base-port=65535"])
+def test_a_wrong_argument_is_refused(argument: str) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        run.parse([argument])
