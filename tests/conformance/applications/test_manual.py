@@ -11,6 +11,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -37,6 +38,8 @@ REPEATED = (
     "raftlog topics list",
     "raftlog topics describe",
     "raftlog groups describe",
+    "raftlog consume invoices",
+    "curl ",
     "sort ",
     "grep ",
 )
@@ -207,6 +210,19 @@ def test_the_tutorial(reader: Reader) -> None:
     assert (
         len(set((reader.directory / "invoices.txt").read_text(encoding="utf-8").splitlines())) == 4
     )
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_the_shop(reader: Reader) -> None:
+    shutil.copytree(ROOT / "scripts/shop", reader.directory / "shop")
+    text = page("raftlog/docs/guides/application.md")
+    for printed, index in ((8000, 10), (8001, 11)):  # The cluster does not need these two ports.
+        text = text.replace(f"--port {printed}", f"--port {reader.ports[index]}")
+        text = text.replace(f":{printed}", f":{FIRST_PORT + index}")
+    reader.variables["PAYMENTS_URL"] = f"http://127.0.0.1:{reader.ports[11]}"
+    reader.variables["no_proxy"] = "127.0.0.1"
+    reader.follow(text)
 
 
 def test_the_page_of_admin(reader: Reader) -> None:
