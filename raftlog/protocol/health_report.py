@@ -6,6 +6,7 @@ that names it. Kafka and earlier releases leave unknown names out of their respo
 
 from __future__ import annotations
 
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -15,6 +16,7 @@ CONFIG_NAME: Final = "raftlog.health"
 LEADERS_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 100
 UNCLEANABLE_MAX: Final = 50
+QUEUES_BYTES_MAX: Final = 12_000
 
 
 class HungDisk(msgspec.Struct, frozen=True):
@@ -22,6 +24,17 @@ class HungDisk(msgspec.Struct, frozen=True):
 
     directory: str
     waited_ms: int
+
+
+class QueueReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The records of a share group that wait now, or were given up since the broker's start."""
+
+    group: str
+    waiting: int = 0  # Released, and in their back-off.
+    given_up: int = 0  # Rejected, or delivered too often.
+    lost: int = 0  # Given up without a dead letter: the group has no topic, or the write failed.
+    lost_at_ms: int = 0  # The wall time of the last such loss.
+    letter_error: str = ""  # Why the last dead letter was not written. Empty if it was.
 
 
 class HealthReport(msgspec.Struct, frozen=True):
@@ -35,12 +48,18 @@ class HealthReport(msgspec.Struct, frozen=True):
     uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner can't compact.
     uncleanable_count: int = 0
     release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
+    queues: tuple[QueueReport, ...] = ()  # Only groups with a count above 0.
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
         errors = {node_id: error[:ERROR_CHARACTERS_MAX] for node_id, error in leaders}
+        queues = sorted(self.queues, key=lambda each: (-each.lost_at_ms, -each.waiting))
+        sizes = accumulate(len(msgspec.json.encode(each)) + 1 for each in queues)
         short = msgspec.structs.replace(
-            self, unreachable_leaders=errors, uncleanable=self.uncleanable[:UNCLEANABLE_MAX]
+            self,
+            unreachable_leaders=errors,
+            uncleanable=self.uncleanable[:UNCLEANABLE_MAX],
+            queues=tuple(queues[: sum(size <= QUEUES_BYTES_MAX for size in sizes)]),
         )
         return msgspec.json.encode(short).decode()
 
