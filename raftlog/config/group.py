@@ -3,7 +3,7 @@
 For most configs, broker settings give the default, the minimum and the maximum. The error messages
 are Kafka's.
 
-Source: KIP-848, KIP-932, KIP-1071, KIP-1092, KIP-1191.
+Source: KIP-848, KIP-932, KIP-1071, KIP-1092, KIP-1191, KIP-1395.
 """
 
 from __future__ import annotations
@@ -55,6 +55,9 @@ class ShareGroupConfig(NamedTuple):
     auto_offset_reset: str
     isolation_level: str
     renew_acknowledge_enable: bool
+    release_backoff_mode: str
+    release_backoff_ms: int
+    release_backoff_max_ms: int
     dead_letter_topic: str
     copies_dead_letters: bool
 
@@ -173,7 +176,7 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
         _key(
             "share",
             "partition.max.record.locks",
-            "The maximum number of records of one partition that the group can have in flight.",
+            "The maximum number of delivered but unfinished records in one partition.",
         ),
         GroupKey(
             name="share.auto.offset.reset",
@@ -197,6 +200,32 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             type=ConfigType.BOOLEAN,
             default=True,
             doc="Whether members can renew the lock on a record.",
+        ),
+        GroupKey(
+            name="share.release.backoff.mode",
+            type=ConfigType.STRING,
+            default="off",
+            one_of=("off", "fixed", "exponential"),
+            doc=(
+                "Whether a record waits before it is delivered again. An exponential wait doubles "
+                "with each delivery, and varies by 20 %."
+            ),
+        ),
+        GroupKey(
+            name="share.release.backoff.ms",
+            type=ConfigType.INT,
+            default=2000,
+            minimum=0,
+            maximum_setting="group.share.max.release.backoff.ms",
+            doc="The fixed wait of a released record, or its first exponential one.",
+        ),
+        GroupKey(
+            name="share.release.backoff.max.ms",
+            type=ConfigType.INT,
+            default=60000,
+            minimum=0,
+            maximum_setting="group.share.max.release.backoff.ms",
+            doc="The longest exponential wait of a released record.",
         ),
         GroupKey(
             name="errors.deadletterqueue.topic.name",
@@ -297,7 +326,9 @@ def check_group_config(overrides: Mapping[str, str], settings: Settings) -> None
         values = {}
         for name, key in keys.items():
             value = key.parse(overrides[name]) if name in overrides else _default(key, settings)
-            _check_limits(key, value, settings)
+            # A built-in default may exceed the broker's limit. It is capped where it is used.
+            if name in overrides or key.setting is not None:
+                _check_limits(key, value, settings)
             values[name] = value
         if values[session_timeout.name] <= values[heartbeat_interval.name]:
             raise InvalidConfig(

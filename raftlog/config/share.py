@@ -114,7 +114,7 @@ class ShareSettings(SecuritySettings):
     )
     group_share_partition_max_record_locks: int = setting(
         2000,
-        ("The maximum number of records of one partition that a share group can have in flight."),
+        "The maximum number of a share group's delivered but unfinished records in one partition.",
         minimum=100,
         maximum=10000,
     )
@@ -123,6 +123,9 @@ class ShareSettings(SecuritySettings):
     )
     group_share_max_partition_max_record_locks: int = setting(
         4000, "The maximum of group.share.partition.max.record.locks.", minimum=2000, maximum=10000
+    )
+    group_share_max_release_backoff_ms: int = setting(
+        60000, "The longest time that a share group can let a released record wait.", minimum=0
     )
 
     # The state of partitions

@@ -48,7 +48,7 @@ class HealthReport(msgspec.Struct, frozen=True):
     uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner can't compact.
     uncleanable_count: int = 0
     release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
-    queues: tuple[QueueReport, ...] = ()  # Only groups with a count above 0.
+    queues: tuple[QueueReport, ...] = ()  # Only groups with something to report.
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]

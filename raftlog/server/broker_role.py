@@ -16,6 +16,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.dynamic_settings import DynamicSettings
@@ -227,6 +229,7 @@ class BrokerRole:
         )
         self.share_groups = ShareGroups(
             environment.clock,
+            random=environment.random,
             replicas=self.replicas,
             metadata=metadata,
             states=self.share_states,
@@ -389,7 +392,7 @@ class BrokerRole:
                 metadata=metadata,
                 clocks=self._clocks.report if self._clocks else ClockReport,
                 set_aside=self.replicas.aside.report,
-                health=self.replicas.health,
+                health=lambda: replace(self.replicas.health(), queues=self.share_groups.reports()),
                 scrub=self.repairs.report,
                 archive=self._archive_report if archive_manager else None,
                 ask_archive=archive_manager.requests.answer if archive_manager else None,

@@ -14,10 +14,11 @@ from raftlog.config.node import Settings
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import SHARE_VERSION_FEATURE
 from raftlog.core.metadata.records import RESOURCE_GROUP
-from raftlog.core.sharing.records_in_flight import Rules
+from raftlog.core.sharing.records_in_flight import Backoff, Rules
 from raftlog.ids import GroupId, TopicName
 
 DEAD_LETTERS_FROM: Final = 2  # The first level of share.version that has dead letters.
+EXPONENTIAL_JITTER: Final = 0.2
 GROUPS_KNOWN_MAX: Final = 10_000  # When the cache is full, its oldest group is evicted.
 
 
@@ -79,9 +80,20 @@ def share_config(
             locks_max=config.partition_max_record_locks,
             may_renew=config.renew_acknowledge_enable,
             has_dead_letters=bool(dead_letter_topic),
+            backoff=_backoff(config, settings.group_share_max_release_backoff_ms),
         ),
         isolation=Isolation.READ_COMMITTED if is_read_committed else Isolation.READ_UNCOMMITTED,
         offset_reset=config.auto_offset_reset,
         dead_letter_topic=dead_letter_topic,
         copies_dead_letters=config.copies_dead_letters,
     )
+
+
+def _backoff(config: ShareGroupConfig, wait_ms_max: int) -> Backoff | None:
+    first_ms = config.release_backoff_ms
+    if config.release_backoff_mode == "fixed":
+        return Backoff(first_ms, min(first_ms, wait_ms_max))
+    if config.release_backoff_mode == "exponential":
+        longest_ms = min(config.release_backoff_max_ms, wait_ms_max)
+        return Backoff(first_ms, longest_ms, EXPONENTIAL_JITTER)
+    return None

@@ -3,9 +3,9 @@
 Each dead letter has headers that say where the record came from, and why it was given up.
 
 A record counts as finished only after its dead letter is written. So dead letters are written at
-least once: a new leader repeats what the previous one may not have finished. If a write fails for
-good, the records are logged and still count as finished, as in Kafka. Otherwise one wrong setting
-would stop the group.
+least once: a new leader repeats what the previous one may not have finished. A write is retried while
+the topic is unavailable. If the topic refuses it, the records are logged and still count as
+finished, as in Kafka. Otherwise one wrong setting would stop the group.
 
 Source: KIP-1191.
 """
@@ -42,8 +42,7 @@ from raftlog.ids import NO_NODE, Offset, TopicName, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, RecordHeaders, encode_batch
 
-ATTEMPTS_MAX: Final = 5
-PAUSE_MS: Final = 1_000  # After a failed attempt. It doubles.
+PAUSE_MS: Final = 1_000  # After a failed attempt.
 REQUEST_TIMEOUT_MS: Final = 30_000
 RECORDS_MAX: Final = 500  # In one batch.
 RECORDS_PER_SLICE: Final = 50  # Copied in one turn of the event loop.
@@ -132,22 +131,29 @@ class DeadLetterWriter:
     async def _write_some(self, partition: SharePartitionLeader, letters: Sequence[_Letter]) -> int:
         """Write one batch with the first letters, or log that they can't be written.
 
-        Return how many letters are handled. That is 0 if the archive can't deliver an original
-        record, and the caller then tries again.
+        Return how many letters are handled. That is 0 if the topic or an original record is
+        unavailable, and the caller then tries again.
         """
         topic = partition.config().dead_letter_topic
         count = len(letters)
         try:
             await self._prepare(topic)
             batch, count = await self._batch(partition, topic, letters)
-            await self._append_with_retries(topic, partition.partition.name.partition, batch)
+            await self._append(topic, partition.partition.name.partition, batch)
             self.written_count += count
-        except StoreError:
-            await asyncio.sleep(PAUSE_MS / 1000)
-            return 0
+            partition.counts.given_up += count
+            partition.counts.letter_error = ""
         except RaftlogError as error:
+            if not isinstance(error, ApiError) or error.retriable:
+                if not partition.letter_error:
+                    logger.warning("dead letters for topic %r have to wait: %s", topic, error)
+                partition.letter_error = str(error)
+                await asyncio.sleep(PAUSE_MS / 1000)
+                return 0
             if partition.is_current:
                 self.failed_count += count
+                partition.counts.add_lost(count, wall_ms=self._clock.wall_ms())
+                partition.counts.letter_error = str(error)
                 logger.error(
                     "records %s of %s, which group %s has given up, "
                     "could not be written to topic %r: %s",
@@ -157,6 +163,7 @@ class DeadLetterWriter:
                     topic,
                     error,
                 )
+        partition.letter_error = ""
         return count
 
     async def _prepare(self, topic: TopicName) -> None:
@@ -249,21 +256,8 @@ class DeadLetterWriter:
                 self._originals.trim()
         return encode_batch(records), len(records)
 
-    async def _append_with_retries(self, topic: TopicName, source: int, batch: bytes) -> None:
-        """Append a batch to the dead-letter partition for the partition number `source`.
-
-        Raises the last error after ATTEMPTS_MAX attempts, or at once if it is not retriable.
-        """
-        for attempt in range(ATTEMPTS_MAX):
-            try:
-                return await self._append(topic, source, batch)
-            except RaftlogError as error:
-                is_permanent = isinstance(error, ApiError) and not error.retriable
-                if is_permanent or attempt + 1 == ATTEMPTS_MAX:
-                    raise
-            await asyncio.sleep(PAUSE_MS * 2**attempt / 1000)
-
     async def _append(self, topic: TopicName, source: int, batch: bytes) -> None:
+        """Append a batch to the dead-letter partition for the partition number `source`."""
         topics = self._metadata.image.topics
         partitions = topics[topic].partitions if topic in topics else {}
         if not partitions:

@@ -17,6 +17,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from random import Random
 from typing import Final
 
 from msgspec import Struct, field
@@ -77,6 +78,16 @@ class ShareCounts(Struct):
     acknowledgements: dict[Acknowledgement, int] = field(
         default_factory=lambda: dict.fromkeys(Acknowledgement, 0)
     )
+    # As in `QueueReport`.
+    given_up: int = 0
+    lost: int = 0
+    lost_at_ms: int = 0
+    letter_error: str = ""
+
+    def add_lost(self, count: int, *, wall_ms: int) -> None:
+        self.given_up += count
+        self.lost += count
+        self.lost_at_ms = wall_ms
 
 
 class DataWatch(Waiter):
@@ -121,6 +132,7 @@ class SharePartitionLeader:
         states: ShareStateClient,
         clock: Clock,
         *,
+        random: Random,
         config: Callable[[], ShareConfig],
         counts: ShareCounts,
         on_dead_letters: Callable[[SharePartitionLeader, Sequence[DeadLetters]], None],
@@ -130,6 +142,7 @@ class SharePartitionLeader:
         self._leader_epoch = partition.leader_epoch
         self._states = states
         self._clock = clock
+        self._random = random
         self.config = config
         self._on_dead_letters = on_dead_letters
         self._state_epoch = 0
@@ -154,7 +167,8 @@ class SharePartitionLeader:
         self._writing = OccasionalWork(self._write, f"storing the state of {key}")
         self._background = BackgroundTasks()
         self._background.spawn(self._load(), name=f"loading the state of {key}")
-        self._counts = counts
+        self.counts = counts
+        self.letter_error = ""  # Why its dead letters have to wait.
 
     # --- Lifetime ---
 
@@ -249,6 +263,8 @@ class SharePartitionLeader:
         )
         records.log_ends_at(self.partition.log.log_end_offset)
         self._stored_start = stored.start_offset
+        # Deadlines are not stored. Begin again, so that a failover shortens no wait.
+        self._unlocked([(records.start, records.end)])
 
         # Store where a new group begins, so that the next leader begins at the same offset.
         if stored.start_offset < 0:
@@ -393,7 +409,7 @@ class SharePartitionLeader:
             # Estimate the next read from this one, with a margin of 25 %.
             estimate_bytes = len(acquired.batches) * 5 // (4 * acquired.record_count)
             self._record_bytes = max(estimate_bytes, RECORD_BYTES_MIN)
-            self._counts.deliveries += acquired.record_count
+            self.counts.deliveries += acquired.record_count
             self._set_timer(now_ms + rules.lock_ms)
         elif self.records.start > self._stored_start:
             # There were only control records. Store the new start, or the group would seem to lag.
@@ -438,7 +454,7 @@ class SharePartitionLeader:
             member, acknowledged, self.config().rules, now_ms=self._clock.expiry_ms()
         )
         for first, end, kind in acknowledged:
-            self._counts.acknowledgements[kind] += end - first
+            self.counts.acknowledgements[kind] += end - first
         if not changed:
             return None
         future: asyncio.Future[ApiError | None] = asyncio.get_running_loop().create_future()
@@ -454,9 +470,23 @@ class SharePartitionLeader:
         released = self.records.release(self.config().rules, now_ms=now_ms, member=member)
         if released:
             if member is None:
-                self._counts.lock_timeouts += sum(end - first for first, end in released)
+                self.counts.lock_timeouts += sum(end - first for first, end in released)
+            self._unlocked(released)
             self._store(released)
             self.wake()
+
+    def _unlocked(self, ranges: Sequence[Range]) -> None:
+        """Begin the back-off of the records that will come again, and count the dropped ones."""
+        assert self.records is not None
+        if count := self.records.take_dropped_count():
+            self.counts.add_lost(count, wall_ms=self._clock.wall_ms())
+        backoff = self.config().rules.backoff
+        if backoff is not None and self.error is None:
+            deadline_ms = self.records.begin_backoffs(
+                ranges, backoff, now_ms=self._clock.expiry_ms(), chance=self._random.uniform(-1, 1)
+            )
+            if deadline_ms is not None:
+                self._set_timer(deadline_ms)
 
     def archive(self, first: Offset, end: Offset) -> None:
         """Mark records as finished after their dead letters are handled."""
@@ -465,19 +495,23 @@ class SharePartitionLeader:
             self.wake()
 
     def _set_timer(self, deadline_ms: int) -> None:
-        """Call `release` at `deadline_ms`, or earlier."""
+        """Call `_expire` at `deadline_ms`, or earlier."""
         if self._timer is None or deadline_ms < self._timer_ms:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_ms = deadline_ms
             self._timer = self._clock.call_later(
-                max(deadline_ms - self._clock.expiry_ms(), 0), self._locks_end
+                max(deadline_ms - self._clock.expiry_ms(), 0), self._expire
             )
 
-    def _locks_end(self) -> None:
+    def _expire(self) -> None:
+        """End the locks and back-offs that are due."""
+        assert self.records is not None
         self._timer = None
         self.release()
-        deadline_ms = None if self.records is None else self.records.next_deadline_ms()
+        self.records.end_backoffs(now_ms=self._clock.expiry_ms())
+        self.wake()
+        deadline_ms = self.records.next_deadline_ms()
         if deadline_ms is not None and self.is_current:
             self._set_timer(deadline_ms)
 
@@ -538,7 +572,10 @@ class SharePartitionLeader:
             _answer(future, error)
         if error is None:
             acknowledged = [each for ranges, _ in decided for each in ranges]
+            self._unlocked(acknowledged)
             self._queue_dead_letters([*changed, *acknowledged])
+            if merged := self.records.merge_finished():
+                self._store(merged)
         else:
             self._changed = changed + self._changed
             self._must_store = True

@@ -1,14 +1,16 @@
 """The share groups that fetch from this broker: their sessions and their share partitions.
 
 A share partition is loaded at its first fetch. It is dropped when this broker loses the leadership,
-or when its group has no sessions here and nothing of it is left to store.
+or when its group has no sessions here and nothing of it is left to store or to wait for.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from functools import partial
+from random import Random
 from typing import Any, Final, Protocol
 
 from msgspec import Struct
@@ -34,6 +36,7 @@ from raftlog.errors import (
     UnknownTopicOrPartition,
 )
 from raftlog.ids import GroupId
+from raftlog.protocol.health_report import QueueReport
 
 GROUPS_COUNTED_MAX: Final = 10_000  # Beyond this, the counters of the oldest group are evicted.
 # A session's first fetch of a partition waits this long for the share coordinator to confirm the
@@ -71,6 +74,7 @@ class ShareGroups:
         self,
         clock: Clock,
         *,
+        random: Random,
         replicas: ReplicaManager,
         metadata: MetadataFollower,
         states: ShareStateClient,
@@ -78,6 +82,7 @@ class ShareGroups:
         on_dead_letters: Callable[[SharePartitionLeader, Sequence[DeadLetters]], None],
     ) -> None:
         self._clock = clock
+        self._random = random
         self._replicas = replicas
         self._metadata = metadata
         self._states = states
@@ -102,6 +107,28 @@ class ShareGroups:
 
     def partitions(self) -> Collection[SharePartitionLeader]:
         return self._partitions.values()
+
+    def reports(self) -> tuple[QueueReport, ...]:
+        """Return a report for each group that has waiting or given-up records here."""
+        waiting: Counter[GroupId] = Counter()
+        errors: dict[GroupId, str] = {}
+        for key, partition in self._partitions.items():
+            if partition.records is not None:
+                waiting[key.group_id] += partition.records.waiting_count
+            if partition.letter_error:
+                errors[key.group_id] = partition.letter_error
+        return tuple(
+            QueueReport(
+                group,
+                waiting=waiting[group],
+                given_up=counts.given_up,
+                lost=counts.lost,
+                lost_at_ms=counts.lost_at_ms,
+                letter_error=errors.get(group, counts.letter_error),
+            )
+            for group, counts in self.counts.items()
+            if waiting[group] or counts.given_up or group in errors
+        )
 
     def lock_ms(self, group: GroupId) -> int:
         """Return how long a member holds the lock on its records."""
@@ -245,6 +272,7 @@ class ShareGroups:
             partition,
             self._states,
             self._clock,
+            random=self._random,
             config=partial(self._config, key.group_id),
             counts=self.counts.setdefault(key.group_id, ShareCounts()),
             on_dead_letters=self._on_dead_letters,
@@ -290,7 +318,7 @@ class ShareGroups:
     async def _forget(self, group: GroupId) -> None:
         """Forget the share partitions of a group without members here.
 
-        Wait for those with locks, dead letters or changes to store.
+        Wait for those with locks, back-offs, dead letters or changes to store.
         """
         try:
             while unused := self._unused_partitions(group):

@@ -2,7 +2,10 @@
 
 They reach from the first unfinished record to the last delivered one. A member acquires a record,
 and holds its lock until it acknowledges the record or the lock expires. A released or expired
-record becomes available again, until it reaches the delivery limit.
+record becomes available again after the group's back-off, until it reaches the delivery limit.
+
+Only unfinished records count against the limit of locks. So any number of finished records can
+follow a slow one, and no step of a delivery may walk over all spans.
 
 Invariant: an acknowledgement takes effect only after the share coordinator has stored it. So it has
 three steps:
@@ -13,7 +16,8 @@ three steps:
 
 "Archived" is Kafka's word for a record that is given up. It is unrelated to raftlog's archive.
 
-Source: KIP-932, KIP-1191 (dead letters), KIP-1206 (acquire modes), KIP-1222 (renewed locks).
+Source: KIP-932, KIP-1191 (dead letters), KIP-1206 (acquire modes), KIP-1222 (renewed locks),
+KIP-1395 (back-off).
 """
 
 from __future__ import annotations
@@ -21,10 +25,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import IntEnum
 from functools import partial
+from heapq import heappop, heappush
+from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from raftlog.core.sharing.spans import Spans
 from raftlog.environment import Buffer
@@ -36,6 +43,14 @@ DELIVERY_COUNT_MAX: Final = 2**15 - 1  # An int16 in all messages.
 FINISHED_COUNT_MAX: Final = 2**31 - 1  # An int32. A gap in the log can have more offsets.
 # Only with a delivery limit of at least this is a record delivered alone in its last attempt.
 SINGLE_LIMIT_MIN: Final = 3
+# Finished spans are merged when there are this many more than the unfinished records need.
+SPARE_SPANS_MAX: Final = 500
+
+# The kinds of spans.
+_READY: Final = 0  # Can be delivered now.
+_WAITING: Final = 1  # In its back-off.
+_BUSY: Final = 2  # With a member, or on its way to the dead-letter topic.
+_DONE: Final = 3  # Finished, or will be once its acknowledgement is stored.
 
 
 class State(IntEnum):
@@ -62,7 +77,7 @@ _TAKEN: Final = "dead letters"
 FINISHED: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
 
 
-class Delivery(NamedTuple):
+class Delivery(Struct, frozen=True, gc=False):
     """The state of one or more records.
 
     `next_state` is set while it is being stored; until then `state` holds.
@@ -71,17 +86,25 @@ class Delivery(NamedTuple):
     state: State
     deliveries: int = 0
     member: str = ""
-    deadline_ms: int = 0  # When the lock ends.
+    deadline_ms: int = 0  # When the lock or the back-off ends.
     next_state: State | None = None
     is_rejected: bool = False  # By a member. Otherwise there were too many deliveries.
+    is_dropped: bool = False  # True if `next_state` gives it up without a dead letter.
 
     @property
     def is_available(self) -> bool:
-        return self.state is State.AVAILABLE and self.next_state is None
+        return self.state is State.AVAILABLE and not self.deadline_ms
 
     @property
     def will_be_finished(self) -> bool:
         return (self.state if self.next_state is None else self.next_state) in FINISHED
+
+    def kind(self) -> int:
+        if self.will_be_finished:
+            return _DONE
+        if self.is_available:
+            return _READY
+        return _WAITING if self.state is State.AVAILABLE else _BUSY
 
 
 UNDELIVERED: Final = Delivery(State.AVAILABLE)
@@ -91,14 +114,28 @@ Range: TypeAlias = tuple[Offset, Offset]
 """The first offset and the end."""
 
 
+class Backoff(NamedTuple):
+    """How long a released record waits. The wait doubles with each delivery."""
+
+    first_ms: int
+    longest_ms: int
+    jitter: float = 0.0  # The fraction by which a wait may be shorter or longer.
+
+    def wait_ms(self, deliveries: int, chance: float) -> int:
+        """Return the wait after this many deliveries. `chance` is between -1 and 1."""
+        doubled_ms = self.first_ms << min(deliveries - 1, self.longest_ms.bit_length())
+        return min(round(doubled_ms * (1 + chance * self.jitter)), self.longest_ms)
+
+
 class Rules(Struct, frozen=True, kw_only=True):
     """The configs of a group that concern its records."""
 
     lock_ms: int
     deliveries_max: int
-    locks_max: int  # The most offsets that may be in flight in a share partition.
+    locks_max: int  # The most unfinished records that may be in flight in a share partition.
     may_renew: bool = True
     has_dead_letters: bool = False
+    backoff: Backoff | None = None
 
 
 class Acknowledged(NamedTuple):
@@ -156,18 +193,21 @@ class Acquired(NamedTuple):
 class RecordsInFlight:
     """The in-flight records of one share partition."""
 
-    __slots__ = ("_available_from", "_spans")
+    __slots__ = ("_backoffs", "_dropped_count", "_spans")
 
     def __init__(self, start: Offset, stored: Iterable[StoredBatch] = ()) -> None:
         """Continue from what the share coordinator has stored.
 
         An offset between the stored batches is available.
         """
-        self._spans: Spans[Delivery] = Spans(start)
-        self._available_from = start  # There is no available record before.
+        self._spans = Spans(start, Delivery.kind)
+        self._backoffs: list[tuple[int, Offset, Offset]] = []  # A heap of deadlines with ranges.
+        self._dropped_count = 0
         for first, last, state, deliveries in sorted(stored):
-            self._spans.extend(last + 1, UNDELIVERED)
-            self._spans.set(first, last + 1, Delivery(State(state), deliveries))
+            self._spans.extend(first, UNDELIVERED)
+            delivery = Delivery(State(state), deliveries)
+            self._spans.set(first, last + 1, delivery)
+            self._spans.extend(last + 1, delivery)
         self._advance()
 
     def __iter__(self) -> Iterator[tuple[Offset, Offset, Delivery]]:
@@ -188,27 +228,30 @@ class RecordsInFlight:
         return self._spans.end
 
     @property
+    def unfinished_count(self) -> int:
+        return len(self) - self._spans.counts[_DONE]
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of records in their back-off."""
+        return self._spans.counts[_WAITING]
+
+    @property
     def is_quiet(self) -> bool:
-        """True if no member has a record, and no dead letter is being written."""
-        return not any(
-            delivery.state in (State.ACQUIRED, State.ARCHIVING) for _, _, delivery in self._spans
-        )
+        """True if no record is with a member or in its back-off, and no dead letter is due."""
+        return not self._spans.counts[_BUSY] and not self.waiting_count
 
     # --- Delivering ---
 
     def next_offset(self, rules: Rules) -> Offset | None:
         """Return the next offset to deliver.
 
-        Return None if no record is available again and too many are in flight to deliver new ones.
+        Return None if no record is available again and too many are unfinished.
         """
         spans = self._spans
-        if self._available_from < spans.end:
-            for first, _, delivery in spans.between(self._available_from, spans.end):
-                if delivery.is_available:
-                    self._available_from = first
-                    return first
-            self._available_from = spans.end
-        return spans.end if len(self) < rules.locks_max else None
+        if spans.counts[_READY]:
+            return next(spans.of_kind(_READY))[0]
+        return spans.end if self.unfinished_count < rules.locks_max else None
 
     def acquire(
         self,
@@ -296,7 +339,7 @@ class RecordsInFlight:
         """
         spans = self._spans
         throttled_from = max(2, (rules.deliveries_max + 1) // 2)
-        if end > spans.end and len(self) < rules.locks_max:
+        if end > spans.end and self.unfinished_count < rules.locks_max:
             spans.extend(min(end, max(spans.end, first) + count_max), UNDELIVERED)
         taken: list[tuple[Offset, Offset, int]] = []
         for start, stop, delivery in list(spans.between(first, end)):
@@ -315,7 +358,7 @@ class RecordsInFlight:
                     stop = start + 1
                 else:
                     stop = start + max((stop - start) >> (count - throttled_from), 1)
-            spans.set(start, stop, acquired._replace(deliveries=count))
+            spans.set(start, stop, replace(acquired, deliveries=count))
             taken.append((start, stop - 1, count))
             count_max -= stop - start
             if is_throttled:
@@ -394,9 +437,41 @@ class RecordsInFlight:
         With `has_failed`, roll them back: the members hold their records as before.
         """
         for first, end in ranges:
-            self._spans.change(first, end, _undone if has_failed else _done)
-            self._available_from = min(self._available_from, max(first, self._spans.start))
+            if has_failed:
+                self._spans.change(first, end, _undone)
+            else:
+                self._apply(first, end)
         self._advance()
+
+    def _apply(self, first: Offset, end: Offset) -> None:
+        """Make `next_state` the state."""
+        for start, stop, delivery in self._spans.between(first, end):
+            if delivery.is_dropped:
+                self._dropped_count += stop - start
+        self._spans.change(first, end, _done)
+
+    # --- Back-off ---
+
+    def begin_backoffs(
+        self, ranges: Iterable[Range], backoff: Backoff, *, now_ms: int, chance: float
+    ) -> int | None:
+        """Let the released records in these ranges wait. Return when the next back-off ends.
+
+        One `chance` serves all records, so that neighbours stay in one span.
+        """
+        for each in ranges:
+            for first, end, delivery in list(self._spans.between(*each)):
+                if delivery.is_available and delivery.deliveries:
+                    deadline_ms = now_ms + backoff.wait_ms(delivery.deliveries, chance)
+                    self._spans.set(first, end, replace(delivery, deadline_ms=deadline_ms))
+                    heappush(self._backoffs, (deadline_ms, first, end))
+        return self._backoffs[0][0] if self._backoffs else None
+
+    def end_backoffs(self, *, now_ms: int) -> None:
+        """Make the records available that have waited long enough."""
+        while self._backoffs and self._backoffs[0][0] <= now_ms:
+            _, first, end = heappop(self._backoffs)
+            self._spans.change(first, end, partial(_plain, State.AVAILABLE))
 
     # --- Expired locks, and changes of the log ---
 
@@ -406,28 +481,26 @@ class RecordsInFlight:
         This takes effect at once. Return the ranges that have to be stored.
         """
         released: list[Range] = []
-        for first, end, delivery in list(self._spans):
+        for first, end, delivery in list(self._spans.of_kind(_BUSY)):
             is_due = delivery.deadline_ms <= now_ms if member is None else delivery.member == member
             if delivery.state is State.ACQUIRED and delivery.next_state is None and is_due:
-                self._spans.change(
-                    first,
-                    end,
-                    lambda delivery: _done(_decided(Acknowledgement.RELEASE, rules, delivery)),
-                )
+                self._spans.set(first, end, _decided(Acknowledgement.RELEASE, rules, delivery))
+                self._apply(first, end)
                 released.append((first, end))
         if released:
-            self._available_from = min(self._available_from, released[0][0])
             self._advance()
         return released
 
     def next_deadline_ms(self) -> int | None:
-        """Return when the next lock ends."""
-        locked = (
+        """Return when the next lock or back-off ends."""
+        deadlines_ms = [
             delivery.deadline_ms
-            for _, _, delivery in self._spans
+            for _, _, delivery in self._spans.of_kind(_BUSY)
             if delivery.state is State.ACQUIRED and delivery.next_state is None
-        )
-        return min(locked, default=None)
+        ]
+        if self._backoffs:
+            deadlines_ms.append(self._backoffs[0][0])
+        return min(deadlines_ms, default=None)
 
     def log_starts_at(self, offset: Offset) -> None:
         """Forget the records that were deleted from the log."""
@@ -439,10 +512,10 @@ class RecordsInFlight:
 
         New records will get their offsets.
         """
+        assert not self._backoffs
         if self._spans.start > offset:
-            self._spans = Spans(offset)
+            self._spans = Spans(offset, Delivery.kind)
         self._spans.forget_from(offset)
-        self._available_from = min(self._available_from, offset)
         self._advance()
 
     # --- Dead letters ---
@@ -458,9 +531,15 @@ class RecordsInFlight:
                 if delivery.state is State.ARCHIVING and delivery.member != _TAKEN:
                     taken.append(DeadLetters(first, end, delivery.deliveries, delivery.is_rejected))
                     self._spans.change(
-                        first, end, lambda delivery: delivery._replace(member=_TAKEN)
+                        first, end, lambda delivery: replace(delivery, member=_TAKEN)
                     )
         return taken
+
+    def take_dropped_count(self) -> int:
+        """Return how many records were given up without a dead letter since the last call."""
+        count = self._dropped_count
+        self._dropped_count = 0
+        return count
 
     def archive(self, first: Offset, end: Offset) -> list[Range]:
         """Finish dead letters. Return what has to be stored."""
@@ -476,6 +555,24 @@ class RecordsInFlight:
 
     # --- Storing ---
 
+    def merge_finished(self) -> list[Range]:
+        """Merge neighbouring finished spans, if there are many. Return what has to be stored.
+
+        This bounds the state behind a slow record, here and in the share coordinator. A merged span
+        gets the highest delivery count and state, because that replaces the stored ones.
+        """
+        spans = self._spans
+        if len(spans) <= 2 * self.unfinished_count + SPARE_SPANS_MAX:
+            return []
+        merged = []
+        for is_finished, group in groupby(list(spans), lambda span: span[2].state in FINISHED):
+            neighbours = list(group)
+            if is_finished and len(neighbours) > 1:
+                deliveries, state = max((each.deliveries, each.state) for _, _, each in neighbours)
+                merged.append((neighbours[0][0], neighbours[-1][1]))
+                spans.set(*merged[-1], Delivery(state, deliveries))
+        return merged
+
     def snapshot(self, ranges: Collection[Range]) -> Snapshot:
         """Return what the share coordinator has to store for these ranges.
 
@@ -485,11 +582,7 @@ class RecordsInFlight:
         start = next(
             (first for first, _, delivery in spans if not delivery.will_be_finished), spans.end
         )
-        finished_count = sum(
-            end - first
-            for first, end, delivery in spans.between(start, spans.end)
-            if delivery.will_be_finished
-        )
+        finished_count = spans.counts[_DONE] - (start - spans.start)
         batches: list[StoredBatch] = []
         reached = start
         for first, end in sorted(ranges):
@@ -520,7 +613,6 @@ class RecordsInFlight:
             spans.end,
         )
         spans.forget_before(start)
-        self._available_from = max(self._available_from, spans.start)
 
 
 def _append_range(
@@ -537,20 +629,20 @@ def _append_range(
 
 def _decided(kind: Acknowledgement, rules: Rules, delivery: Delivery) -> Delivery:
     """Return the delivery with what has to be stored after an acknowledgement."""
-    given_up = State.ARCHIVING if rules.has_dead_letters else State.ARCHIVED
     if kind is Acknowledgement.ACCEPT:
-        return delivery._replace(next_state=State.ACKNOWLEDGED)
-    if kind is Acknowledgement.REJECT:
-        return delivery._replace(next_state=given_up, is_rejected=rules.has_dead_letters)
-    if kind is Acknowledgement.RELEASE:
-        return delivery._replace(
-            next_state=State.AVAILABLE if delivery.deliveries < rules.deliveries_max else given_up
-        )
-    return delivery._replace(next_state=State.ARCHIVED)
+        return replace(delivery, next_state=State.ACKNOWLEDGED)
+    if kind is Acknowledgement.GAP:
+        return replace(delivery, next_state=State.ARCHIVED)
+    is_rejected = kind is Acknowledgement.REJECT
+    if not is_rejected and delivery.deliveries < rules.deliveries_max:
+        return replace(delivery, next_state=State.AVAILABLE)
+    if rules.has_dead_letters:
+        return replace(delivery, next_state=State.ARCHIVING, is_rejected=is_rejected)
+    return replace(delivery, next_state=State.ARCHIVED, is_dropped=True)
 
 
 def _renewed(deadline_ms: int, delivery: Delivery) -> Delivery:
-    return delivery._replace(deadline_ms=deadline_ms)
+    return replace(delivery, deadline_ms=deadline_ms)
 
 
 def _done(delivery: Delivery) -> Delivery:
@@ -567,7 +659,7 @@ def _plain(state: State, delivery: Delivery) -> Delivery:
 def _undone(delivery: Delivery) -> Delivery:
     if delivery.next_state is None:
         return delivery
-    return delivery._replace(next_state=None, is_rejected=False)
+    return replace(delivery, next_state=None, is_rejected=False, is_dropped=False)
 
 
 def runs(first: Offset, last: Offset, kinds: Sequence[int]) -> Iterator[Acknowledged]:

@@ -85,6 +85,11 @@ node at {{ $labels.instance }}. Run raftlog doctor."}
         for: 5m
         annotations: {summary: "The node at {{ $labels.instance }} can't use the archive, \
 or a part of it. Run raftlog doctor."}
+      - alert: DeadLettersFail
+        expr: increase(kafka_share_dead_letters_failed_total[1h]) > 0
+        for: 1m
+        annotations: {summary: "The node at {{ $labels.instance }} could not write the dead \
+letters of given-up jobs. Run raftlog doctor."}
       - alert: NoActiveController
         expr: sum(kafka_controller_active_controller_count) < 1
         for: 1m

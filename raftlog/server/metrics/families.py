@@ -429,8 +429,20 @@ def _share_group_families(broker: BrokerRole) -> Generator[None, None, list[Any]
         "Records that members acknowledged here.",
         labels=["group", "type"],
     )
+    given_up = CounterMetricFamily(
+        "kafka_share_records_given_up_total",
+        "Records that were rejected here, or reached the delivery limit.",
+        labels=["group"],
+    )
+    lost = CounterMetricFamily(
+        "kafka_share_records_lost_total",
+        "Records given up here without a dead letter: the group has no topic that takes them.",
+        labels=["group"],
+    )
     for group_id, counts in list(broker.share_groups.counts.items())[:TOPICS_NAMED_MAX]:
         deliveries.add_metric([group_id], counts.deliveries)
+        given_up.add_metric([group_id], counts.given_up)
+        lost.add_metric([group_id], counts.lost)
         timeouts.add_metric([group_id], counts.lock_timeouts)
         for kind, count in counts.acknowledgements.items():
             acknowledgements.add_metric([group_id, kind.name.lower()], count)
@@ -439,6 +451,11 @@ def _share_group_families(broker: BrokerRole) -> Generator[None, None, list[Any]
     in_flight = GaugeMetricFamily(
         "kafka_share_records_in_flight",
         "Offsets from the first unfinished record to the last one delivered.",
+        labels=names,
+    )
+    waiting = GaugeMetricFamily(
+        "kafka_share_records_waiting",
+        "Released records that wait for the end of their back-off.",
         labels=names,
     )
     ages = GaugeMetricFamily(
@@ -454,9 +471,10 @@ def _share_group_families(broker: BrokerRole) -> Generator[None, None, list[Any]
                 str(leader.partition.name.partition),
             ]
             in_flight.add_metric(labels, len(leader.records))
+            waiting.add_metric(labels, leader.records.waiting_count)
             ages.add_metric(labels, leader.oldest_age_ms() / 1000)
         yield
-    return [deliveries, timeouts, acknowledgements, in_flight, ages]
+    return [deliveries, timeouts, acknowledgements, given_up, lost, in_flight, waiting, ages]
 
 
 def _share_state_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:

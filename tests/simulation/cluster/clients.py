@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from raftlog.environment import Network
+from raftlog.core.metadata.records import RESOURCE_GROUP
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerConnection, PeerUnreachable
@@ -276,6 +277,16 @@ class Admin(Client):
         while True:
             answer = await self._insist(ApiKey.DELETE_TOPICS, fields)
             if answer.responses[0].error_code in (ErrorCode.none, ErrorCode.unknown_topic_id):
+                return
+            await self.pause()
+
+    async def configure_group(self, group: str, configs: dict[str, str]) -> None:
+        """Retry until the group has these configs."""
+        entries = [{"name": name, "value": value} for name, value in configs.items()]
+        resource = {"resource_type": RESOURCE_GROUP, "resource_name": group, "configs": entries}
+        while True:
+            answer = await self._insist(ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [resource]})
+            if not answer.responses[0].error_code:
                 return
             await self.pause()
 

@@ -23,6 +23,7 @@ DISKS_FAIL_EVERY_S: Final = 15.0
 HANGS_SHARE: Final = 0.3
 HANG_S_MAX: Final = 20.0
 SHARING_SHARE: Final = 0.4  # Share of seeds with a share group.
+BACKOFF_SHARE: Final = 0.5  # Share of those whose group has a back-off.
 PERMISSIONS_SHARE: Final = 0.3  # Share of seeds in which ACLs count, and change.
 # Share of seeds in which the clock of one node is wrong by days at times.
 WRONG_CLOCK_SHARE: Final = 0.4
@@ -83,6 +84,7 @@ class Plan(schedule.Plan):
     # True if the nodes have an authorizer, and a user's permissions change.
     permissions: bool = False
     sharing: bool = False  # True if workers of a share group take jobs.
+    backoff: bool = False  # True if their released jobs wait.
     windows: bool = False  # True if files follow the rules of Windows, and a virus scanner runs.
     # `min.insync.replicas` of topics without their own. With 2 any node may lose power at any time.
     min_isr: int = 1
@@ -120,6 +122,7 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
         transactions,
         permissions=permissions,
         sharing=sharing,
+        backoff=random.Random(f"{seed} backoff").random() < BACKOFF_SHARE,
         min_isr=min_isr,
     )
     drawn = replace(drawn, windows=windows)

@@ -23,7 +23,7 @@ class ShareRun(Run):
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        sharing = Sharing(self._client, cluster)
+        sharing = Sharing(self._client, cluster, has_backoff=self._plan.backoff)
         await sharing.prepare(Admin(*self._client("admin")))
         self._tempo.begin(loop.time())
         await asyncio.gather(

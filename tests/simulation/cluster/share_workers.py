@@ -3,7 +3,8 @@
 They take jobs, and accept, release, reject or forget them, also while brokers fail.
 
 `Ledger` checks what they saw, without any code of the product: no job is with two workers at the
-same time, none comes again when it is finished, and in the end all are finished.
+same time, none comes again during its back-off or when it is finished, and in the end all are
+finished.
 """
 
 from __future__ import annotations
@@ -36,6 +37,12 @@ SETTINGS: Final = {
     "group.share.delivery.count.limit": "10",
     "share.coordinator.state.topic.num.partitions": "2",
 }
+BACKOFF_CONFIGS: Final = {
+    "share.release.backoff.mode": "exponential",
+    "share.release.backoff.ms": "500",
+    "share.release.backoff.max.ms": "2000",
+}
+BACKOFFS_S_MIN: Final = (0.4, 0.8, 1.6, 2.0)  # After each delivery. The last one repeats.
 SURE: Final = 0.95  # The nodes' clocks may be faster than the workers'.
 DRAIN_S_MAX: Final = 60.0
 ACCEPT = 1
@@ -98,6 +105,8 @@ class Ledger:
         self.deliveries: defaultdict[Job, list[Delivery]] = defaultdict(list)
         self.finished_s: dict[Job, float] = {}  # When a worker knew it.
         self.maybe_finished: set[Job] = set()
+        # The job, its delivery count, and when a release was sent that the broker has confirmed.
+        self.releases: list[tuple[Job, int, float]] = []
         # When fetches were sent whose jobs nobody has seen, by partition.
         self.unanswered_s: defaultdict[int, list[float]] = defaultdict(list)
         self.problems: list[str] = []
@@ -111,6 +120,16 @@ class Ledger:
             last.count + sum(sent_s > last.sent_s for sent_s in self.unanswered_s[job[0]])
             >= DELIVERIES_MAX
         )
+
+    def check_backoffs(self) -> list[str]:
+        """Return a problem for each job that came again too early, from any leader."""
+        return [
+            f"share group: {one.worker} got {job} at {one.got_s:.3f} s, "
+            f"but its delivery {count} was only released at {released_s:.3f} s"
+            for job, count, released_s in self.releases
+            for one in self.deliveries[job]
+            if one.count > count and 0 < one.got_s - released_s < SURE * BACKOFFS_S_MIN[:count][-1]
+        ]
 
     def check(self, jobs: Iterable[Job]) -> list[str]:
         """Return the problems. `jobs` are those in the log at the end."""
@@ -340,7 +359,9 @@ class Worker(Client):
                         self._held[job].until_s, renewed_s + SURE * LOCK_S
                     )
                 continue
-            del self._held[job]
+            delivery = self._held.pop(job)
+            if kind == RELEASE and are_locked and not code:
+                self._ledger.releases.append((job, delivery.count, delivery.session.alive_s))
             if code not in REFUSED and kind in (ACCEPT, REJECT):
                 if code:
                     self._ledger.maybe_finished.add(job)
@@ -364,13 +385,17 @@ class FinalReader(Consumer):
 class Sharing:
     """A share group that works while producers write jobs."""
 
-    def __init__(self, client: Callable[[str], tuple[Any, ...]], cluster: FragileCluster) -> None:
+    def __init__(self, client: Callable[[str], tuple[Any, ...]], cluster: FragileCluster, *, has_backoff: bool) -> None:
+        self._has_backoff = has_backoff
         self._client = client
         self._cluster = cluster
         self._ledger = Ledger()
 
     async def prepare(self, admin: Admin) -> None:
         """Create the topic, and start the group at its first record, like a group coordinator."""
+        if self._has_backoff:
+            # This comes first, so that each broker that knows the topic knows the configs.
+            await admin.configure_group(GROUP, BACKOFF_CONFIGS)
         topic_id = await admin.create_topic(
             TOPIC, partitions=PARTITIONS, replicas=3, configs=CONFIGS
         )
@@ -409,4 +434,5 @@ class Sharing:
             ).jobs()
             await Worker(*self._client("worker"), ledger=self._ledger).drain(partition, found)
             jobs += found
-        return self._ledger.check(jobs)
+        early = self._ledger.check_backoffs() if self._has_backoff else []
+        return self._ledger.check(jobs) + early

@@ -9,7 +9,7 @@ from unittest import mock
 
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.core.sharing import records_in_flight
-from raftlog.core.sharing.records_in_flight import Acknowledgement, Delivery, RecordsInFlight, State
+from raftlog.core.sharing.records_in_flight import Acknowledgement, Backoff, Delivery, RecordsInFlight, State
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.planting import mutant as planted
 
@@ -85,7 +85,7 @@ def _decided_as(said: Acknowledgement, meant: Acknowledgement) -> Any:
 
 @mutant("locks do not end")
 def locks_do_not_end() -> Any:
-    return mock.patch.object(SharePartitionLeader, "_locks_end", lambda self: None)
+    return mock.patch.object(SharePartitionLeader, "_expire", lambda self: None)
 
 
 @mutant("renewed locks end as before")
@@ -105,9 +105,16 @@ def records_of_all_members_released() -> Any:
 
 @mutant("released records are overlooked")
 def released_records_overlooked() -> Any:
-    def wrong(right: Any, self: RecordsInFlight, *args: Any, **kwargs: Any) -> None:
-        available_from = self._available_from
-        right(self, *args, **kwargs)
-        self._available_from = max(available_from, self.start)
+    return mock.patch.object(RecordsInFlight, "next_offset", lambda self, rules: self.end)
 
-    return around(RecordsInFlight, "stored", wrong)
+
+@mutant("a back-off does not grow with the deliveries")
+def backoffs_do_not_grow() -> Any:
+    return around(Backoff, "wait_ms", lambda right, self, _, chance: right(self, 1, chance))
+
+
+@mutant("a back-off does not end")
+def backoffs_do_not_end() -> Any:
+    return mock.patch.object(
+        RecordsInFlight, "end_backoffs", lambda self, now_ms: self._backoffs.clear()
+    )

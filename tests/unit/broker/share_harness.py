@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import pathlib
+import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any
 
@@ -105,6 +106,7 @@ class World:
 
         self.groups = ShareGroups(
             self.clock,
+            random=random.Random(0),
             replicas=self.broker.manager,
             metadata=self.broker.metadata,
             states=self.states,

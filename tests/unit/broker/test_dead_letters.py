@@ -5,6 +5,7 @@ from __future__ import annotations
 import pathlib
 import uuid
 from typing import Any
+from unittest import mock
 
 import pytest
 from replica_harness import T0
@@ -14,7 +15,7 @@ from raftlog.broker.sharing.config import ShareConfig
 from raftlog.broker.sharing.dead_letters import DeadLetterWriter
 from raftlog.broker.sharing.share_fetch import ShareFetch
 from raftlog.core.sharing.records_in_flight import Rules
-from raftlog.errors import ErrorCode
+from raftlog.errors import ErrorCode, NotEnoughReplicas
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import (
     HEADER_BYTES,
@@ -25,6 +26,7 @@ from raftlog.protocol.batches import (
     parse_header,
 )
 from raftlog.protocol.compression import Compression
+from raftlog.protocol.health_report import QueueReport
 from raftlog.protocol.messages import Fields
 from raftlog.storage.segments import unpacking
 from tests.waiting import until
@@ -135,6 +137,27 @@ def test_without_a_topic_the_records_are_finished_all_the_same(tmp_path: pathlib
         (partition,) = world.groups.partitions()
         await partition.settled()
         assert world.states.writes[-1][2] == [(1, 1, 4, 1)]
+        (report,) = world.groups.reports()
+        assert (report.given_up, report.lost) == (1, 1)
+        assert "does not exist" in report.letter_error
+
+    with_world(tmp_path, test)
+
+
+def test_letters_wait_for_as_long_as_their_topic_is_unavailable(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.broker.sharing.dead_letters.PAUSE_MS", 1)
+
+    async def test(world: World) -> None:
+        create(world, "dlq.t")
+        outage = NotEnoughReplicas("too few replicas")
+        with mock.patch.object(DeadLetterWriter, "_append", side_effect=outage) as append:
+            await reject(world)
+            await until(lambda: append.call_count > 20)
+            assert world.groups.reports() == (QueueReport("g", letter_error=str(outage)),)
+        await until(lambda: world.groups.reports() == (QueueReport("g", given_up=1),))
+        assert len(letters(world)) == 1
 
     with_world(tmp_path, test)
 

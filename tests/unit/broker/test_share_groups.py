@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import pathlib
 
 import pytest
@@ -12,17 +13,20 @@ from share_harness import KEY, PLACE, REJECT, RELEASE, World, with_world
 from raftlog.broker.sharing import config
 from raftlog.broker.sharing.config import ShareConfig, ShareConfigs
 from raftlog.broker.sharing.share_fetch import ShareFetch
+from raftlog.config.group import check_group_config
 from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.coordinators.share.shard import StoredState
-from raftlog.core.sharing.records_in_flight import DeadLetters, Rules
+from raftlog.core.sharing.records_in_flight import Backoff, DeadLetters, Rules
 from raftlog.errors import (
     ApiError,
     CoordinatorNotAvailable,
+    InvalidConfig,
     InvalidRecordState,
     InvalidRequest,
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
+from raftlog.protocol.health_report import HealthReport, QueueReport
 from tests.waiting import until
 
 FETCH = ShareFetch(
@@ -97,6 +101,74 @@ def test_the_records_of_a_member_that_disconnects_are_available_at_once(
         assert await waiting == ["1"]
 
     with_world(tmp_path, test)
+
+
+@pytest.mark.parametrize("cause", ["release", "lock", "disconnect", "failover"])
+def test_a_record_waits_before_it_comes_again(tmp_path: pathlib.Path, cause: str) -> None:
+    backoff = Backoff(600_000, 600_000)
+
+    async def test(world: World) -> None:
+        world.config = ShareConfig(
+            rules=Rules(lock_ms=30_000, deliveries_max=5, locks_max=2000, backoff=backoff)
+        )
+        world.produce("a")
+        first = world.member("m")
+        await first.fetch()
+        if cause == "lock":
+            world.clock.skip(30_000)
+        elif cause == "disconnect":
+            first.connection.close()
+        else:
+            await first.acknowledge(0, 1, RELEASE)
+        await until(lambda: world.states.state.state_batches)
+        assert world.groups.reports() == (QueueReport("g", waiting=1),)
+        if cause == "failover":
+            world.controller.change(0, leader=1, isr=(1,))
+
+        second = world.member("n")
+        world.produce("b")
+        assert await second.fetch() == ["b"]
+        await second.acknowledge(1, 2)
+        waiting = asyncio.create_task(second.fetch(wait_ms=600_000))
+        await asyncio.sleep(0)
+        world.clock.skip(backoff.first_ms)
+        assert await waiting == ["a"]
+        assert world.groups.reports() == ()
+
+        await second.acknowledge(0, 1, REJECT)
+        (report,) = world.groups.reports()
+        assert (report.given_up, report.lost) == (1, 1)
+
+    with_world(tmp_path, test)
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"),
+    [("off", None), ("fixed", Backoff(2000, 2000)), ("exponential", Backoff(2000, 5000, 0.2))],
+)
+def test_the_broker_limits_a_backoff(
+    tmp_path: pathlib.Path, mode: str, expected: Backoff | None
+) -> None:
+    async def test(world: World) -> None:
+        settings = dataclasses.replace(
+            world.broker.settings, group_share_max_release_backoff_ms=5000
+        )
+        overrides = {"share.release.backoff.mode": mode}
+        check_group_config(overrides, settings)
+        found = config.share_config(settings, overrides, has_dead_letters=True)
+        assert found.rules.backoff == expected
+        with pytest.raises(InvalidConfig, match=r"group\.share\.max\.release\.backoff\.ms"):
+            check_group_config(overrides | {"share.release.backoff.ms": "5001"}, settings)
+
+    with_world(tmp_path, test)
+
+
+def test_a_report_of_many_groups_fits_into_a_string_and_keeps_the_losses() -> None:
+    loss = QueueReport("last", given_up=1, lost=1, lost_at_ms=1)
+    queues = (*(QueueReport(f"group {number}", waiting=1) for number in range(5000)), loss)
+    text = HealthReport(queues=queues).format()
+    assert len(text) < 2**15
+    assert loss in HealthReport.parse(text).queues
 
 
 def test_acknowledgements_wait_for_the_coordinator_and_share_writes(tmp_path: pathlib.Path) -> None:

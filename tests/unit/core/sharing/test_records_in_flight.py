@@ -7,10 +7,13 @@ from collections.abc import Iterable, Sequence
 
 import pytest
 
+from raftlog.core.coordinators.share.batches import StateBatch, combined
+from raftlog.core.sharing import records_in_flight
 from raftlog.core.sharing.records_in_flight import (
     Acknowledged,
     Acknowledgement,
     Acquired,
+    Backoff,
     RecordsInFlight,
     Rules,
     Snapshot,
@@ -163,6 +166,56 @@ def test_too_many_records_in_flight() -> None:
     assert records.next_offset(rules) == 12
 
 
+def test_a_slow_record_holds_up_no_other_and_the_state_stays_small() -> None:
+    rules = Rules(lock_ms=1000, deliveries_max=5, locks_max=2)
+    records = RecordsInFlight(0)
+    acquire(records, batch(0, 1), "slow", rules=rules)
+    written: list[StoredBatch] = []
+    for offset in range(1, 2001, 2):
+        # A marker after each record keeps the finished ones from sharing a span.
+        log = batch(offset, 1, producer_id=7) + marker(offset + 1, 7, committed=True)
+        assert acquire(records, log, rules=rules).ranges == [(offset, offset, 1)]
+        written += settle(records, "a", (offset, offset + 1, ACCEPT)).batches
+        written += records.snapshot(records.merge_finished()).batches
+    stored = combined(map(StateBatch._make, written), start_offset=0)
+    assert len(stored) <= len(list(records)) <= records_in_flight.SPARE_SPANS_MAX + 2
+    assert records.snapshot([]) == Snapshot(0, 2000, [])
+    assert settle(records, "slow", (0, 1, ACCEPT)).start == 2001
+
+
+def test_a_backoff_doubles_and_varies_up_to_its_limit() -> None:
+    backoff = Backoff(1000, 5000, 0.2)
+    assert [backoff.wait_ms(count, 0) for count in (1, 2, 3, 30_000)] == [1000, 2000, 4000, 5000]
+    assert [backoff.wait_ms(2, chance) for chance in (-1, 1)] == [1600, 2400]
+
+
+def test_released_records_wait_while_later_ones_are_delivered() -> None:
+    records = RecordsInFlight(0)
+    log = batch(0, 10) + batch(10, 10)
+    acquire(records, log, count_max=10)
+    settle(records, "a", (0, 5, RELEASE), (5, 10, ACCEPT))
+    assert records.begin_backoffs([(0, 10)], Backoff(300, 300), now_ms=0, chance=0) == 300
+    assert not records.is_quiet
+    records.end_backoffs(now_ms=299)
+    assert acquire(records, log).ranges == [(10, 19, 1)]
+    assert (records.waiting_count, records.next_deadline_ms()) == (5, 300)
+    records.log_starts_at(2)
+    records.end_backoffs(now_ms=300)
+    assert acquire(records, log).ranges == [(2, 4, 2)]
+    assert records.waiting_count == 0
+
+
+def test_records_given_up_without_a_letter_are_counted_once_they_are_stored() -> None:
+    records = RecordsInFlight(0)
+    acquire(records, batch(0, 10))
+    failed = records.acknowledge("a", [Acknowledged(0, 10, REJECT)], RULES, now_ms=0)
+    records.stored(failed, has_failed=True)
+    settle(records, "a", (0, 2, REJECT), (2, 5, GAP), (5, 7, ACCEPT))
+    assert records.take_dropped_count() == 2
+    records.release(Rules(lock_ms=1000, deliveries_max=1, locks_max=100), now_ms=1000)
+    assert records.take_dropped_count() == 3
+
+
 def test_control_records_missing_offsets_and_aborted_transactions_are_finished_at_once() -> None:
     records = RecordsInFlight(0)
     log = (
@@ -289,10 +342,11 @@ class Coordinator:
 
 
 @pytest.mark.parametrize("seed", seeds(300, short=60))
-def test_every_record_is_finished_once(seed: int) -> None:
+def test_every_record_is_finished_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Random members, failing writes and new leaders: no record is with two members, and none comes
     again when it is finished.
     """
+    monkeypatch.setattr(records_in_flight, "SPARE_SPANS_MAX", 0)
     rng = random.Random(seed)
     rules = Rules(
         lock_ms=100, deliveries_max=rng.choice((2, 3, 5, 10)), locks_max=rng.choice((5, 20, 60))
@@ -364,6 +418,9 @@ def test_every_record_is_finished_once(seed: int) -> None:
                 )
                 is_stored = store(changed)
                 records.stored(changed, has_failed=not is_stored)
+                store(records.merge_finished())
+                if seed % 2:
+                    records.begin_backoffs(changed, Backoff(50, 200), now_ms=now_ms, chance=0)
                 for offset, kind in kinds.items():
                     if kind is RENEW:
                         held[offset] = (member, now_ms + rules.lock_ms)
@@ -371,6 +428,7 @@ def test_every_record_is_finished_once(seed: int) -> None:
                         del held[offset]
                         finished |= {offset} if kind in (ACCEPT, REJECT) else set()
             case 9 | 10:
+                records.end_backoffs(now_ms=now_ms)
                 store(records.release(rules, now_ms=now_ms))
             case 11 if rng.random() < 0.3:
                 records = RecordsInFlight(coordinator.start, coordinator.batches())

@@ -14,7 +14,7 @@ from raftlog.core.sharing.spans import Spans
 def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
     rng = random.Random(seed)
     start = rng.randrange(100)
-    spans: Spans[int] = Spans(start)
+    spans: Spans[int] = Spans(start, lambda value: value % 2)
     model: dict[int, int] = {}
     end = start
     for _ in range(200):
@@ -53,6 +53,9 @@ def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
             one[1] == two[0] and one[2] != two[2] for one, two in itertools.pairwise(entries)
         )
         assert len(spans) == len(entries)
+        for kind in (0, 1):
+            assert spans.counts[kind] == sum(value % 2 == kind for value in model.values())
+            assert list(spans.of_kind(kind)) == [each for each in entries if each[2] % 2 == kind]
         middle = (start + end) // 2
         assert [
             value for begin, stop, value in spans.between(middle, end) for _ in range(begin, stop)
