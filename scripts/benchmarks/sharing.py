@@ -25,6 +25,7 @@ from benchmarks.measures import Measure
 from benchmarks.replication import SENT_AT
 from benchmarks.requests import Client
 from benchmarks.shared import shared_clusters
+from benchmarks.warming import JVM_LONG_S_MIN
 from raftlog.admin.queries.configs import Resource, alter_configs, parse_changes
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -172,14 +173,14 @@ class Worker(threading.Thread):
 
 
 def produce(
-    servers: str, topic: str, *, partitions: int, count: int, rate_per_s: float = 0.0
+    servers: str, topic: str, *, partitions: int, count: int, rate_per_s: float = 0.0, batch_bytes: int = BATCH_BYTES
 ) -> None:
     """Write records to all partitions in turn, as fast as possible if the rate is 0."""
     producer = Producer(
         {
             "bootstrap.servers": servers,
             "linger.ms": 0 if rate_per_s else 5,
-            "batch.size": BATCH_BYTES,  # Java's default. A member gets whole batches.
+            "batch.size": batch_bytes,  # A member gets whole batches.
             "queue.buffering.max.messages": 1_000_000,
             "log_level": 2,
         }
@@ -308,7 +309,8 @@ def one_shape(
         }
         warm(
             clusters,
-            lambda cluster: len(queues[cluster].paced(teams[cluster], int(ROUND_S * PACE_PER_S))),
+            lambda cluster: queues[cluster].paced(teams[cluster], int(ROUND_S * PACE_PER_S)),
+            jvm_s_min=JVM_LONG_S_MIN,
         )
         return joined(
             rates,
