@@ -294,7 +294,7 @@ def single_writes(cluster: LocalCluster) -> list[float]:
 def warm_with_single_writes(clusters: Sequence[LocalCluster]) -> None:
     for cluster in clusters:
         first_write(cluster, "single", acks=-1)
-    warm(clusters, lambda cluster: len(single_writes(cluster)))
+    warm(clusters, single_writes)
 
 
 def latency(runs: int, kinds: Kinds) -> Comparison:

@@ -17,7 +17,7 @@ from clusters.local_cluster import LocalCluster, cpu_s
 
 from benchmarks.measures import Measure
 from benchmarks.shared import pids_of
-from benchmarks.warming import warm_up
+from benchmarks.warming import JVM_S_MIN, Outcome, warm_up
 
 ROUND_S: Final = 1.0  # One sample, or one round of a warm-up.
 
@@ -63,14 +63,16 @@ def repeated(step: Callable[[], T]) -> list[T]:
     return results
 
 
-def warm(clusters: Sequence[LocalCluster], load: Callable[[LocalCluster], int]) -> None:
-    """Warm one cluster after the other with a load.
-
-    The load returns the number of its requests or records.
-    """
+def warm(
+    clusters: Sequence[LocalCluster],
+    load: Callable[[LocalCluster], Outcome],
+    *,
+    jvm_s_min: float = JVM_S_MIN,
+) -> None:
+    """Warm one cluster after the other with the load that will be measured."""
     for cluster in clusters:
         print(f"  {cluster.name}:", end="", file=sys.stderr, flush=True)
-        warm_up(partial(load, cluster), pids_of(cluster))
+        warm_up(partial(load, cluster), pids_of(cluster), jvm_s_min=jvm_s_min)
 
 
 def in_turns(

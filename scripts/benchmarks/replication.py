@@ -23,6 +23,7 @@ from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, joined, r
 from benchmarks.measures import Measure
 from benchmarks.requests import Client, Requests, exchange
 from benchmarks.shared import shared_clusters
+from benchmarks.warming import JVM_LONG_S_MIN, JVM_S_MIN
 from raftlog.client.errors import ClientError
 from raftlog.client.wire import check
 from raftlog.protocol.apis import ApiKey
@@ -69,6 +70,7 @@ def latencies(runs: int, clusters: Sequence[LocalCluster], suffix: str) -> Compa
                 clusters,
                 lambda cluster: clients[cluster].deliveries(),
                 f"producer to consumer, {RECORDS_PER_S:,} records/s, three replicas{suffix}",
+                jvm_s_min=JVM_LONG_S_MIN,
             ),
             percentiles(
                 runs,
@@ -84,9 +86,11 @@ def percentiles(
     clusters: Sequence[LocalCluster],
     load: Callable[[LocalCluster], list[float]],
     what: str,
+    *,
+    jvm_s_min: float = JVM_S_MIN,
 ) -> Comparison:
     """Compare the median and the 99th percentile of the milliseconds that `load` returns."""
-    warm(clusters, lambda cluster: len(load(cluster)))
+    warm(clusters, load, jvm_s_min=jvm_s_min)
 
     def sample(cluster: LocalCluster) -> tuple[float, float]:
         times_ms = load(cluster)

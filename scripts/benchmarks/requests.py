@@ -37,7 +37,7 @@ from benchmarks.floor import running_floor
 from benchmarks.load import Driven, NoCompiler, Target, drive, error_at, produce_frame, program
 from benchmarks.replicated_floor import running_replicated_floor
 from benchmarks.shared import shared_clusters
-from benchmarks.warming import warm_up
+from benchmarks.warming import JVM_LONG_S_MIN, warm_up
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.protocol.batches import CRC_START, Record, encode_batch
@@ -53,7 +53,6 @@ SECONDS: Final = 1.0
 # A JVM compiles what runs often, and each shape has its own branches.
 WARM_UP_SHAPES: Final = ((1, 1), (10, 1), (100, 1), (100, 5))
 WARM_UP_SHAPE_S: Final = 0.5
-JVM_WARM_UP_S_MIN: Final = 45.0  # For each node: the JVMs share the cores while they compile.
 SEQUENCE_AT: Final = 53  # In a batch.
 
 
@@ -217,12 +216,17 @@ class Loaded(NamedTuple):
     run: Callable[[Shape, float], Driven]
     pids: Sequence[int]
 
-    def warm(self, *, seconds_min: float = 0.0) -> None:
+    def warm(self) -> None:
+        """Warm the server with a mixture of shapes."""
         warm_up(
             lambda: sum(self.run(shape, WARM_UP_SHAPE_S).requests for shape in WARM_UP_SHAPES),
             self.pids,
-            seconds_min=seconds_min,
+            jvm_s_min=JVM_LONG_S_MIN,
         )
+
+    def settle(self, shape: Shape) -> None:
+        """Run one shape on a warm server until its own rate is steady."""
+        warm_up(lambda: self.run(shape, WARM_UP_SHAPE_S).requests, self.pids, jvm_s_min=0)
 
 
 def small_requests(
@@ -246,10 +250,11 @@ def small_requests(
             clusters = stack.enter_context(shared_clusters(kinds, nodes=nodes))
         clusters += [stack.enter_context(running_cluster(nodes, kind)) for kind in compiled]
         try:
-            is_warm = nodes == 1 and _measure_spread(runs, clusters, measures)
+            if nodes == 1:
+                _measure_spread(runs, clusters, measures)
             servers = [_idempotent(cluster) for cluster in clusters]
-            for cluster, server in zip(clusters, servers, strict=True):
-                server.warm(seconds_min=0.0 if is_warm else _warm_up_s_min(cluster))
+            for server in servers:
+                server.warm()
             if nodes > 1:
                 floor = running_replicated_floor(TOPIC, Requests(0).batch_bytes)
                 port, pids = stack.enter_context(floor)
@@ -283,16 +288,16 @@ def compiled_kinds() -> list[type[LocalCluster]]:
 
 def _measure_spread(
     runs: int, clusters: Sequence[LocalCluster], measures: Sequence[list[Measure]]
-) -> bool:
-    """Add the rows of the client in C, and return True if it could run."""
+) -> None:
+    """Add the rows of the client in C, if it can be built."""
     try:
         program()
     except NoCompiler as reason:
         print(f"skipped small requests with acks=1: {reason}", file=sys.stderr)
-        return False
+        return
     servers = [_spread(cluster) for cluster in clusters]
-    for cluster, server in zip(clusters, servers, strict=True):
-        server.warm(seconds_min=_warm_up_s_min(cluster))
+    for server in servers:
+        server.warm()
     with running_floor("produce", SPREAD_TOPIC) as (port, pid):
         servers.append(Loaded(partial(_drive_spread, port), [pid]))
         for shape in SHAPES:
@@ -300,7 +305,6 @@ def _measure_spread(
             rows = _alternate(runs, servers, shape, what)
             add_rows(measures, rows[:-1], compiled_what=f"{what}, compiled")
             _add_floor(measures, rows, "a server in Python that only appends and answers")
-    return True
 
 
 def _add_floor(measures: Sequence[list[Measure]], rows: Sequence[list[Measure]], what: str) -> None:
@@ -333,6 +337,8 @@ def _alternate(
     measures = [
         [Measure(what, "/s"), Measure("  CPU of the leader per request", "µs")] for _ in servers
     ]
+    for server in servers:
+        server.settle(shape)
     for _ in range(runs):
         for server, (rate, cost) in zip(servers, measures, strict=True):
             used_s = cpu_s(server.pids[0])
@@ -344,11 +350,6 @@ def _alternate(
 
 def _described(shape: Shape) -> str:
     return f"{counted(shape[0], 'connection')}, {shape[1]} in flight"
-
-
-def _warm_up_s_min(cluster: LocalCluster) -> float:
-    is_java = cluster.command(cluster.nodes[1])[0] == "java"
-    return JVM_WARM_UP_S_MIN * len(cluster.nodes) if is_java else 0.0
 
 
 def _pids(leader: Node, cluster: LocalCluster) -> list[int]:

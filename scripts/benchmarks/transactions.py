@@ -133,7 +133,7 @@ def commits(runs: int, clusters: Sequence[LocalCluster]) -> Comparison:
     """Compare how long the commit of an empty transaction takes."""
     answered = Measure("commit of an empty transaction, three nodes: to the answer", "ms")
     completed = Measure("  until the producer can begin the next one", "ms")
-    warm(clusters, lambda cluster: len(commit_many(cluster)))
+    warm(clusters, lambda cluster: [answer_ms for answer_ms, _ in commit_many(cluster)])
     return in_turns(
         runs,
         clusters,

@@ -1,6 +1,7 @@
-"""Warm a system up until its CPU time per request stops falling, and its rate stops rising.
+"""Warm a system up with a workload until the figure of that workload is steady.
 
-A JVM needs that to show its real speed.
+A JVM needs that to show its real speed. Another figure can't stand in: under a paced load, the rate
+and the CPU time are level long before the latency is.
 """
 
 from __future__ import annotations
@@ -12,88 +13,99 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from clusters.local_cluster import cpu_s
 
 # Replaces SECONDS_MAX. With 0, the load runs once, which is enough to try a benchmark.
 LIMIT_VARIABLE: Final = "BENCH_WARM_UP_S"
-SECONDS_MAX: Final = 90.0
-ROUNDS_MIN: Final = 3
-# Rounds. The median of the last window is compared with the median of the window before it.
-WINDOW: Final = 4
-FALL_MAX: Final = 0.05  # A smaller fall of the cost, or rise of the rate, is noise.
-# After a larger fall since the first round, only two whole windows can end the warm-up.
-FIRST_FALL_MAX: Final = 0.2
-# The share of the CPU time. The cost can stay level for many seconds while a JVM's compiler is
-# still busy.
-COMPILING_MAX: Final = 0.1
+SECONDS_MAX: Final = 300.0
+ROUNDS_MIN: Final = 6
+# A JVM's figure can stay level for a while and then improve, so its warm-up has a minimum. That
+# counts for each JVM, because they share the cores while they compile.
+JVM_S_MIN: Final = 15.0
+# For a load that is paced or has several shapes: each path needs longer to get hot.
+JVM_LONG_S_MIN: Final = 60.0
+FALL_MAX: Final = 0.05  # A smaller improvement is noise.
+COMPILING_MAX: Final = 0.05  # The share of the CPU time that a JVM's compiler may still take.
+
+# What one round of a load returns: the number of its requests or records if the workload measures
+# a rate, or the milliseconds of each if it measures a latency.
+Outcome: TypeAlias = int | Sequence[float]
 
 
 class Round(NamedTuple):
     """The result of one call of the load."""
 
+    figure_s: float  # The median latency, or the inverse of the rate.
     cost_s: float  # The CPU time for each request or record.
     compiling: float = 0.0  # The share of that time that went to the compiler threads of a JVM.
-    rate_per_s: float = 0.0
 
 
-def warm_up(load: Callable[[], int], pids: Sequence[int], *, seconds_min: float = 0.0) -> float:
-    """Call `load` until these processes are warm: see `is_warm`.
+def warm_up(
+    load: Callable[[], Outcome], pids: Sequence[int], *, jvm_s_min: float = JVM_S_MIN
+) -> None:
+    """Call `load`, which runs for a second or two, until these processes are warm.
 
-    Print and return the seconds that this took.
-
-    `load` runs the workload for about two seconds, and returns the number of its requests or
-    records.
+    Print how long that took, and how the figure changed.
     """
-    seconds_max = float(os.environ.get(LIMIT_VARIABLE) or max(SECONDS_MAX, 2 * seconds_min))
+    seconds_max = float(os.environ.get(LIMIT_VARIABLE) or SECONDS_MAX)
+    seconds_min = jvm_s_min * sum(compiler_cpu_s(pid) > 0 for pid in pids)
     rounds: list[Round] = []
     began_s = time.monotonic()
     while True:
-        before_s = sum(map(cpu_s, pids))
-        compiled_s = sum(map(compiler_cpu_s, pids))
-        round_began_s = time.monotonic()
-        units = load()
-        rate_per_s = units / max(time.monotonic() - round_began_s, 1e-9)
-        used_s = max(sum(map(cpu_s, pids)) - before_s, 1e-9)
-        compiling = (sum(map(compiler_cpu_s, pids)) - compiled_s) / used_s
-        rounds.append(Round(used_s / max(units, 1), compiling, rate_per_s))
+        rounds.append(_run_round(load, pids))
         seconds = time.monotonic() - began_s
         is_done = seconds >= seconds_min and is_warm(rounds)
         if is_done or seconds >= seconds_max:
             break
-    outcome = "warm after" if is_done else "NOT WARM at the limit, after"
-    costs = (
-        f"CPU time per unit from {1e6 * rounds[0].cost_s:,.2f} to {1e6 * rounds[-1].cost_s:,.2f} µs"
-    )
+    verdict = "warm after" if is_done else "NOT WARM at the limit, after"
+    thirds = _thirds(rounds)
+    figures = " → ".join(f"{1e6 * third.figure_s:,.2f}" for third in thirds)
     print(
-        f"  {outcome} {seconds:.0f} s: {costs}, {rounds[-1].compiling:.0%} of it for compiling",
+        f"  {verdict} {seconds:.0f} s: {figures} µs a request or record, "
+        f"{thirds[-1].compiling:.0%} of the CPU time for compiling",
         file=sys.stderr,
         flush=True,
     )
-    return seconds
 
 
 def is_warm(rounds: Sequence[Round]) -> bool:
-    """Return True if the cost no longer falls, the rate no longer rises, and no compiler works."""
+    """Return True if the last third of the rounds is no better than the third before it.
+
+    The thirds grow with the warm-up, so a slow improvement does not pass for noise.
+    """
     if len(rounds) < ROUNDS_MIN:
         return False
-    size = min(WINDOW, (len(rounds) + 1) // 2)
-    older = rounds[:-size][-size:]
-    newer = rounds[-size:]
-    before_s, now_s = (
-        statistics.median(each.cost_s for each in window) for window in (older, newer)
-    )
-    if len(rounds) < 2 * WINDOW and now_s < (1 - FIRST_FALL_MAX) * rounds[0].cost_s:
-        return False
-    rate_before, rate_now = (
-        statistics.median(each.rate_per_s for each in window) for window in (older, newer)
-    )
+    _, before, now = _thirds(rounds)
     return (
-        now_s >= (1 - FALL_MAX) * before_s
-        and rate_now <= (1 + FALL_MAX) * rate_before
-        and statistics.mean(each.compiling for each in newer) <= COMPILING_MAX
+        now.figure_s >= (1 - FALL_MAX) * before.figure_s
+        and now.cost_s >= (1 - FALL_MAX) * before.cost_s
+        and now.compiling <= COMPILING_MAX
     )
+
+
+def _thirds(rounds: Sequence[Round]) -> list[Round]:
+    """Return the medians of each third of the rounds. A third without rounds is left out."""
+    count = len(rounds)
+    parts = [rounds[count * index // 3 : count * (index + 1) // 3] for index in range(3)]
+    return [Round(*map(statistics.median, zip(*part, strict=True))) for part in parts if part]
+
+
+def _run_round(load: Callable[[], Outcome], pids: Sequence[int]) -> Round:
+    before_s = sum(map(cpu_s, pids))
+    compiled_s = sum(map(compiler_cpu_s, pids))
+    began_s = time.monotonic()
+    outcome = load()
+    if isinstance(outcome, int):
+        units = max(outcome, 1)
+        figure_s = (time.monotonic() - began_s) / units
+    else:
+        units = len(outcome)
+        figure_s = statistics.median(outcome) / 1000
+    used_s = max(sum(map(cpu_s, pids)) - before_s, 1e-9)
+    compiling = (sum(map(compiler_cpu_s, pids)) - compiled_s) / used_s
+    return Round(figure_s, used_s / units, compiling)
 
 
 def compiler_cpu_s(pid: int) -> float:
