@@ -5,11 +5,13 @@ A change that may give up archived data is shown and confirmed before it is sent
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import Final
 
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
+from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.admin.queries.configs import APPEND, DELETE, SET, SUBTRACT, Change, Resource
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
@@ -50,6 +52,8 @@ def change(
             validate_only=validate_only,
             on_error=failed.__setitem__,
         )
+        if not failed and (topic := given[SET].get(TOPIC_NAME)):
+            _check_dead_letter_topic(brokers, topic)
     for name in unknown:
         print_warning(f"raftlog: there is no config {name!r}; check its spelling")
     made = [
@@ -69,6 +73,13 @@ def change(
         ),
         summary={"changes": made, "validate_only": validate_only},
     )
+
+
+def _check_dead_letter_topic(brokers: Brokers, topic: str) -> None:
+    # The change has succeeded, even if this user may not see the topic or the brokers.
+    with contextlib.suppress(ClientError):
+        if problem := dead_letter_problem(brokers, topic):
+            print_warning(f"raftlog: {problem.reason}; to fix it: {problem.command}")
 
 
 def _show_losses(

@@ -105,7 +105,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "jobs": ("jobs.command", "jobs.remove"),
     "registry": ("registry",),
     "offsets": ("offsets",),
-    "groups": ("groups.command", "groups.offsets"),
+    "groups": ("groups.command", "groups.offsets", "groups.dead_letters"),
     "transactions": ("transactions",),
     "configs": ("configs",),
     "acls": ("security.acls",),

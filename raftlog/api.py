@@ -29,6 +29,7 @@ from raftlog.admin.topics import TopicAdmin
 from raftlog.admin.transactions import TransactionAdmin
 from raftlog.admin.users import UserAdmin
 from raftlog.records.admin import RecordAdmin
+from raftlog.records.dead_letters.admin import DeadLetterAdmin
 
 if TYPE_CHECKING:
     from raftlog.doctor.findings import Diagnosis
@@ -53,6 +54,7 @@ class Admin(
     QuotaAdmin,
     TokenAdmin,
     RecordAdmin,
+    DeadLetterAdmin,
     Connected,
 ):
     """A client for the administration of any Kafka cluster.

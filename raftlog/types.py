@@ -41,6 +41,7 @@ from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.jobs.status import JobState, JobStatus
 from raftlog.records.admin import Produced
+from raftlog.records.dead_letters.admin import Retried
 from raftlog.records.record import ConsumedRecord, Content, Record
 from raftlog.records.record_file import RecordFile
 
@@ -103,6 +104,7 @@ __all__ = [
     "Quota",
     "Record",
     "RecordFile",
+    "Retried",
     "ReplicaLog",
     "Scrub",
     "SkippedCheck",

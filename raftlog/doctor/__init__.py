@@ -11,6 +11,7 @@ checks turn the facts into findings. The doctor only reads. Start in diagnosis.p
 Facts from a running cluster
     gathering.py        sends the requests in order, and calls the other files of this group
     reading.py          the lag and the rebalances of groups
+    queues.py           the dead letters of share groups, and jobs without a worker
     growth.py           how fast the partitions grow
     health.py           hung disks, and leaders that followers can't reach
     clocks.py           machines with a wrong clock

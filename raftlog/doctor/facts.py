@@ -8,11 +8,13 @@ they say otherwise.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.acls import Acl
+from raftlog.admin.dead_letter_topics import DeadLetterProblem
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport
@@ -147,6 +149,22 @@ class Reading(NamedTuple):
         return self.end - self.committed - self.finished
 
 
+@dataclass(kw_only=True, slots=True)
+class Queue:
+    """A share group, as of `now_ms`."""
+
+    group: str
+    now_ms: int
+    topics: Collection[str] = ()
+    configs: Mapping[str, str] = field(default_factory=dict)
+    topic_problem: DeadLetterProblem | None = None
+    letter_count: int = 0  # Dead letters that were neither retried nor dismissed.
+    is_count_complete: bool = True
+    # The jobs in each topic that no worker reads, and the age of the oldest.
+    unattended: Counter[str] = field(default_factory=Counter)
+    unattended_ms: int = 0
+
+
 class OpenTransaction(NamedTuple):
     """An open transaction, named by its transactional id or, if it hangs, by its partition."""
 
@@ -218,6 +236,7 @@ class Facts:
     clock_reports: Mapping[int, ClockReport] | None = None
     transactions: Sequence[OpenTransaction] | None = None
     jobs: Sequence[JobStatus] | None = None
+    queues: Sequence[Queue] | None = None
     damages: Sequence[Damage] | None = None
     scrubs: Scrubs | None = None
     notes: list[str] = field(default_factory=list)  # How much of a node's files was read.

@@ -76,6 +76,7 @@ from .facts import (
 )
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
+from .queues import queues_of
 from .reading import active_groups, readings_of, rebalances_of
 
 if TYPE_CHECKING:
@@ -517,6 +518,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,
     "jobs": jobs_of,
+    "queues": lambda look: queues_of(look.brokers, look.facts, now_ms=now_ms()),
     "readings": lambda look: readings_of(
         look.brokers, groups_of(look), look.facts, now_ms=now_ms()
     ),

@@ -13,6 +13,7 @@ sending/              sends records with librdkafka, with or without transaction
 reading/              reads records, alone or in a consumer group
 fetching/             fetches batches from the leaders, and unpacks them
 share_groups/         reads and acknowledges records in a share group
+dead_letters/         retries and dismisses the records that a share group has given up
 text/                 converts records from and to lines, JSON and CSV
 schemas/              converts records with the schemas of a registry, or with declared types
 formats/              converts Avro, Protobuf and JSON Schema from and to JSON

@@ -1,5 +1,6 @@
 """The `raftlog groups` command.
 
-command.py  list, describe and delete groups, and remove members: start here
-offsets.py  reset and delete committed offsets
+command.py       list, describe and delete groups, and remove members: start here
+offsets.py       reset and delete committed offsets
+dead_letters.py  retry and dismiss the dead letters of a share group
 """

@@ -166,6 +166,13 @@ def describe_configs(
     return found
 
 
+def config_values(
+    brokers: Brokers, resource: Resource, names: Sequence[str] | None = None
+) -> dict[str, str]:
+    """Return only the values of `describe_configs`, by name. Raises ClientError."""
+    return {each.name: each.value or "" for each in describe_configs(brokers, resource, names)}
+
+
 def describe_several(
     brokers: Brokers,
     resources: Sequence[Resource],

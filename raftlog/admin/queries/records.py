@@ -32,6 +32,8 @@ from raftlog.protocol.batches import (
 FETCH_LIMITS: Final = FetchLimits(
     partition_bytes_max=1 << 20, response_bytes_max=1 << 20, wait_ms=FETCH_WAIT_MS
 )
+OFFSET_PRODUCER_ID: Final = 1 << 62  # Clusters count producer ids from 0, and never get here.
+OUT_OF_ORDER_SEQUENCE: Final = 45
 
 
 class PartitionClient:
@@ -106,6 +108,22 @@ class PartitionClient:
         request = produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms)
         self._brokers.retry(lambda: self._produce(request))
         self._sequence = (self._sequence + len(records)) % SEQUENCE_END
+
+    def write_first_at(self, end_offset: int, records: Sequence[Record]) -> None:
+        """Write one batch, unless another caller has already written one for this end offset.
+
+        All callers derive the same producer id from the offset, so the leader takes only the first
+        batch. It may acknowledge a later one as a duplicate: read the offset to see which it has.
+        """
+        batch = encode_batch(
+            records, producer_id=OFFSET_PRODUCER_ID + end_offset, producer_epoch=0, base_sequence=0
+        )
+        request = produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms)
+        try:
+            self._brokers.retry(lambda: self._produce(request))
+        except Refused as error:
+            if error.code != OUT_OF_ORDER_SEQUENCE:
+                raise
 
     def _new_producer(self) -> Any:
         answer = self._brokers.ask(

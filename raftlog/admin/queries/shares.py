@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError
 from raftlog.client.wire import check, error_of
-from raftlog.codes import ApiKey
+from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 
 from .groups import by_coordinator
@@ -29,11 +29,12 @@ class ShareOffset(NamedTuple):
 
 
 def share_offsets(
-    brokers: Brokers, names: Sequence[str]
+    brokers: Brokers, names: Sequence[str], *, is_strict: bool = False
 ) -> dict[str, dict[TopicPartition, ShareOffset]]:
     """Return the offsets of share groups in all partitions that they read.
 
-    A coordinator that does not report them gives none. Raises ClientError.
+    A coordinator that does not report them gives none. A group or a partition with an error is
+    left out, unless `is_strict`. Raises ClientError.
     """
 
     def ask() -> dict[str, dict[TopicPartition, ShareOffset]]:
@@ -50,6 +51,10 @@ def share_offsets(
                 problem = error_of(group.error_code, group.error_message)
                 if problem is not None and is_retriable(problem):
                     raise problem
+                if is_strict and group.error_code != Code.GROUP_ID_NOT_FOUND:
+                    items = [item for topic in group.topics for item in topic.partitions]
+                    for each in (group, *items):
+                        check(each.error_code, each.error_message, about=f"group {group.group_id}")
                 found[group.group_id] = _offsets(group)
         return found
 
@@ -103,6 +108,17 @@ def alter_share_offsets(
         }
 
     return brokers.retry(ask)
+
+
+def set_share_offsets(brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int]) -> None:
+    """Do what `alter_share_offsets` does, but raise the first error."""
+
+    def ask() -> None:
+        for error in alter_share_offsets(brokers, name, offsets).values():
+            if error is not None:
+                raise error
+
+    brokers.retry(ask)
 
 
 def delete_share_offsets(

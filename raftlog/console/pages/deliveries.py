@@ -13,12 +13,16 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.admin.configs import ConfigAdmin
-from raftlog.admin.connected import connect
+from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.groups import SHARE
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.doctor.health import health_reports
+from raftlog.records.dead_letters.letters import OpenLetters
+from raftlog.records.dead_letters.names import HEADER
 from raftlog.records.text.lines import Consumed
+from raftlog.text.shell import shell_command
 
 from ..markup import cut
 from ..node_metrics import deliveries_of
@@ -30,7 +34,6 @@ from .records import Query, bounds_for
 FRESH_S: Final = 5.0
 LETTERS_MAX: Final = 20
 SEARCH_S: Final = 1.0  # Several groups may share a topic for their dead letters.
-HEADER: Final = "__dlq.errors."
 HEADER_CHARS_MAX: Final = 300
 
 
@@ -53,12 +56,20 @@ async def deliveries(request: Request) -> Response:
     if group.type != SHARE:
         raise InvalidArgument(f"{name} is not a share group")
     configs = await if_possible(
-        cluster.known(("group settings", name), configs_of, name, fresh_s=FRESH_S)
+        cluster.known(("group settings", name), config_values, Resource("group", name), fresh_s=FRESH_S)
     )
-    topic = (configs or {}).get("errors.deadletterqueue.topic.name")
+    topic = (configs or {}).get(TOPIC_NAME)
     found = None
     problem = ""
+    topic_problem = None
+    open_letters = None
     if topic:
+        topic_problem = await if_possible(
+            cluster.known(("letter topic", topic), dead_letter_problem, topic, fresh_s=FRESH_S)
+        )
+        open_letters = await if_possible(
+            cluster.known(("open letters", name, topic), count_open, name, topic, fresh_s=FRESH_S)
+        )
         try:
             found = await cluster.known(
                 ("letters", name, topic), read_letters, name, topic, fresh_s=FRESH_S
@@ -74,6 +85,12 @@ async def deliveries(request: Request) -> Response:
         counts=await if_possible(
             cluster.known(("deliveries", name), deliveries_of, name, fresh_s=FRESH_S)
         ),
+        waiting=await if_possible(
+            cluster.known(("waiting", name), count_waiting, name, fresh_s=FRESH_S)
+        ),
+        open_letters=open_letters,
+        retry=shell_command("raftlog", "groups", "retry-dead-letters", names=[name]),
+        topic_problem=topic_problem,
         configs=configs,
         topic=topic,
         letters=[letter_of(record) for record in found.records] if found else [],
@@ -82,12 +99,14 @@ async def deliveries(request: Request) -> Response:
     )
 
 
-def configs_of(brokers: Brokers, name: str) -> dict[str, str | None]:
-    """Return the settings of a group. Raises ClientError."""
-    return {
-        config.name: config.value
-        for config in connect(ConfigAdmin, brokers).describe_configs("group", name).values()
-    }
+def count_waiting(brokers: Brokers, group: str) -> int:
+    """Return how many records wait for their next delivery. Raises ClientError."""
+    reports = health_reports(brokers).values()
+    return sum(each.waiting for report in reports for each in report.queues if each.group == group)
+
+
+def count_open(brokers: Brokers, group: str, topic: str) -> tuple[int, bool]:
+    return OpenLetters(brokers, group, topic).count(timeout_s=SEARCH_S)
 
 
 def read_letters(brokers: Brokers, group: str, topic: str) -> Found:

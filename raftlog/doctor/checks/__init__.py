@@ -13,6 +13,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     archive.py        an archive that fails or falls behind
     settings.py       settings that contradict each other, or differ between brokers
     clients.py        lagging and rebalancing groups, and transactions that stay open
+    queues.py         dead letters, and jobs of share groups that are late
     jobs.py           jobs that do not work, or that retention will soon overtake
     schemas.py        the permissions of the schema registry
     clocks.py         clocks that differ
@@ -41,6 +42,7 @@ from . import (
     leaderless,
     machines,
     nodes,
+    queues,
     replicas,
     schemas,
     settings,
@@ -111,6 +113,9 @@ CHECKS: Final[dict[str, Check]] = {
     "placement": Check(replicas.check_placement, ("brokers", "partitions"), needs_controller=True),
     "transactions": Check(clients.check_transactions, ("transactions",)),
     "jobs": Check(jobs.check_jobs, ("jobs",)),
+    "dead-letter-topics": Check(queues.check_dead_letter_topics, ("queues",)),
+    "dead-letters": Check(queues.check_dead_letters, ("queues",)),
+    "queues": Check(queues.check_queues, ("queues",)),
     "lost-records": Check(clients.check_lost_records, ("readings",)),
     "lag": Check(clients.check_lag, ("readings",)),
     "rebalances": Check(clients.check_rebalances, ("rebalances",)),

@@ -1,8 +1,10 @@
 """The dead letters of share groups: finds those that are open, and retries or dismisses them.
 
-A letter is open until it is retried or dismissed. Start in retrying.py.
+A letter is open until it is retried or dismissed. Start in admin.py.
 
-    names.py     the retry topics, the group that stores the position, and the headers
-    letters.py   the open letters of a group, and its position in the dead-letter topic
-    retrying.py  `Admin`'s methods, which send jobs to the retry topics and move the position
+    admin.py      `Admin.retry_dead_letters` and `Admin.dismiss_dead_letters`
+    letters.py    the open letters of a group, and its position in the dead-letter topic
+    originals.py  finds the job of a letter
+    retrying.py   sends jobs to the retry topics
+    names.py      the retry topics, the group that stores the position, and the headers
 """

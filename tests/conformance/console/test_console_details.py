@@ -243,3 +243,13 @@ def test_the_dead_letters_of_a_share_group(
     assert f'href="/kafka/topics/{topic}/records/0/0"' in page
     assert "5 <span>deliveries" in page
     assert "not ours" not in page
+    wait_for(
+        lambda: "Open dead letters</dt><dd>1<" in browser.get(f"/groups/{group}/deliveries").text,
+        "the count",
+    )
+    wait_for(lambda: f"retry-dead-letters {group}" in browser.get("/attention").text, "the finding")
+    cli("topics", "alter", letters, "-c", "errors.deadletterqueue.group.enable=false")
+    wait_for(
+        lambda: "group.enable is false" in browser.get(f"/groups/{group}/deliveries").text,
+        "the problem of the topic",
+    )

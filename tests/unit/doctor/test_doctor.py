@@ -13,6 +13,10 @@ from raftlog_cli.commands.doctor import exit_status
 from raftlog_cli.main import make_app
 
 from raftlog.admin.acls import Acl
+from collections import Counter
+from raftlog.admin.dead_letter_topics import TOPIC_NAME, DeadLetterProblem
+from raftlog.doctor.facts import Queue
+from raftlog.protocol.health_report import QueueReport
 from raftlog.doctor.checks import CHECKS, examine, left_out
 from raftlog.doctor.checks.archive import archive_notes
 from raftlog.doctor.checks.disks import seconds_until_full
@@ -588,6 +592,58 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
         [
             "partition orders-1 has a hanging transaction",
             "a transaction of t1 has been open for 10m 0s",
+        ],
+    ),
+    "dead-letter-topics": (
+        {
+            "queues": [
+                Queue(group="a", now_ms=0, topic_problem=DeadLetterProblem("no topic", "raftlog topics create dlq.a")),
+                Queue(group="without", now_ms=10**9),
+                Queue(group="just-fixed", now_ms=1000, configs={TOPIC_NAME: "dlq.b"}),
+                Queue(group="fixed", now_ms=10**9, configs={TOPIC_NAME: "dlq.b"}),
+            ],
+            "health": {
+                node: HealthReport(queues=tuple(QueueReport(group, lost=node) for group in ("without", "just-fixed", "fixed")))
+                for node in (1, 2)
+            },
+        },
+        [
+            "no topic",
+            "group without has given up 3 jobs without a dead letter",
+            "group just-fixed has given up 3 jobs without a dead letter",
+        ],
+    ),
+    "dead-letters": (
+        {
+            "queues": [
+                Queue(group="a", now_ms=0, configs={TOPIC_NAME: "dlq.a"}, letter_count=9, is_count_complete=False),
+                Queue(group="done", now_ms=0, configs={TOPIC_NAME: "dlq.a"}),
+            ]
+        },
+        ["group a has at least 9 dead letters in dlq.a"],
+    ),
+    "queues": (
+        {
+            "queues": [
+                Queue(group="off", now_ms=0, unattended=Counter(jobs=7), unattended_ms=90_000),
+                Queue(group="deployed", now_ms=0, unattended=Counter(jobs=7), unattended_ms=9000),
+                Queue(group="failing", now_ms=0, topics=["short", "long", "endless"], configs={
+                    "share.release.backoff.mode": "exponential",
+                    "share.release.backoff.ms": "8000",
+                    "share.release.backoff.max.ms": "60000",
+                    "share.delivery.count.limit": "10",
+                }),
+            ],
+            "health": {1: HealthReport(queues=(QueueReport("failing", waiting=4),))},
+            "topic_settings": {
+                topic: {"retention.ms": Setting(kept), "cleanup.policy": Setting("delete")}
+                for topic, kept in {"short": "60000", "long": "900000", "endless": "-1"}.items()
+            },
+        },
+        [
+            "group off has no worker for 7 jobs in jobs",
+            "group failing has 4 jobs waiting after a failure",
+            "topic short keeps jobs for 1m 0s, but group failing retries them for 6m 56s",
         ],
     ),
     "lost-records": (

@@ -1,0 +1,84 @@
+"""Finds the jobs that share groups have given up, and those that no worker takes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.admin.queries.configs import Resource, config_values
+from raftlog.admin.queries.groups import SHARE, describe_groups, list_groups
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.shares import ShareOffset, share_offsets
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import TopicPartition
+from raftlog.records.dead_letters.letters import OpenLetters
+from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX, retry_prefix
+from raftlog.records.fetching.single_fetch import read_windows
+
+from .facts import Facts, Queue
+
+COUNT_S: Final = 2.0  # For the dead letters of one group.
+
+
+def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
+    """Return all share groups, including those without members. Raises ClientError."""
+    names = [
+        group.name
+        for group in list_groups(brokers)
+        if group.type == SHARE and not group.name.endswith(POSITION_GROUP_SUFFIX)
+    ]
+    if not names:
+        return []
+    offsets = share_offsets(brokers, names)
+    queues = []
+    for name, group in sorted(describe_groups(brokers, names).items()):
+        queue = Queue(group=name, now_ms=now_ms, topics={key.topic for key in offsets[name]})
+        queues.append(queue)
+        with _if_possible(facts, name):
+            queue.configs = config_values(brokers, Resource("group", name))
+        if topic := queue.configs.get(TOPIC_NAME):
+            with _if_possible(facts, name):
+                queue.topic_problem = dead_letter_problem(brokers, topic)
+            with _if_possible(facts, name):
+                _count_letters(brokers, queue, topic)
+
+        subscribed = {topic for member in group.members for topic in member.subscribed or ()}
+        with _if_possible(facts, name):
+            for key, offset in offsets[name].items():
+                # A running group keeps the offsets of topics that it has stopped reading.
+                is_wanted = not group.members or key.topic.startswith(retry_prefix(name))
+                if is_wanted and key.topic not in subscribed and offset.lag != 0:
+                    _add_unattended(brokers, queue, key, offset)
+    return queues
+
+
+@contextmanager
+def _if_possible(facts: Facts, group: str) -> Iterator[None]:
+    """Mark the checks as incomplete after an error, so that one group does not hide the others."""
+    try:
+        yield
+    except ClientError as error:
+        facts.unknown.setdefault("queues", f"group {group}: {error}")
+
+
+def _count_letters(brokers: Brokers, queue: Queue, topic: str) -> None:
+    letters = OpenLetters(brokers, queue.group, topic)
+    queue.letter_count, queue.is_count_complete = letters.count(timeout_s=COUNT_S)
+    if not queue.letter_count and not queue.is_count_complete:
+        raise ClientError(f"{topic} has too many letters of other groups to search it")
+
+
+def _add_unattended(brokers: Brokers, queue: Queue, key: TopicPartition, at: ShareOffset) -> None:
+    if at.start is None and queue.configs.get("share.auto.offset.reset") != "earliest":
+        return
+    start, end = bounds_of(brokers, [key], is_committed=False)[key]
+    start = max(start, at.start or 0)
+    # The lag also counts transaction markers, so only a record proves that there is a job.
+    oldest = next(read_windows(brokers, {key: (start, end)}), None)
+    if oldest is not None:
+        queue.unattended[key.topic] += min(at.lag or end, end - start)
+        age_ms = queue.now_ms - (oldest.timestamp_ms or queue.now_ms)
+        queue.unattended_ms = max(queue.unattended_ms, age_ms)

@@ -1,0 +1,80 @@
+"""`Admin`'s methods for dead letters."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from raftlog.admin.arguments import one_name
+from raftlog.admin.connected import Connected
+from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.queries.configs import Resource, config_values
+from raftlog.client.errors import NotFound
+from raftlog.codes import Code
+
+if TYPE_CHECKING:
+    from .letters import OpenLetters
+
+
+@dataclass(frozen=True, kw_only=True)
+class Retried:
+    """The result of `retry_dead_letters`.
+
+    `count` jobs were sent to the retry topics in `topics`. `lost` counts the letters that have no
+    copy of their job, and whose original was deleted. These are no longer open either.
+    """
+
+    count: int
+    topics: tuple[str, ...]
+    lost: int
+
+
+class DeadLetterAdmin(Connected):
+    """Retries and dismisses the jobs that share groups have given up."""
+
+    def retry_dead_letters(self, group: str) -> Retried:
+        """Give a share group the jobs of its open dead letters again. No other group gets them.
+
+        A letter is open until it is retried or dismissed. Its job goes to the topic
+        `retry.GROUP.TOPIC`, which this call creates and `raftlog.work` reads. Each letter is
+        retried once, even if the call is interrupted and repeated, or runs twice at the same time.
+
+        Args:
+            group: The id of the share group.
+
+        Raises:
+            NotFound: The group has no dead-letter topic.
+            ClientError: The running workers would not get the jobs, or another retry is running.
+        """
+        from .retrying import Retry
+
+        retry = Retry(self._brokers, self._open_letters(group))
+        retry.run()
+        return Retried(count=retry.count, topics=tuple(sorted(retry.topics)), lost=retry.lost)
+
+    def dismiss_dead_letters(self, group: str) -> int:
+        """Give up the open dead letters of a share group for good, and return their number.
+
+        They stay in their topic, but `diagnose` and `retry_dead_letters` ignore them.
+
+        Args:
+            group: The id of the share group.
+
+        Raises:
+            NotFound: The group has no dead-letter topic.
+        """
+        letters = self._open_letters(group)
+        count = sum(1 for _ in letters)
+        letters.close_all()
+        return count
+
+    def _open_letters(self, group: str) -> OpenLetters:
+        from .letters import OpenLetters  # It loads the protocol, which is slow.
+
+        resource = Resource("group", one_name(group, "group"))
+        topic = config_values(self._brokers, resource, [TOPIC_NAME]).get(TOPIC_NAME)
+        if not topic:
+            raise NotFound(
+                Code.RESOURCE_NOT_FOUND, f"group {group} has no dead-letter topic ({TOPIC_NAME})"
+            )
+        return OpenLetters(self._brokers, group, topic)

@@ -1,0 +1,126 @@
+"""Sends the jobs of open dead letters to their retry topics, each once.
+
+A transaction would not do that: by default, share groups also deliver aborted records.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from raftlog.admin.connected import connect
+from raftlog.admin.queries.configs import Resource, config_values
+from raftlog.admin.queries.groups import describe_group
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.admin.queries.shares import set_share_offsets, share_offsets
+from raftlog.admin.topics import TopicAdmin
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Record
+
+from ..fetching.single_fetch import UNPACKED_BYTES_MAX
+from ..text.lines import Consumed
+from .letters import OpenLetters
+from .names import POSITION_HEADER, retry_topic
+from .originals import with_jobs
+
+# Batches are small, because a worker fetches a whole batch to get one job.
+BATCH_JOBS_MAX: Final = 100
+BATCH_BYTES_MAX: Final = 100_000
+OFFSET_RESET: Final = "share.auto.offset.reset"
+# An original may have been compressed, so its own topic's limit is not enough.
+TOPIC_CONFIGS: Final = {"cleanup.policy": "delete", "max.message.bytes": str(UNPACKED_BYTES_MAX)}
+
+
+class Retry:
+    """One run of `Admin.retry_dead_letters`."""
+
+    def __init__(self, brokers: Brokers, letters: OpenLetters) -> None:
+        self._brokers = brokers
+        self._letters = letters
+        self.topics: set[str] = set()
+        self.count = 0
+        self.lost = 0
+
+    def run(self) -> None:
+        """Retry all letters. Raises ClientError."""
+        remaining = iter(self._letters)
+        while letters := list(islice(remaining, BATCH_JOBS_MAX)):
+            jobs = list(with_jobs(self._brokers, letters))
+            self.lost += len(letters) - len(jobs)
+            for batch in _batches(jobs):
+                self._send(retry_topic(self._letters.group, batch[0].topic), batch)
+            self._letters.store_position()
+        self._letters.close_all()
+
+    def _send(self, topic: str, jobs: Sequence[Consumed]) -> None:
+        """Append jobs and the position after them, unless another retry has appended first."""
+        letters = self._letters
+        key = TopicPartition(topic, 0)
+        if topic not in self.topics:
+            self._prepare(key)
+            self.topics.add(topic)
+
+        letters.position.offsets |= {job.partition: job.offset + 1 for job in jobs}
+        position = (POSITION_HEADER, msgspec.json.encode(letters.position))
+        now_ms = time.time_ns() // 1_000_000  # Retention starts again.
+        records = [
+            Record(number, now_ms, job.key, job.value, tuple(job.headers))
+            for number, job in enumerate(jobs)
+        ]
+        records[-1] = records[-1]._replace(headers=(*records[-1].headers, position))
+
+        offset = letters.retry_ends.get(topic, 0)
+        PartitionClient(self._brokers, key).write_first_at(offset, records)
+        if letters.position_before(topic, offset + len(jobs)) != letters.position:
+            raise ClientError(f"another retry is writing to {topic}; try again when it has ended")
+        letters.retry_ends[topic] = offset + len(jobs)
+        self.count += len(jobs)
+
+    def _prepare(self, key: TopicPartition) -> None:
+        """Create a retry topic, and make sure that the group will read it from its start."""
+        brokers = self._brokers
+        group = self._letters.group
+        described = describe_group(brokers, group)
+        members = described.members if described else ()
+        if members and not any(key.topic in (member.subscribed or ()) for member in members):
+            raise ClientError(
+                f"no worker of group {group} would get the jobs: "
+                f"start one that subscribes to {key.topic}, as raftlog.work does"
+            )
+        offset = share_offsets(brokers, [group], is_strict=True)[group].get(key)
+        if offset is not None and offset.start is not None:
+            return
+        if members and config_values(brokers, Resource("group", group))[OFFSET_RESET] == "latest":
+            raise ClientError(
+                f"group {group} could skip the first jobs in {key.topic}: "
+                f"set its {OFFSET_RESET} to earliest, or stop its workers for this retry"
+            )
+
+        if key.topic not in self._letters.retry_ends:
+            connect(TopicAdmin, brokers).create_topic(
+                key.topic, partitions=1, configs=TOPIC_CONFIGS, if_not_exists=True
+            )
+        if not members:
+            set_share_offsets(brokers, group, {key: PartitionClient(brokers, key).offsets().start})
+
+
+def _batches(jobs: Iterable[Consumed]) -> Iterator[list[Consumed]]:
+    """Divide jobs into batches of one topic each, and keep their order."""
+    batch: list[Consumed] = []
+    batch_bytes = 0
+    for job in jobs:
+        job_bytes = sum(len(part or b"") for part in (job.key, job.value, *dict(job.headers).values()))
+        if batch and (job.topic != batch[0].topic or batch_bytes + job_bytes > BATCH_BYTES_MAX):
+            yield batch
+            batch = []
+            batch_bytes = 0
+        batch.append(job)
+        batch_bytes += job_bytes
+    if batch:
+        yield batch

@@ -1,0 +1,231 @@
+"""Dead letters are reported, retried and dismissed, on raftlog and on Apache Kafka."""
+
+from __future__ import annotations
+
+import json
+import time
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from raftlog import Admin, ClientError, Record
+from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.records.dead_letters.letters import OpenLetters
+from raftlog.records.dead_letters.names import retry_topic
+from raftlog.records.dead_letters.retrying import Retry
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.waiting import WAIT_S, eventually
+
+SETTINGS = {
+    "offsets.topic.num.partitions": "1",
+    "share.coordinator.state.topic.num.partitions": "1",
+    "group.share.min.heartbeat.interval.ms": "100",
+    "group.share.heartbeat.interval.ms": "100",
+}
+
+
+@dataclass
+class Queue:
+    """A share group that has the name of its topic."""
+
+    servers: str
+    admin: Admin
+    name: str
+
+    @property
+    def letters(self) -> str:
+        return f"dlq.{self.name}"
+
+    @property
+    def retries(self) -> str:
+        return f"retry.{self.name}.{self.name}"
+
+    def run(self, *arguments: str, status: int = 0) -> str:
+        return "".join(run_here("-b", self.servers, "--timeout", "60", *arguments, status=status))
+
+    def take(self, topic: str, count: int, how: Any) -> list[Any]:
+        return list(self.admin.consume(topic, share_group=self.name, count=count, acknowledge=how, follow=True))
+
+    def findings(self) -> list[str]:
+        return [each.text for each in self.admin.diagnose() if f"group {self.name}" in each.subjects]
+
+    def write_letters(self, offsets: range, *, group: str = "", topic: str = "", copies: bool = True) -> None:
+        """Write letters as a broker does, to both partitions. A copy is the offset as text."""
+        about = {"group": group or self.name, "topic": topic or self.name, "partition": "0"}
+        headers = {f"__dlq.errors.{name}": value for name, value in about.items()}
+        records = [
+            Record(str(offset) if copies else None, headers=headers | {"__dlq.errors.offset": str(offset)}, partition=offset % 2)
+            for offset in offsets
+        ]
+        self.admin.produce(self.letters, records)
+
+    def retried(self, topic: str = "") -> list[int]:
+        return sorted(int(job.value or b"") for job in self.admin.consume(topic or self.retries))
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[str]:
+    with Cluster(1, SETTINGS) as cluster:
+        yield cluster.bootstrap_servers
+
+
+@pytest.fixture
+def queue(servers: str) -> Iterator[Queue]:
+    with Admin(servers, timeout_s=WAIT_S) as admin:
+        made = Queue(servers, admin, f"jobs-{uuid.uuid4().hex[:8]}")
+        admin.create_topic(made.name, partitions=1)
+        admin.create_topic(made.letters, partitions=2, configs={ENABLE: "true"})
+        configs = {TOPIC_NAME: made.letters, "share.auto.offset.reset": "earliest"}
+        admin.alter_configs("group", made.name, configs=configs)
+        yield made
+
+
+def test_letters_are_reported_until_they_are_retried_or_dismissed(queue: Queue) -> None:
+    name = queue.name
+    queue.admin.produce(name, [Record(value, key="k", headers={"trace": value}) for value in "ab"])
+    queue.take(name, 2, "reject")
+    for _ in range(2):
+        eventually(lambda: queue.findings() == [f"group {name} has 2 dead letters in dlq.{name}"])
+        assert "retried 2 dead letters" in queue.run("groups", "retry-dead-letters", name)
+        assert queue.findings() == []
+        assert queue.admin.retry_dead_letters(name).count == 0
+
+        first, second = queue.take(queue.retries, 2, "reject")
+        assert (first.key, first.value, second.value) == (b"k", b"a", b"b")
+        assert first.headers == (
+            ("trace", b"a"),
+            ("__dlq.errors.topic", name.encode()),
+            ("__dlq.errors.partition", b"0"),
+            ("__dlq.errors.offset", b"0"),
+        )
+
+    eventually(lambda: len(list(queue.admin.consume(queue.letters))) == 6)
+    dismissed = queue.run("--json", "groups", "dismiss-dead-letters", name, "--yes")
+    assert json.loads(dismissed) == {"group": name, "count": 2}
+    assert queue.findings() == []
+    assert queue.admin.retry_dead_letters(name).count == 0
+    assert len(list(queue.admin.consume(name))) == 2
+
+
+def test_groups_and_topics_share_a_dead_letter_topic(queue: Queue) -> None:
+    other = "another group/ü"
+    queue.admin.alter_configs("group", other, configs={TOPIC_NAME: queue.letters})
+    queue.write_letters(range(3))
+    queue.write_letters(range(3, 5), group=other)
+    queue.write_letters(range(5, 7), topic="deleted")
+    assert queue.admin.retry_dead_letters(queue.name).count == 5
+    assert queue.retried() == [0, 1, 2]
+    assert queue.retried(f"retry.{queue.name}.deleted") == [5, 6]
+    assert queue.retried(*queue.admin.retry_dead_letters(other).topics) == [3, 4]
+
+
+def test_an_interrupted_retry_continues(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_: OpenLetters) -> None:
+        raise KeyboardInterrupt
+
+    queue.write_letters(range(250))
+    with monkeypatch.context() as patch:
+        patch.setattr(OpenLetters, "store_position", interrupt)
+        for _ in range(2):
+            with pytest.raises(KeyboardInterrupt):
+                queue.admin.retry_dead_letters(queue.name)
+    assert queue.admin.retry_dead_letters(queue.name).count == 50
+    assert queue.retried() == list(range(250))
+    queue.admin.delete_topic(queue.retries)
+    assert queue.admin.retry_dead_letters(queue.name).count == 0
+
+
+def test_retries_at_the_same_time_repeat_nothing(queue: Queue) -> None:
+    def begin() -> Retry:
+        brokers = queue.admin._brokers
+        return Retry(brokers, OpenLetters(brokers, queue.name, queue.letters))
+
+    queue.write_letters(range(3))
+    first = begin()
+    same = begin()
+    queue.write_letters(range(3, 5))
+    later = begin()
+    first.run()
+    same.run()
+    with pytest.raises(ClientError, match="another retry"):
+        later.run()
+    begin().run()
+    assert queue.retried() == [0, 1, 2, 3, 4]
+
+
+def test_a_new_dead_letter_topic_has_a_new_position(queue: Queue) -> None:
+    queue.write_letters(range(4))
+    queue.admin.retry_dead_letters(queue.name)
+    queue.admin.delete_topic(queue.letters)
+    assert queue.admin.retry_dead_letters(queue.name).count == 0
+    queue.admin.create_topic(queue.letters, partitions=2)
+    queue.admin.close()
+    queue.write_letters(range(4, 6))
+    assert queue.admin.retry_dead_letters(queue.name).count == 2
+
+
+def test_a_lost_job_is_reported_and_stops_no_other(queue: Queue) -> None:
+    queue.admin.produce(queue.name, ["0", "1", "2" + " " * 2_000_000], compression="zstd")
+    queue.run("topics", "delete-records", queue.name, "--offset", "0=1", "--yes")
+    queue.write_letters(range(3), copies=False)
+    said = queue.run("groups", "retry-dead-letters", queue.name, status=1)
+    assert "1 job can't be retried" in said
+    assert queue.retried() == [1, 2]
+
+
+def test_a_retry_that_no_worker_would_get_is_refused(queue: Queue) -> None:
+    queue.admin.produce(queue.name, ["0"])
+    queue.write_letters(range(1))
+    worker = queue.admin.consume(queue.name, share_group=queue.name, follow=True)
+    next(worker)
+    with pytest.raises(ClientError, match=f"subscribes to {queue.retries}"):
+        queue.admin.retry_dead_letters(queue.name)
+    worker.close()
+    queue.admin.alter_configs("group", queue.name, unset="share.auto.offset.reset")
+    assert queue.admin.retry_dead_letters(queue.name).count == 1
+    assert queue.take(queue.retries, 1, "accept")[0].value == b"0"
+    assert "no dead-letter topic" in queue.run("groups", "retry-dead-letters", "typo", status=1)
+
+
+@pytest.mark.parametrize(
+    ("configs", "why"),
+    [
+        ({}, f"{ENABLE} is false"),
+        (None, "it does not exist"),
+        ({ENABLE: "true", "cleanup.policy": "compact"}, "it is compacted"),
+    ],
+)
+def test_a_topic_that_takes_no_letters_is_named(queue: Queue, configs: Any, why: str) -> None:
+    topic = f"{queue.letters}.new"
+    if configs is not None:
+        queue.admin.create_topic(topic, configs=configs)
+    queue.admin.produce(queue.name, ["job"])
+    queue.take(queue.name, 1, "accept")
+    said = queue.run("configs", "set", "group", queue.name, f"{TOPIC_NAME}={topic}")
+    assert f"topic {topic} can't take dead letters: {why}" in said
+    (finding,) = eventually(queue.findings)
+    assert finding in said
+    queue.run(*said.partition("to fix it: raftlog ")[2].split())
+    eventually(lambda: not queue.findings())
+
+
+def test_an_old_backlog_without_a_worker_is_reported(queue: Queue) -> None:
+    name = queue.name
+    queue.admin.produce(name, ["done"])
+    queue.take(name, 1, "accept")
+    queue.admin.produce(name, [Record("late", timestamp_ms=int(time.time() - 600) * 1000)])
+    assert queue.findings() == [f"group {name} has no worker for 1 job in {name}"]
+    queue.take(name, 1, "accept")
+    queue.admin.produce(name, ["fresh"])
+    assert queue.findings() == []
+
+
+def test_retry_topics_have_distinct_and_legal_names() -> None:
+    pairs = [("a.b", "c"), ("a", "b.c"), ("a-b", "c"), ("g" * 300, "t" * 249), ("g" * 300, "t" * 248)]
+    names = {retry_topic(*pair) for pair in pairs}
+    assert len(names) == len(pairs)
+    assert max(map(len, names)) <= 249
