@@ -38,7 +38,8 @@ def dead_letter_problem(brokers: Brokers, topic: str) -> DeadLetterProblem | Non
     levels = {feature.name: feature.level for feature in list_features(brokers)}
     if (levels.get("share.version") or 0) < SHARE_VERSION_MIN:
         needed = f"share.version={SHARE_VERSION_MIN}"
-        return problem(f"the cluster needs {needed}", "cluster", "upgrade", needed)
+        upgrade = ("cluster", "features", "upgrade", "--feature", needed)
+        return problem(f"the cluster needs {needed}", *upgrade)
 
     broker = Resource(BROKER, str(min(brokers.node_ids(), default=0)))
     settings = config_values(brokers, broker, [PREFIX, AUTO_CREATE])

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import threading
 import time
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
+import raftlog
 from raftlog import Admin, ClientError, Record
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.records.dead_letters.letters import OpenLetters
@@ -18,6 +21,7 @@ from raftlog.records.dead_letters.names import retry_topic
 from raftlog.records.dead_letters.retrying import Retry
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.kafka_node import running_kafka
 from tests.waiting import WAIT_S, eventually
 
 SETTINGS = {
@@ -67,8 +71,12 @@ class Queue:
         return sorted(int(job.value or b"") for job in self.admin.consume(topic or self.retries))
 
 
-@pytest.fixture(scope="module")
-def servers() -> Iterator[str]:
+@pytest.fixture(scope="module", params=["raftlog", pytest.param("kafka", marks=pytest.mark.long)])
+def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    if request.param == "kafka":
+        with running_kafka(tmp_path_factory.mktemp("kafka")) as address:
+            yield address
+        return
     with Cluster(1, SETTINGS) as cluster:
         yield cluster.bootstrap_servers
 
@@ -222,6 +230,42 @@ def test_an_old_backlog_without_a_worker_is_reported(queue: Queue) -> None:
     queue.take(name, 1, "accept")
     queue.admin.produce(name, ["fresh"])
     assert queue.findings() == []
+
+
+@pytest.mark.long
+def test_a_worker_gets_its_retries_and_a_restart_changes_no_finding() -> None:
+    done = []
+    is_fixed = threading.Event()
+    stop = threading.Event()
+
+    def handle(job: Record) -> None:
+        if job.value == b"malformed" or not is_fixed.is_set():
+            raise raftlog.Reject
+        done.append(job.value)
+
+    def findings_after_restart() -> list[str]:
+        cluster.restart(1)
+        eventually(lambda: not admin.diagnose().skipped, ignoring=ClientError)
+        return queue.findings()
+
+    with Cluster(1, SETTINGS) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        queue = Queue(cluster.bootstrap_servers, admin, "jobs")
+        admin.create_topic("jobs", partitions=1)
+        admin.produce("jobs", ["good", "malformed"])
+        with ThreadPoolExecutor() as pool:
+            worker = pool.submit(raftlog.work, "jobs", handle, group="jobs", stop=stop, bootstrap_servers=queue.servers)
+            try:
+                eventually(lambda: queue.findings() == ["group jobs has 2 dead letters in dlq.jobs"])
+                is_fixed.set()
+                assert admin.retry_dead_letters("jobs").count == 2
+                eventually(lambda: queue.findings() and not admin.describe_group("jobs").lag)
+            finally:
+                stop.set()
+        worker.result()
+        assert done == [b"good"]
+        assert findings_after_restart() == ["group jobs has 1 dead letter in dlq.jobs"]
+        assert admin.dismiss_dead_letters("jobs") == 1
+        assert findings_after_restart() == []
 
 
 def test_retry_topics_have_distinct_and_legal_names() -> None:

@@ -18,7 +18,7 @@ from raftlog.client.lookups import (
     produce_request,
 )
 from raftlog.client.wire import check
-from raftlog.codes import ApiKey
+from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import (
     SEQUENCE_END,
@@ -33,7 +33,6 @@ FETCH_LIMITS: Final = FetchLimits(
     partition_bytes_max=1 << 20, response_bytes_max=1 << 20, wait_ms=FETCH_WAIT_MS
 )
 OFFSET_PRODUCER_ID: Final = 1 << 62  # Clusters count producer ids from 0, and never get here.
-OUT_OF_ORDER_SEQUENCE: Final = 45
 
 
 class PartitionClient:
@@ -122,7 +121,7 @@ class PartitionClient:
         try:
             self._brokers.retry(lambda: self._produce(request))
         except Refused as error:
-            if error.code != OUT_OF_ORDER_SEQUENCE:
+            if error.code != Code.OUT_OF_ORDER_SEQUENCE_NUMBER:
                 raise
 
     def _new_producer(self) -> Any:
