@@ -1,10 +1,11 @@
-"""Chooses the cluster for a command, `raftlog.read` or `raftlog.write` if the user names none."""
+"""Chooses the cluster for a command, or a function such as `raftlog.read`, if none is named."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from .session import BOOTSTRAP_DEFAULT
 
@@ -43,3 +44,14 @@ def choose_cluster(
     if servers is None:
         servers = os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT)
     return servers, config, profile
+
+
+def cluster_of_call(servers: Any, config: Any) -> tuple[Any, Any]:
+    """Complete the arguments `bootstrap_servers` and `client_config`. `Admin` checks them later."""
+    if servers is None and isinstance(config, Mapping):
+        servers = config.get(
+            "bootstrap.servers", os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT)
+        )
+    elif servers is None and isinstance(config, str | os.PathLike | None):
+        servers, config, _ = choose_cluster(None, None if config is None else Path(config), None)
+    return servers, config

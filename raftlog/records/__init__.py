@@ -4,12 +4,14 @@ Start in admin.py. Nothing here prints: problems go to callbacks.
 
 admin.py              `Admin.produce` and `Admin.consume`
 producing.py          the steps that `Admin.produce` and `raftlog produce` share
+kept_producers.py     keeps the producers of `Admin.produce` between calls
 consuming.py          the steps that `Admin.consume` and `raftlog consume` share
 record.py             the public `Record`
 record_file.py        the public `RecordFile`, a file of records to produce
 delivery_problems.py  explains why records are not delivered
 
 sending/              sends records with librdkafka, with or without transactions
+working/              `raftlog.work`, which runs a function for each record
 reading/              reads records, alone or in a consumer group
 fetching/             fetches batches from the leaders, and unpacks them
 share_groups/         reads and acknowledges records in a share group

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from raftlog.admin.arguments import Names, names_of, one_name
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import Connected
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
@@ -24,8 +25,9 @@ from raftlog.client.session import Session
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.text.spelling import as_keyword
 
-from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode, partitions_of
+from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode
 from .delivery_problems import ends_sending, error_of_kind
+from .kept_producers import KeptProducers, layout_of
 from .producing import ProduceOptions, with_original_topic
 from .reading.open_readers import closed_at_exit
 from .reading.reader import Events
@@ -33,7 +35,7 @@ from .record import ConsumedRecord, Record, record_of
 from .record_file import RecordFile, reading
 from .schemas.registry_access import open_registry
 from .sending.placement import Placement
-from .sending.producers import DELIVERY_TIMEOUT_S_DEFAULT, has_topic
+from .sending.producers import DELIVERY_TIMEOUT_S_DEFAULT
 from .sending.sender import POLL_EVERY, Sender
 from .text import lines
 from .text.rejects import Rejects
@@ -68,6 +70,10 @@ class RecordAdmin(Connected):
 
     _embedded: EmbeddedRegistry | None = None
 
+    def _use(self, session: Session, brokers: Brokers | None = None) -> None:
+        super()._use(session, brokers)
+        self._producers = KeptProducers()
+
     def produce(
         self,
         topic: str,
@@ -87,7 +93,8 @@ class RecordAdmin(Connected):
         """Write records to a topic, and return when all in-sync replicas have them.
 
         The producer is idempotent, so it writes no record twice and keeps their order in each
-        partition.
+        partition. It is kept for later calls until `close`, unless it is transactional. Calls that
+        run at the same time each use a producer of their own, so they can't fail each other.
 
         At the first failure, it takes no more records, waits for those that are in flight, and
         raises. Records that were written by then stay, unless their transaction is aborted. An
@@ -135,15 +142,14 @@ class RecordAdmin(Connected):
             has_rejects=isinstance(records, RecordFile) and records.rejects is not None,
         )
         options.check(self._session)
-        # The call raises NotFound if the topic does not exist.
-        partitions_of(self._brokers, [topic], None)
+        layout = layout_of(self._brokers, topic)
         session = self._brokers.live_session()
         report: OnProgress = progress or (lambda _: None)
 
         def warn(line: str) -> None:
             report(Progress(line))
 
-        with _opened(records, warn) as (given, rejects):
+        with _opened(records, warn) as (given, rejects), ExitStack() as stack:
             original = ""
             if registry is not None and isinstance(records, RecordFile):
                 original, given = with_original_topic(given)
@@ -156,9 +162,9 @@ class RecordAdmin(Connected):
                     outgoing = options.encode(
                         source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
-                producer = options.open_producer(session, warn=Events().warn)
-            # The result is not needed, but the request makes the producer ready 0.5 s sooner.
-            has_topic(producer, topic, timeout_s=session.timeout_s)
+                producer = stack.enter_context(
+                    self._producers.borrow(session, options, layout, warn=Events().warn)
+                )
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
             sender = options.open_sender(session, producer, rejects=rejects, warn=warn)
@@ -204,6 +210,8 @@ class RecordAdmin(Connected):
 
         In a share group, records are acknowledged in the same way. The iterator ends when no record
         has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
+        Locks are renewed while the loop takes a record at least every five minutes. It holds
+        hundreds of records at a time, so use `raftlog.work` to spread slow jobs over workers.
 
         A RuntimeWarning reports a group whose offset is no longer in its partition, and a failed
         acknowledgement that raises no error.
@@ -237,7 +245,7 @@ class RecordAdmin(Connected):
             ClientError: From the iterator, if a record can't be decoded, or a compressed batch has
                 more than 100 MB when it is unpacked. Without a group, also if records are deleted
                 before they are read, or their topic is created again. In a share group, also if the
-                loop is so slow that the locks of a fetch expire.
+                loop is so slow that its locks expire.
         """
         options = ConsumeOptions(
             behavior=LIBRARY,
@@ -263,6 +271,7 @@ class RecordAdmin(Connected):
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
+        self._producers.close()
         embedded = self._embedded
         self._embedded = None
         if embedded is not None:

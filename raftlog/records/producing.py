@@ -107,6 +107,17 @@ class ProduceOptions:
             warn=warn,
         )
 
+    @property
+    def producer_settings(self) -> object:
+        """The fields that `open_producer` uses."""
+        return (
+            self.acks,
+            self.compression,
+            self.delivery_timeout_s,
+            self.transactional_id,
+            self.partitioner,
+        )
+
     def open_producer(
         self, session: Session, *, warn: Callable[[str], None], lingers: bool = True
     ) -> Producer:

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.admin.checked_calls import plain_integer
-from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, choose_cluster
+from raftlog.client.default_cluster import cluster_of_call
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound
-from raftlog.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
+from raftlog.client.session import TIMEOUT_S_DEFAULT
 from raftlog.extras import require
 from raftlog.records.admin import Produced, as_client_errors
 from raftlog.records.reading.reader import Events
@@ -291,10 +291,5 @@ def _connect(feature: str, servers: Any, config: Any, timeout_s: float) -> Table
         require(feature, extra="tables")
     from .client import TableClient
 
-    if servers is None and isinstance(config, Mapping):
-        servers = config.get(
-            "bootstrap.servers", os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT)
-        )
-    elif servers is None and isinstance(config, str | os.PathLike | None):
-        servers, config, _ = choose_cluster(None, None if config is None else Path(config), None)
+    servers, config = cluster_of_call(servers, config)
     return TableClient(servers, client_config=config, timeout_s=timeout_s)

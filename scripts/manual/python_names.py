@@ -65,7 +65,10 @@ def library() -> str:
     functions = [thing for thing in exported if inspect.isfunction(thing)]
     blocks += [
         "## Topics as tables",
-        *(block for function in functions for block in reference.section(function)),
+        *reference.section(raftlog.read),
+        *reference.section(raftlog.write),
+        "## Work queues",
+        *reference.section(raftlog.work),
     ]
     blocks += [
         "## Errors",

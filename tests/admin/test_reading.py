@@ -26,7 +26,7 @@ from raftlog.records.fetching import fetcher, unpacking
 from raftlog.records.reading import membership, reader
 from raftlog.records.reading.reader import Events, Reader, Selection
 from raftlog.records.record import Record
-from raftlog.records.share_groups import share_fetcher, share_reader
+from raftlog.records.share_groups import share_fetcher, share_membership, share_reader
 from raftlog.testing import Cluster
 
 LARGE_BYTES = 1_000_000
@@ -246,7 +246,7 @@ def test_a_share_group_that_assigns_nothing_is_not_an_empty_topic(
     cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(share_reader, "JOIN_S_MAX", 0.1)
-    monkeypatch.setattr(share_fetcher.ShareMembership, "assignment", lambda _: frozenset())
+    monkeypatch.setattr(share_membership.ShareMembership, "assignment", lambda _: frozenset())
     shared(cluster, admin, "unassigned")
     with pytest.raises(Unreachable, match="has assigned no partition"):
         values(admin.consume("unassigned", share_group="unassigned"))

@@ -153,7 +153,8 @@ def test_a_released_record_stays_in_the_group(admin: Admin) -> None:
 
 
 @pytest.mark.long
-def test_a_loop_that_outlasts_its_locks_gets_an_error() -> None:
+def test_a_loop_that_hangs_loses_its_locks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.records.share_groups.share_fetcher.HOLD_S_MAX", 0.5)
     settings = {
         "group.share.min.record.lock.duration.ms": "1000",
         "group.share.record.lock.duration.ms": "1000",

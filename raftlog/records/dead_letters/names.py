@@ -13,6 +13,11 @@ GROUP_CHARACTERS_MAX: Final = 100
 TOPIC_CHARACTERS_MAX: Final = 140  # Together they fit into the name of a topic.
 
 
+def default_dead_letter_topic(group: str) -> str:
+    """Return the dead-letter topic that `raftlog.work` gives a group: `dlq.GROUP`."""
+    return f"dlq.{_unique(group, re.sub(r'[^A-Za-z0-9._-]', '-', group), GROUP_CHARACTERS_MAX)}"
+
+
 def retry_topic(group: str, topic: str) -> str:
     """Return the topic in which a group gets the retried jobs of a topic: `retry.GROUP.TOPIC`.
 

@@ -48,7 +48,7 @@ class BrokerThreads:
 
         self._connect = connect
         self._requests: dict[Address, SimpleQueue[Request | None]] = {}
-        self._answers: SimpleQueue[tuple[Request, Any]] = SimpleQueue()
+        self._answers: SimpleQueue[tuple[Request, Any] | None] = SimpleQueue()
 
     def send(self, request: Request) -> None:
         """Queue a request. A broker gets one at a time, and the caller must limit their number."""
@@ -71,6 +71,10 @@ class BrokerThreads:
             return self._answers.get(timeout=wait_s)
         return None
 
+    def wake(self) -> None:
+        """Make `receive` return None at once. Any thread may call this."""
+        self._answers.put(None)
+
     def close(self) -> None:
         """Tell each thread to close its connection and end, after its queued requests."""
         while self._requests:
@@ -81,7 +85,7 @@ class BrokerThreads:
 def _serve(
     connect: Callable[[Address], WireClient],
     requests: SimpleQueue[Request | None],
-    answers: SimpleQueue[tuple[Request, Any]],
+    answers: SimpleQueue[tuple[Request, Any] | None],
 ) -> None:
     client = None
     while (request := requests.get()) is not None:

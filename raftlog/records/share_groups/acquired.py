@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
@@ -21,8 +21,17 @@ GAP: Final = 0  # Types of acknowledgements. A gap is an offset without a record
 ACCEPTED: Final = 1
 RELEASED: Final = 2
 REJECTED: Final = 3
+RENEWED: Final = 4
 OFFSET_BYTES: Final = 8
 LENGTH_END: Final = 12  # A batch begins with its offset and its length.
+
+
+class Acknowledgement(NamedTuple):
+    """Consecutive offsets with the same type of acknowledgement."""
+
+    first: int
+    end: int
+    kind: int
 
 
 @dataclass(slots=True)
@@ -52,6 +61,7 @@ class Acquired:
         first_offset, _ = ranges[0]
         _, self._end_offset = ranges[-1]
         self._unread = first_offset  # Offsets before this one are in a run, or have no record.
+        self._unacknowledged = first_offset
 
     def records(self) -> Iterator[Consumed]:
         """Yield the records. Call `handled` for each before the next one.
@@ -60,7 +70,7 @@ class Acquired:
         stopped there, the records after it would be released each time, and use up their
         deliveries.
         """
-        for data, end_offset in _split(self._data, self._end_offset):
+        for data, end_offset in split_batches(self._data, self._end_offset):
             batches = Batches(self._key, data, self._unread)
             try:
                 for record in batches.checked(self._end_offset):
@@ -113,10 +123,14 @@ class Acquired:
             return 0
         return (batches.offset if following is None else following.offset) - end
 
-    def acknowledgements(self, kind: int) -> list[dict[str, Any]]:
-        """Return the batches of a ShareAcknowledge request.
+    def renewals(self) -> list[Acknowledgement]:
+        """Return what renews the locks of all offsets that are not acknowledged yet."""
+        return self._until(self._end_offset, [(first, end, RENEWED) for first, end in self._ranges])
 
-        Handled records get the type `kind`, and the others are released.
+    def acknowledgements(self, kind: int, *, is_last: bool = True) -> list[Acknowledgement]:
+        """Return the acknowledgements that no earlier call has returned.
+
+        Handled records get the type `kind`. If `is_last`, those not reached are released.
         """
         found = []
         for (at, end), runs in zip(self._ranges, self._runs, strict=True):
@@ -126,18 +140,25 @@ class Acquired:
                 at = run.end
             unread = min(max(self._unread, at), end)
             found += [(at, unread, GAP), (unread, end, RELEASED)]
-        return [
-            {"first_offset": first, "last_offset": end - 1, "acknowledge_types": [kind]}
-            for first, end, kind in found
-            if first < end
-        ]
+        end_offset = self._end_offset if is_last else self._unread
+        new = self._until(end_offset, found)
+        self._unacknowledged = end_offset
+        return new
+
+    def _until(self, end_offset: int, ranges: list[tuple[int, int, int]]) -> list[Acknowledgement]:
+        """Cut the ranges to the unacknowledged offsets before `end_offset`."""
+        cut = (
+            Acknowledgement(max(first, self._unacknowledged), min(end, end_offset), kind)
+            for first, end, kind in ranges
+        )
+        return [each for each in cut if each.first < each.end]
 
 
 def _size_at(data: bytes, position: int) -> int:
     return LENGTH_END + int.from_bytes(data[position + OFFSET_BYTES : position + LENGTH_END])
 
 
-def _split(data: bytes, end_offset: int) -> Iterator[tuple[bytes, int]]:
+def split_batches(data: bytes, end_offset: int) -> Iterator[tuple[bytes, int]]:
     """Yield each batch, and the offset of the next one.
 
     This reads only offsets and lengths, which the checksum does not cover. So it also works for a

@@ -60,8 +60,12 @@ class ShareMembership:
         """Return the partitions of this member. Raises ClientError if the group refuses it."""
         if self._error is not None:
             raise self._error
-        self._used_s = time.monotonic()
+        self.keep_alive()
         return self._assigned
+
+    def keep_alive(self) -> None:
+        """Continue the heartbeats for another IDLE_S_MAX."""
+        self._used_s = time.monotonic()
 
     def _run(self) -> None:
         try:

@@ -5,6 +5,9 @@ Delivery is at least once. For each fetch, the steps are:
 1. The reader yields the records. A record counts as handled when the caller asks for the next one.
 2. `Events.flush` lets the caller write out what it has buffered.
 3. Only then does the reader acknowledge the handled records, and release the others.
+
+If the caller is slow, the fetcher renews the locks, and the handled records are also acknowledged
+in between.
 """
 
 from __future__ import annotations
@@ -81,32 +84,37 @@ class ShareReader:
             if delivery is None:
                 return
 
-            before = yielded
+            before = confirmed = yielded
+            failure = None
             polled_s = time.monotonic()
             is_finished = False
             try:
-                for part in delivery.parts.values():
-                    for record in part.records():
-                        yield record if self._decode is None else self._decode(record)
-                        part.handled(record)
-                        yielded += 1
-                        if yielded == count:
-                            break
+                parts = delivery.parts.values()
+                for part, record in ((part, each) for part in parts for each in part.records()):
+                    yield record if self._decode is None else self._decode(record)
+                    part.handled(record)
+                    yielded += 1
                     if yielded == count:
                         break
+                    if self._fetcher.is_acknowledgement_due:
+                        self._events.flush()
+                        if failure := self._fetcher.acknowledge(delivery, kind, is_last=False):
+                            break
+                        confirmed = yielded
                 is_finished = True
             finally:  # Also if the caller has stopped early.
                 self._events.flush()
-                failure = self._fetcher.acknowledge(delivery, kind)
+                last_failure = self._fetcher.acknowledge(delivery, kind, is_last=True)
+                failure = failure or last_failure
                 has_lost_locks = (
                     isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
                 )
                 busy_s = time.monotonic() - polled_s
                 # Locks are also lost when the leader changes, so the time must fit, too.
                 is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN
-                if failure is not None and yielded > before and not is_too_slow:
+                if failure is not None and yielded > confirmed and not is_too_slow:
                     self._events.warn(
-                        f"group {self._group}: {yielded - before} records may come again, "
+                        f"group {self._group}: {yielded - confirmed} records may come again, "
                         f"as their acknowledgement failed: {failure}"
                     )
 
@@ -116,9 +124,9 @@ class ShareReader:
             if is_too_slow:
                 self._events.too_slow(
                     f"group {self._group}: {yielded - before} records of one fetch took "
-                    f"{busy_s:.0f} s, and their locks ran out, so they are "
-                    "delivered again. Raise the group's share.record.lock.duration.ms, "
-                    "or lower share.partition.max.record.locks"
+                    f"{busy_s:.0f} s, and their locks ran out, so "
+                    f"{yielded - confirmed} of them are delivered again. "
+                    "Raise the group's share.record.lock.duration.ms, or use raftlog.work"
                 )
             if yielded > before:
                 if answer == RELEASE and not may_repeat:

@@ -1,0 +1,123 @@
+"""Keeps the producers of `Admin.produce` between calls.
+
+A new producer needs connections and a producer id, whose state the brokers keep for a day.
+
+A producer serves one call at a time. If calls shared its batches, a broker would refuse the records
+of one call because of a bad record of another.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+from raftlog.admin.queries.partitions import Choice, choose_partitions
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.system.descriptors import after_fork
+
+from .producing import ProduceOptions
+from .sending.producers import has_topic
+
+if TYPE_CHECKING:
+    from confluent_kafka import Producer
+
+IDLE_COUNT_MAX: Final = 64  # More than the 40 threads of a FastAPI service.
+IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used for this long.
+
+
+def layout_of(brokers: Brokers, topic: str) -> object:
+    """Return a value that changes with the topic's id, partitions and leaders. Raises NotFound."""
+    metadata = brokers.retry(lambda: brokers.metadata([topic]))
+    choose_partitions(metadata, [Choice(topic, None)])
+    (found,) = metadata.topics
+    return found.topic_id, {each.partition_index: each.leader_epoch for each in found.partitions}
+
+
+@dataclass
+class _Kept:
+    producer: Producer
+    settings: object
+    layouts: dict[str, object] = field(default_factory=dict)  # Of the topics that it has used.
+    used_s: float = 0.0
+
+
+class KeptProducers:
+    """The idle producers of one `Admin`. A producer closes when its last reference is dropped."""
+
+    def __init__(self) -> None:
+        self._idle: list[_Kept] = []  # The one that was used last is first.
+        self._lock = threading.Lock()
+        _all.add(self)
+
+    def __reduce__(self) -> tuple[type[KeptProducers], tuple[()]]:
+        return type(self), ()
+
+    def close(self) -> None:
+        """Close the idle producers now, and the borrowed ones when their calls end."""
+        with self._lock:
+            self._idle.clear()
+            self._idle = []
+
+    @contextmanager
+    def borrow(
+        self,
+        session: Session,
+        options: ProduceOptions,
+        layout: object,
+        *,
+        warn: Callable[[str], None],
+    ) -> Iterator[Producer]:
+        """Yield a producer. After an error it is not kept, because it may still hold records."""
+        topic = options.topic
+        settings = (session, options.producer_settings)
+        with self._lock:
+            idle = self._idle
+            # librdkafka would notice new partitions only after minutes, and misplace keys.
+            idle[:] = [
+                each
+                for each in idle
+                if each.layouts.get(topic, layout) == layout
+                and time.monotonic() - each.used_s < IDLE_S_MAX
+            ]
+            kept = next((each for each in idle if each.settings == settings), None)
+            if kept is not None:
+                idle.remove(kept)
+        kept = kept or _Kept(options.open_producer(session, warn=warn), settings)
+        if topic not in kept.layouts:
+            # The result is not needed, but the request makes the producer ready 0.5 s sooner.
+            has_topic(kept.producer, topic, timeout_s=session.timeout_s)
+            kept.layouts[topic] = layout
+
+        yield kept.producer
+
+        if options.transactional_id is None:
+            kept.used_s = time.monotonic()
+            with self._lock:
+                idle.insert(0, kept)
+                del idle[IDLE_COUNT_MAX:]
+
+    def leave_to_parent(self) -> None:
+        """Leak the producers in a forked child. Closing one would wait for the parent's threads."""
+        if self._idle:
+            import ctypes
+
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._idle))
+        self._idle = []
+        self._lock = threading.Lock()
+
+
+_all: Final[WeakSet[KeptProducers]] = WeakSet()
+
+
+def _leave_all_to_parent() -> None:
+    for producers in _all:
+        producers.leave_to_parent()
+
+
+after_fork(_leave_all_to_parent)

@@ -1,0 +1,114 @@
+"""`raftlog.work`."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from raftlog.admin.arguments import Names, names_of, one_name, whole_number
+from raftlog.admin.checked_calls import seconds_of
+from raftlog.client.brokers import is_retriable
+from raftlog.client.default_cluster import cluster_of_call
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.interrupts import Interrupts
+from raftlog.client.session import TIMEOUT_S_DEFAULT
+from raftlog.records.fetching.leaders import PASSING_CODES, SEARCH_PAUSE_S_MAX
+from raftlog.records.record import ConsumedRecord
+
+from . import logger
+from .group_setup import GroupSetup
+from .worker import Worker
+
+THREADS_MAX: Final = 1000
+
+
+def work(
+    topic: Names,
+    handler: Callable[[ConsumedRecord], object],
+    *,
+    group: str,
+    threads: int = 1,
+    time_limit_s: float = 1800,
+    stop: threading.Event | None = None,
+    bootstrap_servers: str | Iterable[str] | None = None,
+    client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
+    timeout_s: float = TIMEOUT_S_DEFAULT,
+) -> None:
+    """Call `handler` with each record of a topic, as one worker of a share group.
+
+    If the handler returns, the job is done. If it raises, the job comes again later, and is a dead
+    letter after the last attempt. If it raises `Reject`, the job is a dead letter at once. After a
+    crash or a failover, a job may run twice.
+
+    Unless the group has its own settings, it starts at the first record, tries a job ten times in
+    about seven minutes, and writes dead letters to the topic `dlq.GROUP`, which this call creates.
+
+    The call waits for a cluster that is down, and for a topic that does not exist. It returns after
+    SIGTERM, Ctrl-C or `stop`, when the running jobs have ended. Its logger is `raftlog.work`.
+
+    Args:
+        topic: One or more names.
+        handler: A function or an `async def` function that takes the record.
+        group: The name of the share group. Its workers share the jobs.
+        threads: How many jobs run at a time, from 1 to 1,000. This also applies to coroutines.
+        time_limit_s: A job that runs this long has failed. A coroutine is cancelled. A function
+            can't be stopped, so another thread takes its place.
+        stop: Set this event to stop the worker. Signals reach only a worker in the main thread.
+        bootstrap_servers: As for `Admin`. Without it, the cluster is found as the commands find it.
+        client_config: As for `Admin`.
+        timeout_s: As for `Admin`.
+
+    Raises:
+        InvalidArgument: An argument is not valid.
+        NotAuthorized: The user may not read the topic or the group.
+        ClientError: The login fails, the cluster has no share groups, or the group is of another
+            type.
+    """
+    topics = names_of(topic, "topic")
+    if not topics or not one_name(group, "group").strip():
+        raise InvalidArgument("name a group and at least one topic")
+    _check_handler(handler)
+    threads = whole_number(threads, "threads", minimum=1)
+    if threads > THREADS_MAX:
+        raise InvalidArgument(f"threads must be at most {THREADS_MAX:,}, not {threads:,}")
+    limit_s = seconds_of(time_limit_s, "time_limit_s", minimum=0.001, maximum=1_000_000)
+    if stop is not None and not hasattr(stop, "is_set"):
+        raise InvalidArgument(f"stop must be a threading.Event, not {type(stop).__name__}")
+    servers, config = cluster_of_call(bootstrap_servers, client_config)
+    setup = GroupSetup(servers, client_config=config, timeout_s=timeout_s)
+
+    with Interrupts(is_impatient=True) as signals:
+
+        def should_stop() -> bool:
+            return signals.count > 0 or (stop is not None and stop.is_set())
+
+        while not should_stop():
+            try:
+                with setup:
+                    queue = setup.prepare(group, topics)
+                    session = setup.session()
+                worker = Worker(session, queue, handler, threads=threads, time_limit_s=limit_s)
+            except ClientError as error:
+                if not is_retriable(error, PASSING_CODES):
+                    raise
+                logger.warning("waiting for the cluster: %s", error)
+                time.sleep(SEARCH_PAUSE_S_MAX)
+            else:
+                worker.run(should_stop)
+        signals.count = 0  # The signal is handled, and must not become a KeyboardInterrupt.
+
+
+def _check_handler(handler: Callable[..., object]) -> None:
+    """Refuse a handler with which every job would fail, or count as done without a run."""
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise InvalidArgument("handler must not be a generator: calling it would run nothing")
+    try:
+        with suppress(ValueError):  # Some built-in functions have no signature.
+            inspect.signature(handler, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise InvalidArgument(f"handler must be a function that takes a record: {error}") from None

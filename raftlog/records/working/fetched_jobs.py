@@ -1,0 +1,79 @@
+"""Turns the answer to a fetch into jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from raftlog.admin.queries.offsets import OFFSET_MAX
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import HEADER_BYTES, MAGIC, MAGIC_POSITION
+from raftlog.records.dead_letters.names import HEADER
+from raftlog.records.share_groups.acquired import GAP, OFFSET_BYTES, RELEASED, Acquired, split_batches
+from raftlog.records.text.lines import Consumed
+
+from . import logger
+from .locks import Job
+
+CACHED_BATCHES_MAX: Final = 16
+
+
+class FetchedJobs:
+    """Keeps the last decoded batches, because a broker sends a whole batch for each job in it."""
+
+    def __init__(self, retry_topics: Collection[str]) -> None:
+        self._retry_topics = retry_topics
+        # By the batch's header, which has its offset and its checksum.
+        self._cache: dict[tuple[TopicPartition, bytes], Mapping[int, Consumed]] = {}
+
+    def of(self, key: TopicPartition, item: Any) -> Iterator[tuple[int, Job]]:
+        """Yield a job for each acquired offset. One without a record needs no run."""
+        batches = split_batches(bytes(item.records or b""), OFFSET_MAX)
+        records: Mapping[int, Consumed] | None = None
+        batch = b""
+        batch_end = 0
+        for acquired in sorted(item.acquired_records, key=lambda each: each.first_offset):
+            attempt = acquired.delivery_count
+            for offset in range(acquired.first_offset, acquired.last_offset + 1):
+                if offset >= batch_end:
+                    while offset >= batch_end:
+                        batch, batch_end = next(batches, (b"", OFFSET_MAX))
+                    records = self._decoded(key, batch)
+                if records is not None and offset in records:
+                    yield offset, Job(records[offset], attempt)
+                else:
+                    yield offset, Job(None, attempt, RELEASED if records is None else GAP)
+
+    def _decoded(self, key: TopicPartition, batch: bytes) -> Mapping[int, Consumed] | None:
+        """Return the records of a batch by their offsets, or None if it can't be read."""
+        name = key, batch[:HEADER_BYTES]
+        records = self._cache.pop(name, None)
+        if records is None:
+            # A message from before Kafka 0.11 begins with its last offset, not its first.
+            is_current = batch[MAGIC_POSITION : MAGIC_POSITION + 1] == bytes([MAGIC])
+            offset = int.from_bytes(batch[:OFFSET_BYTES]) if is_current else 0
+            whole = Acquired(key, batch, [(offset, OFFSET_MAX)])
+            is_retry = key.topic in self._retry_topics
+            records = {
+                each.offset: _as_original(each) if is_retry else each for each in whole.records()
+            }
+            if whole.problem is not None:
+                logger.error("jobs failed without a run: %s", whole.problem)
+                return None
+        self._cache[name] = records
+        if len(self._cache) > CACHED_BATCHES_MAX:
+            del self._cache[next(iter(self._cache))]
+        return records
+
+
+def _as_original(record: Consumed) -> Consumed:
+    """Give a retried job its first topic, partition and offset, by which handlers may know it."""
+    headers = {name: value or b"" for name, value in record.headers}
+    with suppress(KeyError, ValueError):
+        return record._replace(
+            topic=headers[f"{HEADER}topic"].decode(),
+            partition=int(headers[f"{HEADER}partition"]),
+            offset=int(headers[f"{HEADER}offset"]),
+        )
+    return record

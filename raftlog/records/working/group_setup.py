@@ -1,0 +1,190 @@
+"""Gives a worker's group the settings and the dead-letter topic that it lacks.
+
+A setting of the group itself is never changed. What can't be done is logged with its consequence,
+and the worker starts anyway. All steps can be repeated, also by several workers at once.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.admin.configs import Config, ConfigAdmin
+from raftlog.admin.dead_letter_topics import ENABLE, SHARE_VERSION_MIN, TOPIC_NAME, dead_letter_problem
+from raftlog.admin.queries.configs import RESOURCE_TYPES
+from raftlog.admin.queries.features import list_features
+from raftlog.admin.topics import TopicAdmin
+from raftlog.client.brokers import is_retriable
+from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.client.session import Session
+from raftlog.client.wire import check
+from raftlog.codes import ApiKey, Code
+from raftlog.records.dead_letters.names import default_dead_letter_topic, retry_topic
+from raftlog.records.fetching.leaders import PASSING_CODES
+from raftlog.text.shell import shell_command
+
+from . import logger
+
+START: Final = "share.auto.offset.reset"
+LIMIT: Final = "share.delivery.count.limit"
+BACKOFF: Final = "share.release.backoff."
+LETTER_COPIES: Final = "errors.deadletterqueue.copy.record.enable"
+# The nine waits add up to about seven minutes.
+ATTEMPTS: Final = 10
+FIRST_WAIT_MS: Final = 8000
+WAIT_MS_MAX: Final = 60_000
+RENEWALS_FROM: Final = 2  # A version of ShareFetch.
+UPGRADE: Final = "`raftlog cluster features upgrade` turns on what the brokers support"
+NO_LETTERS: Final = "a job that is given up leaves no dead letter, only a line in this log"
+
+
+@dataclass(frozen=True)
+class Queue:
+    """What a worker reads, and how its group retries."""
+
+    group: str
+    topics: Sequence[str]
+    retry_topics: Sequence[str]
+    attempts_max: float = math.inf  # Infinite if it is not known.
+    has_backoff: bool = False  # True if the group's settings decide when a job comes again.
+
+    def hold_s(self, attempt: int) -> float:
+        """Return how long the worker itself must delay the release of a failed job."""
+        return 0 if self.has_backoff else min(FIRST_WAIT_MS << attempt - 1, WAIT_MS_MAX) / 1000
+
+
+class GroupSetup(ConfigAdmin, TopicAdmin):
+    """The connections with which a worker prepares its group."""
+
+    def session(self) -> Session:
+        return self._brokers.live_session()
+
+    def prepare(self, group: str, topics: Sequence[str]) -> Queue:
+        """Raises ClientError if no worker can run, and if the cluster is not available."""
+        level = self._share_level()
+        retry_topics = self._check_topics(group, topics)
+        try:
+            configs = self.describe_configs("group", group)
+        except NotAuthorized:
+            logger.warning(
+                "group %s: this user may not read its settings, so the worker sets none. Unless "
+                "they are set already, a new group skips the jobs from before its start, a job has "
+                "5 attempts, and %s. To allow it: %s",
+                group,
+                NO_LETTERS,
+                _allow("describe-configs", "alter-configs", "--group", group),
+            )
+            return Queue(group, topics, retry_topics)
+
+        own = {name: each.value for name, each in configs.items() if each.source == "group"}
+        skips = "a new group skips the jobs from before its start"
+        own |= self._set(group, configs, {START: "earliest"}, skips)
+        own |= self._set(group, configs, {LIMIT: str(ATTEMPTS)}, "jobs are given up sooner")
+        backoff = {f"{BACKOFF}mode": "exponential"}
+        if not any(name.startswith(BACKOFF) for name in own):
+            backoff[f"{BACKOFF}ms"] = str(FIRST_WAIT_MS)
+        holds = "the worker delays failed jobs itself, and they come again at once if it stops"
+        own |= self._set(group, configs, backoff, holds)
+
+        letter_topic = own.get(TOPIC_NAME, default_dead_letter_topic(group))
+        if letter_topic and level >= SHARE_VERSION_MIN:
+            self._create_letter_topic(letter_topic)
+            own |= self._set(group, configs, {TOPIC_NAME: letter_topic}, NO_LETTERS)
+            own |= self._set(group, configs, {LETTER_COPIES: "true"}, "letters have no value")
+
+        self._await_settings(group, own)
+        with suppress(NotAuthorized):
+            if letter_topic and (problem := dead_letter_problem(self._brokers, letter_topic)):
+                logger.warning("%s. So %s. Fix: %s", problem.reason, NO_LETTERS, problem.command)
+        limit = own.get(LIMIT) or (configs[LIMIT].value if LIMIT in configs else None)
+        return Queue(group, topics, retry_topics, float(limit or math.inf), f"{BACKOFF}mode" in own)
+
+    def _share_level(self) -> int:
+        levels = {feature.name: feature.level for feature in list_features(self._brokers)}
+        _, version = self._brokers.client().supported_versions().get(ApiKey.SHARE_FETCH, (0, 0))
+        if version < RENEWALS_FROM:
+            raise ClientError(
+                "a worker needs share groups that can renew locks, and this cluster has none: "
+                "use raftlog, or Apache Kafka 4.2 or later"
+            )
+        if not (level := levels.get("share.version")):
+            raise ClientError(f"a worker needs share groups, but share.version is 0. {UPGRADE}")
+        return level
+
+    def _check_topics(self, group: str, topics: Sequence[str]) -> list[str]:
+        """Return the retry topics that this user may see. They need not exist."""
+        retries = sorted({retry_topic(group, topic) for topic in topics}.difference(topics))
+        for found in self._brokers.metadata([*topics, *retries]).topics:
+            if found.name in retries:
+                if found.error_code == Code.TOPIC_AUTHORIZATION_FAILED:
+                    retries.remove(found.name)
+                    allow = _allow("read", "--topic", found.name)
+                    logger.warning("this user gets no retried dead letters. To allow it: %s", allow)
+            elif found.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
+                logger.warning("topic %s does not exist yet, waiting for it", found.name)
+            else:
+                check(found.error_code, about=f"topic {found.name}")
+        return retries
+
+    def _set(
+        self, group: str, configs: Mapping[str, Config], wanted: Mapping[str, str], otherwise: str
+    ) -> Mapping[str, str]:
+        """Set those of `wanted` that the group has not set, and return them."""
+        if unknown := [name for name in wanted if name not in configs]:
+            logger.warning("this cluster does not have %s, so %s", unknown[0], otherwise)
+            return {}
+        new = {name: value for name, value in wanted.items() if configs[name].source != "group"}
+        if not new:
+            return {}
+        pairs = [f"{name}={value}" for name, value in new.items()]
+        try:
+            self.alter_configs("group", group, configs=new)
+        except Refused as error:
+            if is_retriable(error, PASSING_CODES):
+                raise
+            command = shell_command("raftlog", "configs", "set", "group", names=[group, *pairs])
+            logger.warning("%s, because `%s` was refused: %s", otherwise, command, error)
+            return {}
+        logger.info("group %s: set %s", group, " ".join(pairs))
+        return new
+
+    def _create_letter_topic(self, topic: str) -> None:
+        (found,) = self._brokers.metadata([topic]).topics
+        try:
+            if found.error_code and self.create_topic(
+                topic, partitions=1, configs={ENABLE: True}, if_not_exists=True
+            ):
+                logger.info("created the dead-letter topic %s", topic)
+        except Refused as error:
+            if is_retriable(error, PASSING_CODES):
+                raise
+            logger.warning("can't create topic %s. Without it, %s: %s", topic, NO_LETTERS, error)
+
+    def _await_settings(self, group: str, own: Mapping[str, str | None]) -> None:
+        """Wait until all brokers know the settings. One that does not would skip the first jobs."""
+        resource = {
+            "resource_type": RESOURCE_TYPES["group"],
+            "resource_name": group,
+            "configuration_keys": list(own),
+        }
+
+        def ask_all() -> None:
+            for node_id in self._brokers.node_ids():
+                try:
+                    answer = self._brokers.ask(
+                        ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, node_id=node_id
+                    )
+                except Unreachable:
+                    continue
+                (result,) = answer.results
+                if any(own.get(each.name, each.value) != each.value for each in result.configs):
+                    raise Unreachable(f"broker {node_id} lacks the settings of group {group}")
+
+        self._brokers.retry(ask_all)
+
+
+def _allow(*words: str) -> str:
+    return shell_command("raftlog", "acls", "allow", "USER", *words)

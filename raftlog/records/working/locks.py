@@ -1,0 +1,145 @@
+"""Tracks the locks that a worker holds, and what it has to tell the brokers about them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.client.errors import ClientError, Refused
+from raftlog.codes import Code
+from raftlog.records.fetching.broker_threads import Address
+from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RENEWED, Acknowledgement
+from raftlog.records.share_groups.share_membership import SharePlace
+from raftlog.records.share_groups.share_sessions import Acknowledgements
+from raftlog.records.text.lines import Consumed
+from raftlog.text.display import counted
+
+from . import logger
+
+LOST_MAX: Final = 2000  # The most jobs to remember after their locks were lost.
+RESEND_PAUSE_S: Final = 0.5
+# The leader could not store an acknowledgement, and the worker still has the lock.
+UNSTORED_CODES: Final = frozenset(
+    {
+        Code.COORDINATOR_LOAD_IN_PROGRESS,
+        Code.COORDINATOR_NOT_AVAILABLE,
+        Code.NOT_COORDINATOR,
+        Code.REQUEST_TIMED_OUT,
+    }
+)
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """An acquired offset. `kind` is its acknowledgement, which is RENEWED while it runs."""
+
+    record: Consumed | None  # None for a gap, and in a batch that can't be read.
+    attempt: int
+    kind: int = RENEWED
+    held_until_s: float = 0.0  # The lock is renewed until then, although the job has ended.
+
+    def __str__(self) -> str:
+        record = self.record
+        return "" if record is None else f"{record.topic}-{record.partition}@{record.offset}"
+
+
+@dataclass(slots=True, eq=False)
+class Lock:
+    """One delivery of a job. A job gets another lock if it is delivered again while it runs."""
+
+    job: Job
+    address: Address
+    renewed_s: float
+    sent: int | None = None  # The acknowledgement in the open request.
+    resend_s: float = 0.0
+    # One lost lock fails all acknowledgements of its partition, so a doubtful one is sent alone.
+    is_doubtful: bool = False
+
+
+class Locks:
+    """The jobs of a worker, from their delivery until their acknowledgement is confirmed."""
+
+    def __init__(self) -> None:
+        self.held: dict[tuple[SharePlace, int], Lock] = {}
+        self._lost: dict[tuple[SharePlace, int], Job] = {}
+
+    def add(self, place: SharePlace, offset: int, lock: Lock) -> bool:
+        """Note a delivery. Return False if this worker is running the job, or has finished it.
+
+        That happens after a failover, because a new leader knows no locks.
+        """
+        key = place, offset
+        former = self.held[key].job if key in self.held else self._lost.pop(key, None)
+        self.held[key] = lock
+        if former is None or former.kind not in (RENEWED, ACCEPTED, REJECTED):
+            return True
+        if former.record != lock.job.record:  # The log was truncated, and the offset used again.
+            return True
+        former.attempt = lock.job.attempt
+        lock.job = former
+        return False
+
+    def take_due(self, address: Address, *, now_s: float, renewal_s: float) -> Acknowledgements:
+        """Return what to tell a broker now. Pass its answer to `answered`."""
+        locks = {key: lock for key, lock in self.held.items() if lock.address == address}
+        # When one lock is due, those that are half due are renewed too, to save requests.
+        if any(now_s - lock.renewed_s >= renewal_s for lock in locks.values()):
+            renewal_s /= 2
+        due: dict[SharePlace, list[Acknowledgement]] = {}
+        alone = set()
+        for place, offset in sorted(locks, key=lambda key: (not locks[key].is_doubtful, key[1])):
+            lock = locks[place, offset]
+            kind = lock.job.kind if now_s >= lock.job.held_until_s else RENEWED
+            is_early = kind == RENEWED and now_s - lock.renewed_s < renewal_s
+            if is_early or now_s < lock.resend_s or place in alone:
+                continue
+            if lock.is_doubtful:
+                alone.add(place)
+            lock.sent = kind
+            ranges = due.setdefault(place, [])
+            is_adjacent = ranges and ranges[-1].end == offset and ranges[-1].kind == kind
+            first = ranges.pop().first if is_adjacent else offset
+            ranges.append(Acknowledgement(first, offset + 1, kind))
+        return due
+
+    def answered(
+        self, address: Address, errors: Mapping[SharePlace, Refused | None], *, now_s: float
+    ) -> None:
+        """Apply a broker's answer to the acknowledgements of `take_due`."""
+        lost: dict[Refused, list[tuple[SharePlace, int]]] = {}
+        for key, lock in list(self.held.items()):
+            if lock.address != address or lock.sent is None:
+                continue
+            is_renewal = lock.sent == RENEWED
+            lock.sent = None
+            error = errors.get(key[0])
+            if error is None and is_renewal:
+                lock.renewed_s = now_s
+                lock.is_doubtful = False
+            elif error is None:
+                del self.held[key]
+            elif error.code in UNSTORED_CODES:
+                lock.resend_s = now_s + RESEND_PAUSE_S
+            elif error.code == Code.INVALID_RECORD_STATE and not lock.is_doubtful:
+                lock.is_doubtful = True
+            elif error.code == Code.INVALID_RECORD_STATE and is_renewal:
+                # The group may only forbid renewals, so the job's end is still reported.
+                lock.renewed_s = math.inf
+                logger.warning("a job may run twice, as its lock can't be renewed: %s", error)
+            else:
+                lost.setdefault(error, []).append(key)
+        for error, keys in lost.items():
+            self._lose(keys, error)
+
+    def session_ended(self, address: Address, error: ClientError) -> None:
+        if keys := [key for key, lock in self.held.items() if lock.address == address]:
+            self._lose(keys, error)
+
+    def _lose(self, keys: list[tuple[SharePlace, int]], error: ClientError) -> None:
+        logger.warning("%s may run again, after a lost lock: %s", counted(len(keys), "job"), error)
+        for key in keys:
+            self._lost[key] = self.held.pop(key).job
+            if len(self._lost) > LOST_MAX:
+                del self._lost[next(iter(self._lost))]
