@@ -30,6 +30,8 @@ def running_kafka(directory: Path) -> Iterator[str]:
         f"controller.listener.names=CONTROLLER\nlog.dirs={(directory / 'data').as_posix()}\n"
         "offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n"
         "transaction.state.log.min.isr=1\ntransaction.state.log.num.partitions=1\n"
+        "share.coordinator.state.topic.replication.factor=1\n"
+        "share.coordinator.state.topic.min.isr=1\nshare.coordinator.state.topic.num.partitions=1\n"
     )
     java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "-cp", classpath]
     arguments = ["format", "--cluster-id", "5Dh3HEs2SNSSjK05fkaCzQ", "--config", str(config)]

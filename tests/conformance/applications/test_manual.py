@@ -12,6 +12,9 @@ import os
 import re
 import shlex
 import signal
+import threading
+import raftlog
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -271,30 +274,26 @@ def test_following_a_table(cluster: Cluster) -> None:
     assert printed.value.args == ("c", None, "->", {"id": 1})
 
 
-def test_the_work_queue(cluster: Cluster) -> None:
-    send(cluster, "jobs", "first job")
-    (commands,) = [
-        text
-        for language, text in blocks(page("raftlog/docs/guides/work-queues.md"))
-        if language == "sh"
-    ]
-    for command in commands.splitlines():
-        assert (
-            run(
-                [
-                    *shlex.split(command)[1:],
-                    "-b",
-                    cluster.bootstrap_servers,
-                    "--timeout",
-                    str(WAIT_S),
-                ]
-            )
-            == 0
-        )
-    with pytest.raises(Enough, match="first job"):
-        run_example(
-            "raftlog/docs/guides/work-queues.md", "ShareConsumer", cluster, {"bill": enough}
-        )
+def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    guide = "raftlog/docs/guides/work-queues.md"
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+    billed = []
+
+    def bill(job: Any) -> None:
+        billed.append(job.value)
+        signal.raise_signal(signal.SIGTERM)
+
+    names: dict[str, Any] = {"bill": bill, "raftlog": raftlog, "threading": threading}
+    for language, command in blocks(page(guide)):
+        if language == "sh":
+            assert run([*shlex.split(command)[1:], "--timeout", str(WAIT_S)]) == 0
+    run_example(guide, "admin = ", cluster, names)
+    names["admin"].close()
+    run_example(guide, "threads=8", cluster, names)
+    run_example(guide, "test_billing", cluster, names)
+    with Cluster(1) as own:
+        names["test_billing"](own)
+    assert billed == [b'{"order": 17, "amount": 250}'] * 2
 
 
 def test_the_producer_with_a_schema(cluster: Cluster) -> None:

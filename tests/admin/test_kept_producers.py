@@ -1,0 +1,92 @@
+"""`Admin.produce` keeps its producers between calls."""
+
+from __future__ import annotations
+
+import pickle
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftlog import Admin, ClientError, Record, Unreachable
+from raftlog.testing import Cluster
+from tests.waiting import WAIT_S
+
+FORKING = """
+import os, sys, raftlog
+admin = raftlog.Admin(sys.argv[1], timeout_s=60)
+admin.produce("forked", ["first"])
+child = os.fork()
+admin.produce("forked", ["next"])
+assert not child or os.waitpid(child, 0)[1] == 0
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+def admin(cluster: Cluster) -> Iterator[Admin]:
+    with Admin(cluster.bootstrap_servers, timeout_s=60) as opened:
+        yield opened
+
+
+def test_calls_share_a_producer_until_close(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("events")
+    for number in range(20):
+        with ThreadPoolExecutor(1) as thread:
+            result = thread.submit(admin.produce, "events", ["event"]).result()
+        assert (result.count, result.end_offsets) == (1, {0: number + 1})
+    assert len(admin.list_producers(("events", 0))) == 1
+    with pickle.loads(pickle.dumps(admin)) as copy:
+        copy.produce("events", ["event"])
+    admin.close()
+    admin.produce("events", ["event"])
+    assert len(admin.list_producers(("events", 0))) == 3
+
+
+def test_each_thread_gets_its_own_results_and_errors(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("keyed", config={"cleanup.policy": "compact"})
+
+    def send(number: int) -> int | None:
+        try:
+            record = Record(str(number), key=str(number) if number % 20 else None)
+            return admin.produce("keyed", [record]).end_offsets[0] - 1
+        except ClientError:
+            return None
+
+    with ThreadPoolExecutor(4) as threads:
+        offsets = list(threads.map(send, range(60)))
+    stored = {int(each.value or b""): each.offset for each in cluster.records("keyed")}
+    assert offsets == [stored[number] if number % 20 else None for number in range(60)]
+    assert len(admin.list_producers(("keyed", 0))) <= 4 + 3
+
+
+def test_a_changed_topic_is_noticed(cluster: Cluster, admin: Admin) -> None:
+    for partitions in (1, 1, 2):
+        cluster.create_topic("again", partitions=partitions)
+        last = partitions - 1
+        assert admin.produce("again", [Record("a", partition=last)]).end_offsets == {last: 1}
+        admin.delete_topic("again")
+
+
+@pytest.mark.long
+def test_a_failed_call_leaves_nothing_for_the_next(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("failing")
+    with cluster.disconnect("Produce"), pytest.raises(Unreachable):
+        admin.produce("failing", ["lost"], delivery_timeout_s=3)
+    assert admin.produce("failing", ["kept"], delivery_timeout_s=3).end_offsets == {0: 1}
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
+def test_a_forked_child_produces_and_exits(cluster: Cluster) -> None:
+    cluster.create_topic("forked")
+    command = [sys.executable, "-c", FORKING, cluster.bootstrap_servers]
+    subprocess.run(command, check=True, timeout=WAIT_S)
+    assert len(cluster.records("forked")) == 3

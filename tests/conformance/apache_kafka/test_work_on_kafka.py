@@ -1,0 +1,46 @@
+"""`raftlog.work` on Apache Kafka 4.4, which has no backoff."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftlog import Admin, ClientError, Reject
+from tests.kafka_node import running_kafka
+from tests.queues.workers import working
+from tests.waiting import eventually
+
+
+@pytest.mark.long
+def test_an_outage_and_a_slow_job_cost_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    tries = []
+    done = []
+
+    def handle(job: Any) -> None:
+        tries.append(time.monotonic())
+        if job.value == b"0":
+            time.sleep(20)  # Longer than its lock.
+        elif job.value == b"99":
+            raise Reject
+        elif tries[-1] < tries[0] + 12:
+            raise ConnectionError
+        done.append(int(job.value))
+
+    with running_kafka(tmp_path) as servers, Admin(servers, timeout_s=60) as admin:
+        admin.create_topic("jobs", partitions=2)
+        admin.alter_configs("group", "jobs", configs={"share.record.lock.duration.ms": 15000})
+        # Kafka also delivers the offsets of the transactions' markers.
+        admin.produce("jobs", map(str, range(100)), transactional_id="jobs", transaction_size=30)
+        with working(servers, "jobs", handle, threads=4), working(servers, "jobs", handle):
+            eventually(lambda: len(done) >= 99)
+            eventually(lambda: admin.describe_group("jobs").lag == 0, ignoring=ClientError)
+        assert sorted(done) == list(range(99))
+        assert len(tries) <= 300
+        assert [each.value for each in admin.consume("dlq.jobs")] == [b"99"]
+    assert "the worker delays failed jobs itself" in caplog.text
+    assert "lock" not in "".join(caplog.messages)

@@ -1,0 +1,327 @@
+"""`raftlog.work` in the test kit."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import count
+from typing import Any
+
+import pytest
+
+import raftlog
+from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Reject
+from raftlog.codes import ApiKey
+from raftlog.testing import Cluster
+from tests.admin.test_access import SETTINGS as SECURE
+from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
+from tests.waiting import WAIT_S, eventually
+
+NUMBERS = count()
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1, SHORT_LOCKS) as started:
+        yield started
+
+
+@pytest.fixture
+def servers(cluster: Cluster) -> str:
+    return cluster.bootstrap_servers
+
+
+@pytest.fixture
+def admin(servers: str) -> Iterator[Admin]:
+    with Admin(servers, timeout_s=30) as opened:
+        yield opened
+
+
+@pytest.fixture
+def name(cluster: Cluster) -> str:
+    """The name of a new topic, and of its group."""
+    cluster.create_topic(topic := f"jobs-{next(NUMBERS)}")
+    return topic
+
+
+def test_without_set_up_earlier_jobs_are_done_or_dead_letters(
+    cluster: Cluster, servers: str, admin: Admin, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    admin.produce(name, ["a", "bad", "c"])
+    runs = []
+
+    def handle(job: Any) -> None:
+        runs.append(job.value)
+        if job.value == b"bad":
+            raise Reject("no such customer")
+
+    with working(servers, name, handle):
+        cluster.wait_until_consumed(name, timeout=WAIT_S)
+    assert runs == [b"a", b"bad", b"c"]
+    assert [each.value for each in cluster.records(f"dlq.{name}", count=1)] == [b"bad"]
+    (line,) = (each.message for each in caplog.records if each.name == "raftlog.work")
+    assert f"{name}-0@1 is rejected" in line and "no such customer" in line
+
+
+@pytest.mark.long
+def test_an_outage_of_six_minutes_costs_no_job() -> None:
+    runs = []
+    elapsed_s = 0
+
+    def handle(job: Any) -> None:
+        runs.append(elapsed_s)
+        if elapsed_s < 360:
+            raise ConnectionError
+
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
+        cluster.create_topic("jobs")
+        admin.produce("jobs", ["a"])
+        with working(cluster.bootstrap_servers, "jobs", handle):
+            eventually(lambda: runs)
+            started_s = time.monotonic()
+            for step in count(1):
+                eventually(lambda: not cluster.records_in_flight("jobs"))
+                if not cluster.lag("jobs"):
+                    break
+                elapsed_s = 4 * step + round(time.monotonic() - started_s)
+                cluster.clock.advance(seconds=4)
+                time.sleep(0.02)
+        assert runs[-1] >= 360
+        assert not cluster.records("dlq.jobs")
+
+
+@pytest.mark.long
+def test_the_settings_of_a_group_stay_and_its_letters_can_be_retried(
+    cluster: Cluster, servers: str, admin: Admin, name: str
+) -> None:
+    own = {"share.delivery.count.limit": 3, "errors.deadletterqueue.topic.name": "dlq.own"}
+    admin.alter_configs("group", name, configs=own | QUICK_RETRIES)
+    admin.produce(name, ["good", "bad"])
+    runs: Counter[tuple[str, int]] = Counter()
+
+    async def handle(job: Any) -> None:
+        runs[job.topic, job.offset] += 1
+        if job.value == b"bad" and runs[job.topic, job.offset] <= 3:
+            sys.exit()
+
+    with working(servers, name, handle):
+        cluster.records("dlq.own", count=1, timeout=WAIT_S)
+        assert runs == {(name, 0): 1, (name, 1): 3}
+        assert admin.retry_dead_letters(name).count == 1
+        eventually(lambda: runs[name, 1] == 4)
+    configs = admin.describe_configs("group", name)
+    assert all(configs[key].value == str(value) for key, value in (own | QUICK_RETRIES).items())
+
+
+@pytest.mark.long
+def test_a_slow_job_keeps_its_lock_and_holds_up_no_other(
+    cluster: Cluster, servers: str, admin: Admin, name: str
+) -> None:
+    admin.alter_configs("group", name, configs={"share.record.lock.duration.ms": 4000})
+    admin.produce(name, map(str, range(5000)))
+    runs = []
+
+    def handle(job: Any) -> None:
+        runs.append(job.offset)
+        if job.offset == 0:
+            time.sleep(6)
+            eventually(lambda: len(runs) >= 5000)
+
+    with working(servers, name, handle):
+        eventually(lambda: runs)
+        assert len(cluster.records_in_flight(name)) == 1
+        with working(servers, name, handle, threads=32):
+            cluster.wait_until_consumed(name, timeout=WAIT_S)
+    assert sorted(runs) == list(range(5000))
+
+
+def test_one_request_serves_a_round_of_quick_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.records.working.worker.GATHER_S", WAIT_S)
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
+        cluster.create_topic("jobs")
+        admin.produce("jobs", map(str, range(320)))
+        with working(cluster.bootstrap_servers, "jobs", id, threads=32):
+            cluster.wait_until_consumed("jobs", timeout=WAIT_S)
+        requests = Counter(each.api_key for each in cluster.transcript().exchanges)
+    assert requests[ApiKey.SHARE_ACKNOWLEDGE] == 1  # It ends the session.
+    assert requests[ApiKey.SHARE_FETCH] < 40
+
+
+@pytest.mark.long
+def test_workers_wait_for_their_topic_and_share_a_burst_in_one_partition(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    together = threading.Barrier(3, timeout=WAIT_S)
+    with Cluster(3) as cluster, ExitStack() as stack:
+        servers = cluster.bootstrap_servers
+        admin = stack.enter_context(Admin(servers, timeout_s=30))
+        for _ in range(3):
+            stack.enter_context(working(servers, "late", lambda job: together.wait()))
+        eventually(lambda: len(admin.describe_group("late").members) == 3, ignoring=ClientError)
+        cluster.create_topic("late", partitions=3)
+        for partition in range(3):
+            admin.produce("late", [raftlog.Record("job", partition=partition)] * 3)
+            cluster.wait_until_consumed("late", timeout=WAIT_S)
+    assert {each.message for each in caplog.records if each.name == "raftlog.work"} == {
+        "topic late does not exist yet, waiting for it"
+    }
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_job_over_the_time_limit_fails_and_frees_its_place(
+    cluster: Cluster, servers: str, admin: Admin, name: str, is_async: bool
+) -> None:
+    admin.alter_configs("group", name, configs={"share.delivery.count.limit": 2, **QUICK_RETRIES})
+    admin.produce(name, ["hangs"])
+    ended = threading.Event()
+
+    async def hang(job: Any) -> None:
+        try:
+            await asyncio.sleep(WAIT_S)
+        finally:
+            ended.set()
+
+    with working(servers, name, hang if is_async else lambda job: ended.wait(), time_limit_s=0.2):
+        cluster.records(f"dlq.{name}", count=1, timeout=WAIT_S)
+        eventually(lambda: ended.is_set() == is_async)
+    ended.set()
+
+
+def test_coroutines_run_together_and_a_stop_waits_for_them(
+    cluster: Cluster, servers: str, admin: Admin, name: str
+) -> None:
+    admin.produce(name, map(str, range(10)))
+    together = asyncio.Barrier(4)
+    stop = threading.Event()
+
+    async def handle(job: Any) -> None:
+        await together.wait()
+        stop.set()
+        await asyncio.sleep(0.2)
+
+    raftlog.work(name, handle, group=name, threads=4, stop=stop, bootstrap_servers=servers)
+    assert cluster.lag(name) == 6
+    assert not admin.describe_group(name).members
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("threads", [1, 2], ids=["finished", "running"])
+def test_a_restart_of_the_cluster_repeats_no_job_of_this_worker(threads: int) -> None:
+    runs = []
+    may_end = threading.Event()
+
+    def handle(job: Any) -> None:
+        runs.append(job.value)
+        may_end.wait(WAIT_S)
+
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
+        cluster.create_topic("jobs")
+        admin.alter_configs("group", "jobs", configs=QUICK_RETRIES)
+        admin.produce("jobs", ["before"])
+        cluster.stop(1)
+        with working(cluster.bootstrap_servers, "jobs", handle, threads=threads, timeout_s=1):
+            time.sleep(1.5)  # The worker also waits for a cluster that is down at its start.
+            cluster.restart(1)
+            eventually(lambda: runs)
+            cluster.stop(1)
+            cluster.restart(1)
+            eventually(lambda: threads == 1 or cluster.records_in_flight("jobs"))
+            may_end.set()
+            admin.produce("jobs", ["after"])
+            cluster.wait_until_consumed("jobs", timeout=WAIT_S)
+    assert runs == [b"before", b"after"]
+
+
+@pytest.mark.long
+def test_a_missing_right_is_explained(caplog: pytest.LogCaptureFixture) -> None:
+    def login(user: str, mechanism: str, password: str = "pw") -> dict[str, str]:
+        return {
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": mechanism,
+            "sasl.username": user,
+            "sasl.password": password,
+        }
+
+    def work(password: str = "pw") -> str:
+        """Run one job, and return the log."""
+        caplog.clear()
+        root.produce("jobs", ["job"])
+        stop = threading.Event()
+        config = {"bootstrap.servers": servers, **login("anna", "SCRAM-SHA-512", password)}
+        raftlog.work("jobs", lambda _: stop.set(), group="billing", stop=stop, client_config=config)
+        return "\n".join(each.message for each in caplog.records if each.name == "raftlog.work")
+
+    with Cluster(1, SECURE) as cluster:
+        servers = cluster.bootstrap_servers
+        with Admin(servers, client_config=login("root", "PLAIN"), timeout_s=30) as root:
+            root.set_password("anna", password="pw")
+            root.create_topic("jobs")
+            root.alter_configs("group", "billing", configs={"share.auto.offset.reset": "earliest"})
+            with pytest.raises(ClientError, match=r"(?i)login|authentication"):
+                work("wrong")
+            with pytest.raises(NotAuthorized, match="topic jobs"):
+                work()
+            root.create_acls("anna", operations="describe", topics="jobs")
+            with pytest.raises(NotAuthorized, match="group billing"):
+                work()
+            root.create_acls("anna", operations="read", groups="billing")
+            with pytest.raises(NotAuthorized, match="jobs"):
+                work()
+            root.create_acls("anna", operations="read", topics="jobs")
+            log = work()
+            assert "may not read its settings" in log and "gets no retried dead letters" in log
+            root.create_acls("anna", operations="describe-configs", groups="billing")
+            log = work()
+            assert "raftlog configs set group billing share.delivery.count.limit=10" in log
+            assert "can't create topic dlq.billing" in log
+            root.create_acls("anna", operations="alter-configs", groups="billing")
+            root.create_acls("anna", operations="read", topics="retry.billing.*")
+            root.create_acls("anna", operations=["create", "describe"], topics="dlq.billing")
+            assert work() == ""
+
+
+def test_a_topic_that_takes_no_letters_is_named(
+    cluster: Cluster, servers: str, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.create_topic(f"dlq.{name}")
+    with working(servers, name, id):
+        eventually(lambda: f"topic dlq.{name} can't take dead letters" in caplog.text)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "problem"),
+    [
+        ({"topic": []}, "at least one topic"),
+        ({"group": ""}, "name a group"),
+        ({"handler": None}, "must be a function"),
+        ({"handler": lambda: None}, "takes a record"),
+        ({"handler": lambda job: (yield)}, "generator"),
+        ({"threads": 0}, "threads"),
+        ({"time_limit_s": "1m"}, "time_limit_s"),
+        ({"stop": True}, "threading.Event"),
+    ],
+)
+def test_wrong_arguments(servers: str, wrong: dict[str, Any], problem: str) -> None:
+    right = {"topic": "jobs", "handler": id, "group": "billing", "bootstrap_servers": servers}
+    with pytest.raises(InvalidArgument, match=problem):
+        raftlog.work(**right | wrong)
+
+
+@pytest.mark.long
+def test_consume_keeps_its_locks_in_a_backlog(cluster: Cluster, admin: Admin, name: str) -> None:
+    configs = {"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": 4000}
+    admin.alter_configs("group", name, configs=configs)
+    admin.produce(name, map(str, range(3)))
+    lags = []
+    for record in admin.consume(name, share_group=name, count=3):
+        lags.append(cluster.lag(name))
+        if record.offset == 0:
+            time.sleep(6)
+    assert lags[:2] == [3, 2]  # A crash would not repeat the whole fetch.
+    assert cluster.lag(name) == 0
