@@ -18,7 +18,7 @@ MIB: Final = 1024 * KIB
 # What a process may gain in the whole year: buffers and pools fill, and a few topics are added.
 GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "files": 48}
 READ_PER_SERVED_MAX: Final = 2
-# The system also counts what a node reads from sockets, such as heartbeats and the doctor's requests.
+# The system also counts what a node reads from sockets, such as heartbeats and fetch requests.
 REQUEST_BYTES_PER_S: Final = 256 * KIB
 SERVED_PER_WRITTEN_MAX: Final = 10
 

@@ -1,6 +1,6 @@
 """The topics of the shop, and their records as JSON.
 
-Readers ignore unknown fields, and a new field gets a default. So old and new programs work together.
+Readers ignore unknown fields, and a new field gets a default. So versions can be mixed.
 """
 
 from pydantic import AwareDatetime, BaseModel, Field
