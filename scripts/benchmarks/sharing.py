@@ -173,7 +173,13 @@ class Worker(threading.Thread):
 
 
 def produce(
-    servers: str, topic: str, *, partitions: int, count: int, rate_per_s: float = 0.0, batch_bytes: int = BATCH_BYTES
+    servers: str,
+    topic: str,
+    *,
+    partitions: int,
+    count: int,
+    rate_per_s: float = 0.0,
+    batch_bytes: int = BATCH_BYTES,
 ) -> None:
     """Write records to all partitions in turn, as fast as possible if the rate is 0."""
     producer = Producer(

@@ -3,8 +3,8 @@
 Each dead letter has headers that say where the record came from, and why it was given up.
 
 A record counts as finished only after its dead letter is written. So dead letters are written at
-least once: a new leader repeats what the previous one may not have finished. A write is retried while
-the topic is unavailable. If the topic refuses it, the records are logged and still count as
+least once: a new leader repeats what the previous one may not have finished. A write is retried
+while the topic is unavailable. If the topic refuses it, the records are logged and still count as
 finished, as in Kafka. Otherwise one wrong setting would stop the group.
 
 Source: KIP-1191.

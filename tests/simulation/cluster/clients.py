@@ -11,8 +11,8 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from raftlog.environment import Network
 from raftlog.core.metadata.records import RESOURCE_GROUP
+from raftlog.environment import Network
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerConnection, PeerUnreachable

@@ -385,7 +385,13 @@ class FinalReader(Consumer):
 class Sharing:
     """A share group that works while producers write jobs."""
 
-    def __init__(self, client: Callable[[str], tuple[Any, ...]], cluster: FragileCluster, *, has_backoff: bool) -> None:
+    def __init__(
+        self,
+        client: Callable[[str], tuple[Any, ...]],
+        cluster: FragileCluster,
+        *,
+        has_backoff: bool,
+    ) -> None:
         self._has_backoff = has_backoff
         self._client = client
         self._cluster = cluster

@@ -9,7 +9,13 @@ from unittest import mock
 
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.core.sharing import records_in_flight
-from raftlog.core.sharing.records_in_flight import Acknowledgement, Backoff, Delivery, RecordsInFlight, State
+from raftlog.core.sharing.records_in_flight import (
+    Acknowledgement,
+    Backoff,
+    Delivery,
+    RecordsInFlight,
+    State,
+)
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.planting import mutant as planted
 

@@ -298,7 +298,11 @@ class Run:
             if self._plan.transactions
             else []
         )
-        sharing = [Sharing(self._client, self._cluster, has_backoff=self._plan.backoff)] if self._plan.sharing else []
+        sharing = (
+            [Sharing(self._client, self._cluster, has_backoff=self._plan.backoff)]
+            if self._plan.sharing
+            else []
+        )
         for one in sharing:
             await one.prepare(admin)
         owners, guests = await self._permitted(admin)
