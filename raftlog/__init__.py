@@ -23,7 +23,7 @@ The tools. Each can be used from Python. The commands that call them are in cli/
     restore/      builds a new cluster from an archive
     local/        prepares and runs nodes on this machine; up/ is `raftlog up`
     datadir/      reads and repairs a node's files: dump, migration, quorum recovery
-    records/      produces and consumes records, `work`; the codec for Avro, Protobuf and JSON Schema
+    records/      produces and consumes records; `work`; codecs for Avro, Protobuf and JSON Schema
     registry/     the schema registry, which stores its schemas in the topic `_schemas`
     admin/        the admin operations: topics, configs, groups, ACLs, reassignments
     client/       connections and logins to any Kafka cluster; finds leaders and coordinators

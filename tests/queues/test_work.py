@@ -65,7 +65,8 @@ def test_without_set_up_earlier_jobs_are_done_or_dead_letters(
     assert runs == [b"a", b"bad", b"c"]
     assert [each.value for each in cluster.records(f"dlq.{name}", count=1)] == [b"bad"]
     (line,) = (each.message for each in caplog.records if each.name == "raftlog.work")
-    assert f"{name}-0@1 is rejected" in line and "no such customer" in line
+    assert f"{name}-0@1 is rejected" in line
+    assert "no such customer" in line
 
 
 @pytest.mark.long
@@ -275,7 +276,8 @@ def test_a_missing_right_is_explained(caplog: pytest.LogCaptureFixture) -> None:
                 work()
             root.create_acls("anna", operations="read", topics="jobs")
             log = work()
-            assert "may not read its settings" in log and "gets no retried dead letters" in log
+            assert "may not read its settings" in log
+            assert "gets no retried dead letters" in log
             root.create_acls("anna", operations="describe-configs", groups="billing")
             log = work()
             assert "raftlog configs set group billing share.delivery.count.limit=10" in log

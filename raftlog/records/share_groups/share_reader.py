@@ -90,7 +90,7 @@ class ShareReader:
             is_finished = False
             try:
                 parts = delivery.parts.values()
-                for part, record in ((part, each) for part in parts for each in part.records()):
+                for part, record in ((one, each) for one in parts for each in one.records()):
                     yield record if self._decode is None else self._decode(record)
                     part.handled(record)
                     yielded += 1

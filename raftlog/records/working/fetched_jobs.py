@@ -10,7 +10,13 @@ from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, MAGIC, MAGIC_POSITION
 from raftlog.records.dead_letters.names import HEADER
-from raftlog.records.share_groups.acquired import GAP, OFFSET_BYTES, RELEASED, Acquired, split_batches
+from raftlog.records.share_groups.acquired import (
+    GAP,
+    OFFSET_BYTES,
+    RELEASED,
+    Acquired,
+    split_batches,
+)
 from raftlog.records.text.lines import Consumed
 
 from . import logger

@@ -13,7 +13,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.admin.configs import Config, ConfigAdmin
-from raftlog.admin.dead_letter_topics import ENABLE, SHARE_VERSION_MIN, TOPIC_NAME, dead_letter_problem
+from raftlog.admin.dead_letter_topics import (
+    ENABLE,
+    SHARE_VERSION_MIN,
+    TOPIC_NAME,
+    dead_letter_problem,
+)
 from raftlog.admin.queries.configs import RESOURCE_TYPES
 from raftlog.admin.queries.features import list_features
 from raftlog.admin.topics import TopicAdmin

@@ -12,11 +12,9 @@ import os
 import re
 import shlex
 import signal
-import threading
-import raftlog
-import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -25,6 +23,7 @@ import pytest
 from confluent_kafka import Producer
 from raftlog_cli.main import run
 
+import raftlog
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.manual_pages import ROOT, blocks, steps

@@ -43,8 +43,7 @@ def test_only_handled_records_get_the_answer(
     for record in islice(acquired.records(), count):
         acquired.handled(record)
     assert [
-        (each.first, each.end - 1, each.kind)
-        for each in acquired.acknowledgements(REJECTED)
+        (each.first, each.end - 1, each.kind) for each in acquired.acknowledgements(REJECTED)
     ] == expected
     assert ("offset 5 has more than" in str(acquired.problem)) is (count > 1)
 
@@ -66,8 +65,7 @@ def test_a_damaged_batch_is_released_and_reported(position: int, released: tuple
         : 2 if released[1] == 5 else 3
     ]
     assert [
-        (each.first, each.end - 1, each.kind)
-        for each in acquired.acknowledgements(REJECTED)
+        (each.first, each.end - 1, each.kind) for each in acquired.acknowledgements(REJECTED)
     ] == expected
     assert "the batch at offset 2 can't be read" in str(acquired.problem)
 
