@@ -30,6 +30,7 @@ WIDTH: Final = 80  # The longest line of a signature. Longer ones must be scroll
 # The sections of a docstring that become lists. Each entry is an indented `name: text`.
 LIST_SECTIONS: Final = ("Args:", "Attributes:", "Raises:")
 SUBJECTS: Final = {
+    "DeadLetterAdmin": "dead letters",
     "AclAdmin": "ACLs",
     "ClusterAdmin": "cluster",
     "QuorumAdmin": "quorum",
@@ -65,7 +66,10 @@ def library() -> str:
     functions = [thing for thing in exported if inspect.isfunction(thing)]
     blocks += [
         "## Topics as tables",
-        *(block for function in functions for block in reference.section(function)),
+        *reference.section(raftlog.read),
+        *reference.section(raftlog.write),
+        "## Work queues",
+        *reference.section(raftlog.work),
     ]
     blocks += [
         "## Errors",
