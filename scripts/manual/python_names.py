@@ -29,7 +29,8 @@ from raftlog.testing.clock import ClusterClock
 WIDTH: Final = 80  # The longest line of a signature. Longer ones must be scrolled on the site.
 # The sections of a docstring that become lists. Each entry is an indented `name: text`.
 LIST_SECTIONS: Final = ("Args:", "Attributes:", "Raises:")
-SUBJECTS: Final = {"DeadLetterAdmin": "dead letters", 
+SUBJECTS: Final = {
+    "DeadLetterAdmin": "dead letters",
     "AclAdmin": "ACLs",
     "ClusterAdmin": "cluster",
     "QuorumAdmin": "quorum",

@@ -63,10 +63,11 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues or ():
         if queue.unattended_ms > UNATTENDED_MS_MAX:
             jobs = counted(queue.unattended.total(), "job")
+            topics = listed(sorted(queue.unattended))
             yield _finding(
                 queue,
                 Level.WARNING,
-                f"group {queue.group} has no worker for {jobs} in {listed(sorted(queue.unattended))}",
+                f"group {queue.group} has no worker for {jobs} in {topics}",
                 f"The oldest has waited for {duration_text(queue.unattended_ms / 1000)}. "
                 "Start a worker before retention deletes them.",
                 Fix(_groups("describe", queue), "shows what is left"),

@@ -99,7 +99,9 @@ class OpenLetters:
 
     def _stored_offsets(self) -> dict[int, int]:
         (found,) = share_offsets(self._brokers, [self._position_group], is_strict=True).values()
-        return {key.partition: at.start or 0 for key, at in found.items() if key.topic == self._topic}
+        return {
+            key.partition: at.start or 0 for key, at in found.items() if key.topic == self._topic
+        }
 
     def _read_retry_topics(self) -> None:
         prefix = retry_prefix(self.group)

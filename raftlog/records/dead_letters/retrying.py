@@ -115,7 +115,9 @@ def _batches(jobs: Iterable[Consumed]) -> Iterator[list[Consumed]]:
     batch: list[Consumed] = []
     batch_bytes = 0
     for job in jobs:
-        job_bytes = sum(len(part or b"") for part in (job.key, job.value, *dict(job.headers).values()))
+        job_bytes = sum(
+            len(part or b"") for part in (job.key, job.value, *dict(job.headers).values())
+        )
         if batch and (job.topic != batch[0].topic or batch_bytes + job_bytes > BATCH_BYTES_MAX):
             yield batch
             batch = []
