@@ -23,6 +23,7 @@ from .programs import BILLING, Programs
 
 NODES: Final = 3
 PORT_COUNT: Final = 3 * NODES + 2
+REPEATED_DIAGNOSES: Final = 2
 QUIET_AGAIN_S: Final = 15 * PATIENCE  # How long a finding may outlast its cause.
 
 
@@ -96,8 +97,11 @@ class World:
         self.health.set_causes()
 
     def expect_finding(self, cause: Cause, *, saying: str = "") -> None:
+        """Wait until the doctor names the cause, and check that it keeps doing so."""
         what = f"doctor to say {saying or cause.pattern!r}"
         self.wait(lambda: self.health.names(cause, saying=saying), what)
+        for _ in range(REPEATED_DIAGNOSES):
+            assert self.health.names(cause), f"doctor has stopped saying {cause.pattern!r}"
 
     def settle(self) -> None:
         """Wait until the shop owes nothing, and no job is left that could run again."""

@@ -1,10 +1,13 @@
-"""The shop's own tests pass, and its guide quotes its source."""
+"""The shop works, and its guide quotes its source.
+
+`test_the_shop` in test_manual.py follows the guide, which also runs the shop's other tests.
+"""
 
 from __future__ import annotations
 
 import re
 
-from shop.test_shop import *  # noqa: F403
+from shop.test_shop import client, cluster, test_an_order_gets_a_bill_and_an_invoice  # noqa: F401
 
 from tests.manual_pages import ROOT, blocks
 

@@ -32,7 +32,7 @@ def consumers_start_before_their_topic(world: World) -> None:
     _wait_for_members(world, INVOICES, 1)
     assert "orders" not in world.topics.names(), "a consumer has created its topic"
     world.programs.start(WEB)
-    world.customers.order(20)
+    world.customers.order(100)  # Enough to fill all pools. Later costs are compared with these.
     world.customers.click(100)
 
 
