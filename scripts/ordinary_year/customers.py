@@ -22,6 +22,7 @@ from .answers import Json, Ledger
 NAMES: Final = ("anna", "ben", "Zoë", "O'Neill", "李明")
 PAGES: Final = ("/", "/tea", "/cups", "/cart")
 REQUESTS_AT_ONCE: Final = 16
+ORDERS_PER_BATCH: Final = 5
 CLICKS_PER_REQUEST: Final = 50
 
 
@@ -65,16 +66,22 @@ class Customers:
         starts = range(0, count, CLICKS_PER_REQUEST)
         self._post_all("/clicks", [clicks[start : start + CLICKS_PER_REQUEST] for start in starts])
 
-    def import_orders(self, count: int, *, age_s: float = 0, **fields: Any) -> list[Json]:
-        """Write new orders straight to the topic, as if that was `age_s` ago. Return them."""
+    def import_orders(
+        self, count: int, *, age_s: float = 0, in_bulk: bool = False, **fields: Any
+    ) -> list[Json]:
+        """Write new orders straight to the topic, as if that was `age_s` ago. Return them.
+
+        Their batches are small, as if they had come over hours. With `in_bulk`, they are as large
+        as a producer makes them by default.
+        """
         orders = self.new_orders(count, **fields)
         self._ledger.expect_orders(orders)
-        self._produce([json.dumps(order).encode() for order in orders], age_s=age_s)
+        self._produce([json.dumps(order).encode() for order in orders], age_s, in_bulk=in_bulk)
         return orders
 
     def import_malformed(self, values: list[bytes | None]) -> None:
         self._ledger.expect_malformed(values)
-        self._produce(values, age_s=0)
+        self._produce(values, age_s=0, in_bulk=False)
 
     def post(self, path: str, body: object) -> int:
         """Send one request to the web service, and return the status of its answer."""
@@ -90,8 +97,11 @@ class Customers:
             for status in threads.map(lambda body: self.post(path, body), bodies):
                 assert status == HTTPStatus.ACCEPTED, f"POST {path} was answered with {status}"
 
-    def _produce(self, values: list[bytes | None], *, age_s: float) -> None:
-        producer = Producer({"bootstrap.servers": self._servers, "enable.idempotence": True})
+    def _produce(self, values: list[bytes | None], age_s: float, *, in_bulk: bool) -> None:
+        settings = {"bootstrap.servers": self._servers, "enable.idempotence": True}
+        if not in_bulk:
+            settings["batch.num.messages"] = ORDERS_PER_BATCH
+        producer = Producer(settings)
         timestamp_ms = round(1000 * (time.time() - age_s))
         errors = []
         for value in values:

@@ -44,6 +44,11 @@ def burst(world: World) -> None:
         world.settle()
 
 
+def bulk_import(world: World) -> None:
+    """A marketplace delivers its orders at once, so each batch has far more jobs than can run."""
+    world.customers.import_orders(1500, in_bulk=True)
+
+
 def backlog_after_a_weekend(world: World) -> None:
     world.programs.stop(world.programs.running(BILLING))
     with world.trouble(NO_WORKER):
@@ -171,12 +176,13 @@ def _short_backoff(world: World) -> Iterator[None]:
 OPENING: Final = Event(consumers_start_before_their_topic)
 EVENTS: Final = (
     Event(burst),
+    Event(bulk_import),
     Event(backlog_after_a_weekend),
     Event(one_slow_job),
     Event(one_job_always_fails),
     Event(payment_service_is_down, is_short=True),
     Event(deployment),
-    Event(workers_are_added_and_removed, is_short=True),
+    Event(workers_are_added_and_removed),
     Event(field_is_added),
     Event(malformed_events),
     Event(dead_letters_are_retried, is_short=True),
