@@ -51,7 +51,7 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
                 # A running group keeps the offsets of topics that it has stopped reading.
                 is_wanted = not group.members or key.topic.startswith(retry_prefix(name))
                 if is_wanted and key.topic not in subscribed and offset.lag != 0:
-                    _add_unattended(brokers, queue, key, offset)
+                    _add_unattended(brokers, facts, queue, key, offset)
     return queues
 
 
@@ -71,11 +71,15 @@ def _count_letters(brokers: Brokers, queue: Queue, topic: str) -> None:
         raise ClientError(f"{topic} has too many letters of other groups to search it")
 
 
-def _add_unattended(brokers: Brokers, queue: Queue, key: TopicPartition, at: ShareOffset) -> None:
+def _add_unattended(
+    brokers: Brokers, facts: Facts, queue: Queue, key: TopicPartition, at: ShareOffset
+) -> None:
     if at.start is None and queue.configs.get("share.auto.offset.reset") != "earliest":
         return
     start, end = bounds_of(brokers, [key], is_committed=False)[key]
     start = max(start, at.start or 0)
+    if at.lag is not None and not facts.is_raftlog:
+        start = max(start, end - at.lag)  # Kafka's stored start can be a finished record.
     # The lag also counts transaction markers, so only a record proves that there is a job.
     oldest = next(read_windows(brokers, {key: (start, end)}), None)
     if oldest is not None:

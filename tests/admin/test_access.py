@@ -13,6 +13,7 @@ from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound
 from raftlog.client import wire
 from raftlog.codes import Code
 from raftlog.testing import Cluster
+from tests.waiting import eventually
 
 MODULE = "org.apache.kafka.common.security.{} required {};"
 SETTINGS = {
@@ -229,3 +230,25 @@ def test_a_reader_renews_its_login_on_the_same_connection(
         )
         assert [record.value for record in admin.consume("renewed")] == [b"a"]
     assert len(set(logins)) < len(logins)
+
+
+@pytest.mark.long
+def test_the_rights_for_retrying_dead_letters(
+    cluster: Cluster, admin: Admin, tmp_path: Path
+) -> None:
+    admin.create_topics(["jobs", "dlq.b"], configs={"errors.deadletterqueue.group.enable": "true"})
+    configs = {"errors.deadletterqueue.topic.name": "dlq.b", "share.auto.offset.reset": "earliest"}
+    admin.alter_configs("group", "b", configs=configs)
+    admin.produce("jobs", ["job"])
+    list(admin.consume("jobs", share_group="b", acknowledge="reject", count=1))
+    eventually(lambda: list(admin.consume("dlq.b")))
+    admin.set_password("ops", password="pw")
+    admin.create_acls("ops", operations="read", topics=["jobs", "dlq.b"])
+    admin.create_acls("ops", operations=["read", "describe-configs"], groups="b")
+    admin.create_acls("ops", operations=["read", "write", "create"], topics="retry.b.jobs")
+    with log_in(cluster, tmp_path, "ops", "pw") as operator:
+        # A position that can't be read must not count as the start.
+        with pytest.raises(NotAuthorized, match=r"b\.dead-letters"):
+            operator.retry_dead_letters("b")
+        admin.create_acls("ops", operations="read", groups="b.dead-letters")
+        assert operator.retry_dead_letters("b").count == 1
