@@ -436,7 +436,9 @@ class TransactionalSender(Sender):
                     deadline_s = min(deadline_s, time.monotonic() + INTERRUPTED_S_MAX)
                 # After a timeout, librdkafka continues the step, and the next call waits for it.
                 cause = error.args[0]
-                if cause.code() != KafkaError._TIMED_OUT or time.monotonic() >= deadline_s:
+                # It may name the last error instead, such as a coordinator that is loading.
+                is_pending = cause.code() == KafkaError._TIMED_OUT or cause.retriable()
+                if not is_pending or time.monotonic() >= deadline_s:
                     step_name = step.__name__.replace("_", " ")
                     raise _refusal(cause, f"{step_name}: {cause.str()}") from None
 
