@@ -15,5 +15,7 @@ archive_starts.py, and share archive_clusters.py.
 mirror.py measures `raftlog mirror`. Its clusters and programs are in mirror_setup.py, and its long
 link is delayed_link.py.
 
+queues.py measures `raftlog.work` beside NATS JetStream.
+
 postgres.py measures `raftlog capture` and the sink into PostgreSQL, with postgres_setup.py.
 """

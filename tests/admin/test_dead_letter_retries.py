@@ -52,17 +52,29 @@ class Queue:
         return "".join(run_here("-b", self.servers, "--timeout", "60", *arguments, status=status))
 
     def take(self, topic: str, count: int, how: Any) -> list[Any]:
-        return list(self.admin.consume(topic, share_group=self.name, count=count, acknowledge=how, follow=True))
+        return list(
+            self.admin.consume(
+                topic, share_group=self.name, count=count, acknowledge=how, follow=True
+            )
+        )
 
     def findings(self) -> list[str]:
-        return [each.text for each in self.admin.diagnose() if f"group {self.name}" in each.subjects]
+        return [
+            each.text for each in self.admin.diagnose() if f"group {self.name}" in each.subjects
+        ]
 
-    def write_letters(self, offsets: range, *, group: str = "", topic: str = "", copies: bool = True) -> None:
+    def write_letters(
+        self, offsets: range, *, group: str = "", topic: str = "", copies: bool = True
+    ) -> None:
         """Write letters as a broker does, to both partitions. A copy is the offset as text."""
         about = {"group": group or self.name, "topic": topic or self.name, "partition": "0"}
         headers = {f"__dlq.errors.{name}": value for name, value in about.items()}
         records = [
-            Record(str(offset) if copies else None, headers=headers | {"__dlq.errors.offset": str(offset)}, partition=offset % 2)
+            Record(
+                str(offset) if copies else None,
+                headers=headers | {"__dlq.errors.offset": str(offset)},
+                partition=offset % 2,
+            )
             for offset in offsets
         ]
         self.admin.produce(self.letters, records)
@@ -72,7 +84,9 @@ class Queue:
 
 
 @pytest.fixture(scope="module", params=["raftlog", pytest.param("kafka", marks=pytest.mark.long)])
-def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def servers(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[str]:
     if request.param == "kafka":
         with running_kafka(tmp_path_factory.mktemp("kafka")) as address:
             yield address
@@ -248,14 +262,26 @@ def test_a_worker_gets_its_retries_and_a_restart_changes_no_finding() -> None:
         eventually(lambda: not admin.diagnose().skipped, ignoring=ClientError)
         return queue.findings()
 
-    with Cluster(1, SETTINGS) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+    with (
+        Cluster(1, SETTINGS) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
         queue = Queue(cluster.bootstrap_servers, admin, "jobs")
         admin.create_topic("jobs", partitions=1)
         admin.produce("jobs", ["good", "malformed"])
         with ThreadPoolExecutor() as pool:
-            worker = pool.submit(raftlog.work, "jobs", handle, group="jobs", stop=stop, bootstrap_servers=queue.servers)
+            worker = pool.submit(
+                raftlog.work,
+                "jobs",
+                handle,
+                group="jobs",
+                stop=stop,
+                bootstrap_servers=queue.servers,
+            )
             try:
-                eventually(lambda: queue.findings() == ["group jobs has 2 dead letters in dlq.jobs"])
+                eventually(
+                    lambda: queue.findings() == ["group jobs has 2 dead letters in dlq.jobs"]
+                )
                 is_fixed.set()
                 assert admin.retry_dead_letters("jobs").count == 2
                 eventually(lambda: queue.findings() and not admin.describe_group("jobs").lag)
@@ -269,7 +295,13 @@ def test_a_worker_gets_its_retries_and_a_restart_changes_no_finding() -> None:
 
 
 def test_retry_topics_have_distinct_and_legal_names() -> None:
-    pairs = [("a.b", "c"), ("a", "b.c"), ("a-b", "c"), ("g" * 300, "t" * 249), ("g" * 300, "t" * 248)]
+    pairs = [
+        ("a.b", "c"),
+        ("a", "b.c"),
+        ("a-b", "c"),
+        ("g" * 300, "t" * 249),
+        ("g" * 300, "t" * 248),
+    ]
     names = {retry_topic(*pair) for pair in pairs}
     assert len(names) == len(pairs)
     assert max(map(len, names)) <= 249

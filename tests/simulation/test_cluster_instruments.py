@@ -54,12 +54,14 @@ LATER_CAUGHT = (
     "event-loop-waits-for-the-scanner",
     "mirror-open-to-producers",
     "mirrored-batches-renumbered",
+    "backoffs-do-not-grow",
 )
 # The seed that caught a bug last time, if it was not the first one. It is tried before the others.
 LIKELY_SEEDS = {
     "acknowledge-before-high-watermark": 2,
     "elect-from-outside-the-isr": 2,
     "open-transaction-inherited": 3,
+    "backoffs-do-not-grow": 3,
 }
 
 pytestmark = pytest.mark.usefixtures("quiet")

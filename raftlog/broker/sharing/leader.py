@@ -58,7 +58,9 @@ from raftlog.protocol.batches import parse_header
 
 WATCH_MS_MAX: Final = 60_000  # The longest wait for new data. A waiting fetch ends long before.
 RECORD_BYTES_MIN: Final = 64  # At least this much is read for each record that a member wants.
-READ_BYTES_MIN: Final = 32 * 1024
+# A read may begin inside a batch, so it has room for one more batch of up to this size. Each batch
+# that is read must be checked, which makes a fixed reserve expensive for small batches.
+SPARE_BYTES_MAX: Final = 32 * 1024
 # This takes 1 ms. The limit is needed because one record of a large batch inflates the estimated
 # size of a record.
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -149,6 +151,7 @@ class SharePartitionLeader:
         self.records: RecordsInFlight | None = None  # None until the state is loaded.
         self.error: ApiError | None = None  # Why it can't be used any more.
         self._record_bytes = RECORD_BYTES_MIN  # The estimated size of a record.
+        self._spare_bytes = SPARE_BYTES_MAX
         self._waiting: dict[asyncio.Future[None], None] = {}  # The fetches, in arrival order.
         # Done when the log has new records. None if no fetch waits for them.
         self._data: asyncio.Future[None] | None = None
@@ -368,11 +371,13 @@ class SharePartitionLeader:
     def next_offset(self) -> Offset | None:
         """Return the offset of the first record that can be delivered now, or None."""
         records = self.records
-        config = self.config()
         if records is None:
             return None
         if self.partition.log.earliest_offset > records.start:
             records.log_starts_at(self.partition.log.earliest_offset)
+        if records.end >= self.partition.high_watermark and not records.available_count:
+            return None
+        config = self.config()
         offset = records.next_offset(config.rules)
         end = (
             self.partition.last_stable_offset
@@ -383,7 +388,7 @@ class SharePartitionLeader:
 
     def bytes_for(self, record_count: int) -> int:
         """Return how many bytes to read for `record_count` records."""
-        return min(max(self._record_bytes * record_count, READ_BYTES_MIN), READ_BYTES_MAX)
+        return min(self._record_bytes * record_count + self._spare_bytes, READ_BYTES_MAX)
 
     def acquire(
         self, fetched: Fetched, member: str, *, offset: Offset, count_max: int, is_strict: bool
@@ -405,11 +410,13 @@ class SharePartitionLeader:
             is_strict=is_strict,
             aborted=fetched.aborted,
         )
-        if acquired.ranges:
+        self._spare_bytes = SPARE_BYTES_MAX
+        if count := acquired.record_count:
             # Estimate the next read from this one, with a margin of 25 %.
-            estimate_bytes = len(acquired.batches) * 5 // (4 * acquired.record_count)
+            estimate_bytes = len(acquired.batches) * 5 // (4 * count)
             self._record_bytes = max(estimate_bytes, RECORD_BYTES_MIN)
-            self.counts.deliveries += acquired.record_count
+            self._spare_bytes = min(parse_header(acquired.batches).size_bytes, SPARE_BYTES_MAX)
+            self.counts.deliveries += count
             self._set_timer(now_ms + rules.lock_ms)
         elif self.records.start > self._stored_start:
             # There were only control records. Store the new start, or the group would seem to lag.

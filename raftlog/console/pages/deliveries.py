@@ -56,7 +56,9 @@ async def deliveries(request: Request) -> Response:
     if group.type != SHARE:
         raise InvalidArgument(f"{name} is not a share group")
     configs = await if_possible(
-        cluster.known(("group settings", name), config_values, Resource("group", name), fresh_s=FRESH_S)
+        cluster.known(
+            ("group settings", name), config_values, Resource("group", name), fresh_s=FRESH_S
+        )
     )
     topic = (configs or {}).get(TOPIC_NAME)
     found = None

@@ -229,7 +229,12 @@ class RecordsInFlight:
 
     @property
     def unfinished_count(self) -> int:
-        return len(self) - self._spans.counts[_DONE]
+        spans = self._spans
+        return spans.end - spans.start - spans.counts[_DONE]
+
+    @property
+    def available_count(self) -> int:
+        return self._spans.counts[_READY]
 
     @property
     def waiting_count(self) -> int:
@@ -279,7 +284,7 @@ class RecordsInFlight:
         Raises:
             CorruptMessage: A batch is malformed.
         """
-        acquired = Delivery(State.ACQUIRED, 0, member, now_ms + rules.lock_ms)
+        acquired = Delivery(State.ACQUIRED, 1, member, now_ms + rules.lock_ms)
         # The aborted transactions that have not begun yet. The next one is at the end.
         upcoming = sorted(aborted, key=itemgetter(1), reverse=True)
         aborted_producers: set[ProducerId] = set()
@@ -339,10 +344,9 @@ class RecordsInFlight:
         """
         spans = self._spans
         throttled_from = max(2, (rules.deliveries_max + 1) // 2)
-        if end > spans.end and self.unfinished_count < rules.locks_max:
-            spans.extend(min(end, max(spans.end, first) + count_max), UNDELIVERED)
         taken: list[tuple[Offset, Offset, int]] = []
-        for start, stop, delivery in list(spans.between(first, end)):
+        in_flight = list(spans.between(first, end)) if self.available_count else []
+        for start, stop, delivery in in_flight:
             if not delivery.is_available:
                 continue
             if count_max <= 0:
@@ -363,6 +367,10 @@ class RecordsInFlight:
             count_max -= stop - start
             if is_throttled:
                 return taken, False
+        if end > spans.end and count_max > 0 and self.unfinished_count < rules.locks_max:
+            stop = min(end, spans.end + count_max)
+            taken.append((spans.end, stop - 1, 1))
+            spans.extend(stop, acquired)
         return taken, end <= spans.end
 
     def _skip(self, first: Offset, end: Offset) -> None:
@@ -604,15 +612,9 @@ class RecordsInFlight:
     def _advance(self) -> None:
         """Forget the finished records at the start."""
         spans = self._spans
-        start = next(
-            (
-                first
-                for first, _, delivery in spans
-                if delivery.next_state is not None or delivery.state not in FINISHED
-            ),
-            spans.end,
-        )
-        spans.forget_before(start)
+        if spans.counts[_DONE]:
+            unfinished = (first for first, _, delivery in spans if delivery.state not in FINISHED)
+            spans.forget_before(next(unfinished, spans.end))
 
 
 def _append_range(

@@ -146,11 +146,11 @@ class ShareConsumerHandlers:
             session.update([place for place, _ in _partitions(request)], forgotten)
 
         # Acknowledgements come first, so that this fetch can deliver released records again.
-        acknowledging = self._acknowledge(context, request)
+        acknowledging = self._acknowledge(context, request) if with_acknowledgements else None
         delivered: Mapping[Place, Delivered] = {}
         if epoch != FINAL_EPOCH and not request.is_renew_ack:
             delivered = await self._deliver(context, request, session)
-        results = await acknowledging
+        results = {} if acknowledging is None else await acknowledging
         acknowledged = {
             place: error for place, error in results.items() if place in with_acknowledgements
         }

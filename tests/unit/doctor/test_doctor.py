@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -13,10 +14,7 @@ from raftlog_cli.commands.doctor import exit_status
 from raftlog_cli.main import make_app
 
 from raftlog.admin.acls import Acl
-from collections import Counter
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, DeadLetterProblem
-from raftlog.doctor.facts import Queue
-from raftlog.protocol.health_report import QueueReport
 from raftlog.doctor.checks import CHECKS, examine, left_out
 from raftlog.doctor.checks.archive import archive_notes
 from raftlog.doctor.checks.disks import seconds_until_full
@@ -30,6 +28,7 @@ from raftlog.doctor.facts import (
     Growth,
     OpenTransaction,
     Partition,
+    Queue,
     Quorum,
     Reading,
     Scrubs,
@@ -46,7 +45,7 @@ from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Proble
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
 from raftlog.protocol.clocks import ClockReport
-from raftlog.protocol.health_report import HealthReport, HungDisk
+from raftlog.protocol.health_report import HealthReport, HungDisk, QueueReport
 from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
 
 GIB = 1 << 30
@@ -597,13 +596,22 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "dead-letter-topics": (
         {
             "queues": [
-                Queue(group="a", now_ms=0, topic_problem=DeadLetterProblem("no topic", "raftlog topics create dlq.a")),
+                Queue(
+                    group="a",
+                    now_ms=0,
+                    topic_problem=DeadLetterProblem("no topic", "raftlog topics create dlq.a"),
+                ),
                 Queue(group="without", now_ms=10**9),
                 Queue(group="just-fixed", now_ms=1000, configs={TOPIC_NAME: "dlq.b"}),
                 Queue(group="fixed", now_ms=10**9, configs={TOPIC_NAME: "dlq.b"}),
             ],
             "health": {
-                node: HealthReport(queues=tuple(QueueReport(group, lost=node) for group in ("without", "just-fixed", "fixed")))
+                node: HealthReport(
+                    queues=tuple(
+                        QueueReport(group, lost=node)
+                        for group in ("without", "just-fixed", "fixed")
+                    )
+                )
                 for node in (1, 2)
             },
         },
@@ -616,7 +624,13 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "dead-letters": (
         {
             "queues": [
-                Queue(group="a", now_ms=0, configs={TOPIC_NAME: "dlq.a"}, letter_count=9, is_count_complete=False),
+                Queue(
+                    group="a",
+                    now_ms=0,
+                    configs={TOPIC_NAME: "dlq.a"},
+                    letter_count=9,
+                    is_count_complete=False,
+                ),
                 Queue(group="done", now_ms=0, configs={TOPIC_NAME: "dlq.a"}),
             ]
         },
@@ -627,12 +641,17 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "queues": [
                 Queue(group="off", now_ms=0, unattended=Counter(jobs=7), unattended_ms=90_000),
                 Queue(group="deployed", now_ms=0, unattended=Counter(jobs=7), unattended_ms=9000),
-                Queue(group="failing", now_ms=0, topics=["short", "long", "endless"], configs={
-                    "share.release.backoff.mode": "exponential",
-                    "share.release.backoff.ms": "8000",
-                    "share.release.backoff.max.ms": "60000",
-                    "share.delivery.count.limit": "10",
-                }),
+                Queue(
+                    group="failing",
+                    now_ms=0,
+                    topics=["short", "long", "endless"],
+                    configs={
+                        "share.release.backoff.mode": "exponential",
+                        "share.release.backoff.ms": "8000",
+                        "share.release.backoff.max.ms": "60000",
+                        "share.delivery.count.limit": "10",
+                    },
+                ),
             ],
             "health": {1: HealthReport(queues=(QueueReport("failing", waiting=4),))},
             "topic_settings": {

@@ -35,6 +35,8 @@ def combined(batches: Iterable[StateBatch], *, start_offset: int) -> list[StateB
         for batch in batches
         if batch.last_offset >= start_offset
     )
+    if len(trimmed) < 2:
+        return trimmed
     # No batch begins or ends between two neighbouring bounds, so one batch wins that whole range.
     starts = {batch.first_offset for batch in trimmed}
     ends = {batch.last_offset + 1 for batch in trimmed}

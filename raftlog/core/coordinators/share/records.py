@@ -8,6 +8,7 @@ Source: share-coordinator/src/main/resources/common/message/Share{Snapshot,Updat
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -32,6 +33,7 @@ class SharePartition(NamedTuple):
     topic_id: Uuid
     partition: Int32
 
+    @lru_cache(maxsize=256)  # noqa: B019 - Each write of a state needs it twice.
     def __str__(self) -> str:
         return f"{self.group_id}:{format_uuid(self.topic_id)}:{self.partition}"
 
