@@ -213,6 +213,7 @@ def test_a_retry_that_no_worker_would_get_is_refused(queue: Queue) -> None:
     assert "no dead-letter topic" in queue.run("groups", "retry-dead-letters", "typo", status=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("configs", "why"),
     [
@@ -235,6 +236,7 @@ def test_a_topic_that_takes_no_letters_is_named(queue: Queue, configs: Any, why:
     eventually(lambda: not queue.findings())
 
 
+@pytest.mark.long
 def test_an_old_backlog_without_a_worker_is_reported(queue: Queue) -> None:
     name = queue.name
     queue.admin.produce(name, ["done"])
@@ -258,6 +260,7 @@ def test_a_worker_gets_its_retries_and_a_restart_changes_no_finding() -> None:
         done.append(job.value)
 
     def findings_after_restart() -> list[str]:
+        cluster.kill(1)
         cluster.restart(1)
         eventually(lambda: not admin.diagnose().skipped, ignoring=ClientError)
         return queue.findings()
