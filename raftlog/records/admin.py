@@ -94,7 +94,7 @@ class RecordAdmin(Connected):
 
         The producer is idempotent, so it writes no record twice and keeps their order in each
         partition. It is kept for later calls until `close`, unless it is transactional. Calls that
-        run at the same time each use a producer of their own, so they can't fail each other.
+        run at the same time take turns with a few producers, and can't fail each other.
 
         At the first failure, it takes no more records, waits for those that are in flight, and
         raises. Records that were written by then stay, unless their transaction is aborted. An
@@ -162,6 +162,7 @@ class RecordAdmin(Connected):
                     outgoing = options.encode(
                         source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
+                stack.enter_context(self._producers.turn())
                 producer = stack.enter_context(
                     self._producers.borrow(session, options, layout, warn=Events().warn)
                 )

@@ -27,7 +27,9 @@ from .sending.producers import has_topic
 if TYPE_CHECKING:
     from confluent_kafka import Producer
 
-IDLE_COUNT_MAX: Final = 64  # More than the 40 threads of a FastAPI service.
+# A producer has threads and sockets for each broker, so further calls wait for their turn.
+PRODUCERS_MAX: Final = 4
+TURN_S_MAX: Final = 1.0  # A longer call no longer counts: it may never end, or wait for another.
 IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used for this long.
 
 
@@ -52,7 +54,8 @@ class KeptProducers:
 
     def __init__(self) -> None:
         self._idle: list[_Kept] = []  # The one that was used last is first.
-        self._lock = threading.Lock()
+        self._turn_ends_s: list[float] = []  # Of the running calls, in ascending order.
+        self._lock = threading.Condition()
         _all.add(self)
 
     def __reduce__(self) -> tuple[type[KeptProducers], tuple[()]]:
@@ -63,6 +66,22 @@ class KeptProducers:
         with self._lock:
             self._idle.clear()
             self._idle = []
+
+    @contextmanager
+    def turn(self) -> Iterator[None]:
+        """Wait until fewer than PRODUCERS_MAX recent calls are running. Do this before `borrow`."""
+        with self._lock:
+            ends_s = self._turn_ends_s
+            while len(ends_s) >= PRODUCERS_MAX and ends_s[-PRODUCERS_MAX] > time.monotonic():
+                self._lock.wait(ends_s[-PRODUCERS_MAX] - time.monotonic())
+            end_s = time.monotonic() + TURN_S_MAX
+            ends_s.append(end_s)
+        try:
+            yield
+        finally:
+            with self._lock:
+                ends_s.remove(end_s)
+                self._lock.notify()
 
     @contextmanager
     def borrow(
@@ -100,7 +119,7 @@ class KeptProducers:
             kept.used_s = time.monotonic()
             with self._lock:
                 idle.insert(0, kept)
-                del idle[IDLE_COUNT_MAX:]
+                del idle[PRODUCERS_MAX:]
 
     def leave_to_parent(self) -> None:
         """Leak the producers in a forked child. Closing one would wait for the parent's threads."""
@@ -109,7 +128,8 @@ class KeptProducers:
 
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._idle))
         self._idle = []
-        self._lock = threading.Lock()
+        self._turn_ends_s = []
+        self._lock = threading.Condition()
 
 
 _all: Final[WeakSet[KeptProducers]] = WeakSet()

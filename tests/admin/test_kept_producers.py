@@ -50,7 +50,10 @@ def test_calls_share_a_producer_until_close(cluster: Cluster, admin: Admin) -> N
     assert len(admin.list_producers(("events", 0))) == 3
 
 
-def test_each_thread_gets_its_own_results_and_errors(cluster: Cluster, admin: Admin) -> None:
+def test_each_thread_gets_its_own_results_and_errors(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.records.kept_producers.TURN_S_MAX", WAIT_S)
     cluster.create_topic("keyed", config={"cleanup.policy": "compact"})
 
     def send(number: int) -> int | None:
@@ -60,11 +63,21 @@ def test_each_thread_gets_its_own_results_and_errors(cluster: Cluster, admin: Ad
         except ClientError:
             return None
 
-    with ThreadPoolExecutor(4) as threads:
+    with ThreadPoolExecutor(20) as threads:
         offsets = list(threads.map(send, range(60)))
     stored = {int(each.value or b""): each.offset for each in cluster.records("keyed")}
     assert offsets == [stored[number] if number % 20 else None for number in range(60)]
     assert len(admin.list_producers(("keyed", 0))) <= 4 + 3
+
+
+def test_a_long_call_holds_up_no_other(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.records.kept_producers.PRODUCERS_MAX", 1)
+    monkeypatch.setattr("raftlog.records.kept_producers.TURN_S_MAX", 0.1)
+    cluster.create_topic("nested")
+    admin.produce("nested", (str(admin.produce("nested", [each]).count) for each in "a"))
+    assert [each.value for each in cluster.records("nested")] == [b"a", b"1"]
 
 
 def test_a_changed_topic_is_noticed(cluster: Cluster, admin: Admin) -> None:
