@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -18,8 +17,8 @@ MIB: Final = 1024 * KIB
 # What a process may gain in the whole year: buffers and pools fill, and a few topics are added.
 GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "files": 48}
 READ_PER_SERVED_MAX: Final = 2
-# The system also counts what a node reads from sockets, such as heartbeats and fetch requests.
-REQUEST_BYTES_PER_S: Final = 256 * KIB
+# A request may cost one search between two index entries, however little it returns.
+READ_BYTES_PER_REQUEST: Final = 16 * KIB
 SERVED_PER_WRITTEN_MAX: Final = 10
 
 
@@ -31,7 +30,7 @@ class Costs:
     read_bytes: int
     served_bytes: int
     written_bytes: int
-    time_s: float
+    requests: int
 
 
 def measure(cluster: LocalCluster, programs: Programs) -> Costs:
@@ -63,7 +62,7 @@ def measure(cluster: LocalCluster, programs: Programs) -> Costs:
         read_bytes=sum(process.io_counters().read_chars for process in counting),
         served_bytes=total("kafka_server_bytes_out_total"),
         written_bytes=total("kafka_server_bytes_in_total"),
-        time_s=time.monotonic(),
+        requests=total("kafka_network_request_seconds_count"),
     )
 
 
@@ -78,9 +77,9 @@ def growth(first: Costs, now: Costs) -> Iterator[str]:
 def waste(before: Costs, now: Costs) -> Iterator[str]:
     """Describe what the nodes have read or served needlessly during one event."""
     read, served, written = _traffic(before, now)
-    requests = REQUEST_BYTES_PER_S * (now.time_s - before.time_s)
-    if read > READ_PER_SERVED_MAX * served + requests + MIB:
-        yield f"the nodes have read {read:,} bytes to serve {served:,}"
+    requests = now.requests - before.requests
+    if read > READ_PER_SERVED_MAX * served + READ_BYTES_PER_REQUEST * requests:
+        yield f"the nodes have read {read:,} bytes to serve {served:,} in {requests:,} requests"
     if served > SERVED_PER_WRITTEN_MAX * written + MIB:
         yield f"the nodes have served {served:,} bytes for {written:,} that were written"
 
@@ -91,6 +90,7 @@ def summary(before: Costs, now: Costs) -> Iterator[str]:
         yield f"{role}: {', '.join(amounts)}"
     read, served, written = _traffic(before, now)
     yield f"bytes: {written:,} written, {read:,} read, {served:,} served"
+    yield f"requests: {now.requests - before.requests:,}"
 
 
 def _traffic(before: Costs, now: Costs) -> tuple[int, int, int]:

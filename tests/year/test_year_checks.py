@@ -80,8 +80,8 @@ def test_trouble_excuses_only_its_own_program_and_only_while_it_lasts(tmp_path: 
 
 
 def test_costs() -> None:
-    first = costs.Costs({("web", "descriptors"): 20}, 0, 0, 0, time_s=0)
-    flat = costs.Costs({("web", "descriptors"): 25}, 10**7, 10**7, 10**7, time_s=10)
+    first = costs.Costs({("web", "descriptors"): 20}, 0, 0, 0, requests=0)
+    flat = costs.Costs({("web", "descriptors"): 25}, 10**7, 10**7, 10**7, requests=10)
     assert [*costs.growth(first, flat), *costs.waste(first, flat)] == []
     assert any(costs.growth(first, replace(flat, held={("web", "descriptors"): 120})))
     assert any(costs.waste(first, replace(flat, read_bytes=10**8)))
