@@ -35,7 +35,7 @@ from benchmarks.client import (
 from benchmarks.cluster import Measure
 from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame, worker_pool
 from benchmarks.shared import pids_of, shared_clusters
-from benchmarks.warming import warm_up
+from benchmarks.warming import JVM_LONG_S_MIN, warm_up
 from raftlog.client.errors import ClientError
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import encode_request
@@ -115,10 +115,10 @@ def read_old(port: int, *, count: int, batch_bytes: int) -> float:
     return found * batch_bytes / (time.monotonic() - began_s)
 
 
-def p99_ms(producer: Producer, is_over: Callable[[], bool]) -> float:
+def paced_writes(producer: Producer, is_over: Callable[[], bool]) -> list[float]:
     """Write small records at a steady rate until `is_over`.
 
-    Return the 99th percentile of the time until their acknowledgement.
+    Return the milliseconds until the acknowledgement of each.
     """
     latencies_s: list[float] = []
     errors: list[object] = []
@@ -140,7 +140,29 @@ def p99_ms(producer: Producer, is_over: Callable[[], bool]) -> float:
             f"{len(latencies_s) - len(errors)} records were acknowledged, and these errors came: "
             f"{errors[:1]}"
         )
-    return 1000 * statistics.quantiles(latencies_s, n=100, method="inclusive")[-1]
+    return [1000 * latency_s for latency_s in latencies_s]
+
+
+def p99_ms(producer: Producer, is_over: Callable[[], bool]) -> float:
+    return statistics.quantiles(paced_writes(producer, is_over), n=100, method="inclusive")[-1]
+
+
+def _connected_producer(cluster: LocalCluster, linger_ms: int) -> Producer:
+    settings = {"acks": 1, "linger.ms": linger_ms, "log_level": 2}
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, **settings})
+    producer.produce(NEW, b"", partition=0)
+    producer.flush(SAMPLE_TIMEOUT_S)
+    return producer
+
+
+def _warm_paced_writes(cluster: LocalCluster) -> None:
+    producer = _connected_producer(cluster, linger_ms=0)
+
+    def load() -> list[float]:
+        end_s = time.monotonic() + ALONE_S
+        return paced_writes(producer, lambda: time.monotonic() > end_s)
+
+    warm_up(load, pids_of(cluster), jvm_s_min=JVM_LONG_S_MIN)
 
 
 def _latencies(producers: Sequence[Producer], is_over: Callable[[], bool]) -> list[float]:
@@ -158,20 +180,7 @@ def _sample(
 
     Return three values for each producer, and the consumer's rate.
     """
-    producers = [
-        Producer(
-            {
-                "bootstrap.servers": written.bootstrap_servers,
-                "acks": 1,
-                "linger.ms": ms,
-                "log_level": 2,
-            }
-        )
-        for ms in LINGERS_MS
-    ]
-    for producer in producers:  # It connects.
-        producer.produce(NEW, b"", partition=0)
-        producer.flush(SAMPLE_TIMEOUT_S)
+    producers = [_connected_producer(written, ms) for ms in LINGERS_MS]
     evict(cluster)
     end_s = time.monotonic() + ALONE_S
     alone = _latencies(producers, lambda: time.monotonic() > end_s)
@@ -250,6 +259,8 @@ def cold_reading(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Me
             for control in controls:
                 first_write(control, NEW, acks=1)
                 warm_up(partial(_write, control), pids_of(control))
+            for cluster in (*clusters, *controls):
+                _warm_paced_writes(cluster)
             read = partial(read_old, count=count, batch_bytes=len(batch))
             for _ in range(runs):
                 for cluster, control, rows in zip(clusters, controls, measures, strict=True):

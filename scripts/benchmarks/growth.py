@@ -31,6 +31,7 @@ from benchmarks.cluster import SteadyWriter
 from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, warm
 from benchmarks.measures import Measure
 from benchmarks.shared import shared_clusters
+from benchmarks.warming import JVM_LONG_S_MIN
 from raftlog.admin.moves.placement import plan_moves
 from raftlog.admin.moving import MoveAdmin
 from raftlog.admin.queries.cluster import is_running
@@ -385,6 +386,17 @@ def emptied_broker(runs: int, kinds: Kinds) -> Comparison:
             warm([cluster], load)
         return statistics.median(rates[-3:])
 
+    def warm_at_half(cluster: LocalCluster) -> None:
+        def load(_: LocalCluster) -> list[float]:
+            known = len(writer.acknowledged)
+            time.sleep(ROUND_S)
+            wait_until(lambda: writer.acknowledged[known:], what="a write", timeout_s=TIMEOUT_S)
+            return [1000 * (acked_s - sent_s) for sent_s, acked_s in writer.acknowledged[known:]]
+
+        servers = cluster.bootstrap_servers
+        with SteadyWriter(servers, TOPIC) as writer, closing(Load(servers, maxima[cluster] / 2)):
+            warm([cluster], load, jvm_s_min=JVM_LONG_S_MIN)
+
     def sample(cluster: LocalCluster) -> list[float]:
         servers = cluster.bootstrap_servers
         with MoveAdmin(servers, timeout_s=TIMEOUT_S) as admin:
@@ -410,6 +422,8 @@ def emptied_broker(runs: int, kinds: Kinds) -> Comparison:
         for cluster in clusters:
             stack.enter_context(fourth_broker(cluster))
         maxima = {cluster: warm_to_maximum(cluster) for cluster in clusters}
+        for cluster in clusters:
+            warm_at_half(cluster)
         return in_turns(runs, clusters, sample, *rows)
 
 
