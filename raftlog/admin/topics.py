@@ -23,6 +23,7 @@ from .arguments import (
 from .choosing import broker_ids
 from .connected import Connected
 from .queries import topics as requests
+from .queries.archive import TIERED
 from .queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
 from .queries.offsets import EARLIEST, LATEST, known_offsets
 from .queries.partitions import find_topics, health_of, is_internal, topics_of
@@ -75,7 +76,8 @@ class PartitionDescription:
 class TopicDescription(TopicSummary):
     """A topic with its partitions, in the order of their numbers.
 
-    `configs` has only the configs that are set for this topic.
+    `configs` has only the configs that are set for this topic. In a tiered topic, these include
+    `remote.storage.enable`.
     """
 
     topic_id: str | None
@@ -339,6 +341,8 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
                 config.name: config.value
                 for config in own
                 if SOURCES.get(config.config_source) == TOPIC_SOURCE
+                # A topic stores this even if it is reported as the default of the brokers.
+                or (config.name, config.value) == (TIERED, "true")
             },
             partitions=tuple(_partitions_of(topic, starts, ends)),
         )
