@@ -23,12 +23,19 @@ declared.py        the types that the user has declared
 misspellings.py    finds declared names that are probably misspelt
 origin.py          finds the schema of each key or value
 decoding.py        decodes keys or values into the columns
+guessed.py         keeps the values that a guessed type does not hold
+usual_types.py     the type of most values in a column of text or JSON
+late_values.py     reads again if a value after the sample needs another type
 split_keys.py      finds keys that are in several partitions, for `latest`
 
 SQL:
 sql.py             runs a query with DuckDB
 sql_text.py        splits statements, and rewrites SHOW TABLES and `_headers['name']`
 sql_uses.py        finds the columns that a query uses as numbers
+sql_tracing.py     follows columns with a usual type through a query
+sql_conversions.py converts them in the expressions that need numbers
+sql_scopes.py      finds the column that a name means
+sql_tree.py        edits DuckDB's syntax trees
 sql_csv.py         the local CSV files of a query
 sql_times.py       finds times that DuckDB can't compute with
 sql_overflow.py    finds the column that made a query overflow

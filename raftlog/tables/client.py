@@ -39,11 +39,14 @@ from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREF
 
 from . import SAMPLE_DEFAULT
 from .declared import Wanted, option_for_keys
+from .late_values import LateValues
 from .sampling import Survey, sample_of
 from .scan import Offsets, Scanner, Topic
 from .table import TopicTable
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from raftlog.records.schemas.registry import SchemaRegistry
 
 NO_REGISTRY: Final = "none"
@@ -258,10 +261,12 @@ class TableClient(RecordAdmin):
         within: Offsets | None = None,
         wanted: Wanted | None = None,
         is_for_sql: bool = False,
+        late: LateValues | None = None,
     ) -> TopicTable:
         """Choose the columns of a topic.
 
-        The sample comes from the offsets `within`, unless these are empty.
+        The sample comes from the offsets `within`, unless these are empty. With `late`, reading
+        the table raises ReadAgain at a value that needs another type.
         """
         hidden: list[HiddenRegistry] = []
 
@@ -286,6 +291,9 @@ class TableClient(RecordAdmin):
                 # Values come first, because they decide whether keys may look for a registry.
                 values.add(raw)
                 keys.add(raw)
+        values.end_sample()
+        for raw in late.records[topic.name] if late else ():
+            values.add(raw)
 
         if hidden:
             events.warn(
@@ -303,4 +311,11 @@ class TableClient(RecordAdmin):
         of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
         table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
         table.value_formats = values.formats
+        table.guessed = of_values
+
+        def reconsider(raw: pa.RecordBatch) -> None:
+            if late is not None and values.learns_from(raw):
+                late.add(topic.name, raw)
+
+        of_values.on_surprise = reconsider
         return table

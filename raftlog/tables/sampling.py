@@ -42,6 +42,7 @@ from .formats.types import (
     finished,
     is_number,
 )
+from .guessed import GuessedColumns
 from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, count_of
@@ -305,7 +306,7 @@ class Survey:
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
         warn: Callable[[str], None] = lambda text: None,
-    ) -> Decoder:
+    ) -> GuessedColumns:
         """Return the decoder for the columns that hold the sample.
 
         `option` formats a type declaration for the advice in warnings. Raises ClientError.
@@ -317,9 +318,13 @@ class Survey:
             Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql
         )
         if whole is not None:
-            if is_for_sql and option is not None and not self._declared.columns:
-                whole = self._with_plain_numbers(whole, option, warn)
-            return decoder(self._declared.over(whole), is_whole=True)
+            has_numbers = not self._declared.columns and 2 * self._numbers > self._count
+            return GuessedColumns(
+                partial(decoder, is_whole=True),
+                self._declared.over(whole),
+                guessed=frozenset(),
+                usual={(VALUE,): self._plain_numbers.type_of_numbers(())} if has_numbers else {},
+            )
 
         self._warn_of_misspelt(found, warn)
         found = self._with_json_for_query(found, warn)
@@ -341,25 +346,48 @@ class Survey:
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
             self._warn_of_numbers_in_strings(kind, option, warn)
-        return decoder(kind, is_whole=False, has_fields=has_fields)
 
-    def _with_plain_numbers(
-        self, whole: Type, option: Callable[[str], str], warn: Callable[[str], None]
-    ) -> Type:
-        """Return a number type if most values are numbers, and the query uses them as numbers.
+        guessed = self._guessed_places(kind)
+        usual = self.usual_types(kind)
+        if option is not None and not is_for_sql:
+            for place, each in usual.items():
+                effect = "it is JSON, in which text has quotes"
+                warn(self._several_types(place, effect, option(declaration_of(place, each))))
+        of_fields = partial(decoder, is_whole=False, has_fields=has_fields)
+        return GuessedColumns(of_fields, kind, guessed=guessed, usual=usual)
 
-        Other queries get the values as text.
-        """
-        if 2 * self._numbers <= self._count:
-            return whole
-        if VALUE in self._declared.uses.numbers:
-            return pa.struct({VALUE: self._plain_numbers.type()})
-        fix = option(declaration_of((VALUE,), pa.float64()))
-        warn(
-            f"{self._topic}: {VALUE} is text, so its numbers are compared as text; "
-            f"{fix} makes numbers"
+    def _guessed_places(self, kind: Type) -> frozenset[Place]:
+        """Return the fields whose types come neither from a schema nor from the user."""
+        given = self._declared.over(self.declared())
+        known = frozenset(place for place, each in simple_types(given) if each != UNKNOWN)
+        return frozenset(place for place, _ in simple_types(kind) if not covers(known, place))
+
+    def usual_types(self, kind: Type) -> dict[Place, Type]:
+        """Return the type of most values, for each field that is JSON only because of the rest."""
+        guessed = self._guessed_places(kind)
+        places = (place for place, each in simple_types(kind) if each == JSON and place in guessed)
+        return {at: usual for at in places if (usual := self._json.usual_type(at)) != UNKNOWN}
+
+    def end_sample(self) -> None:
+        """Records that are added from now on were chosen for being odd, so they have no vote."""
+        self._json.end_vote()
+
+    def learns_from(self, raw: pa.RecordBatch) -> bool:
+        """Add records to the sample, and return True if they change a type."""
+
+        def guesses() -> object:
+            fields = self.fields()
+            return fields, self.usual_types(fields), self._plain_numbers.type_of_numbers(())
+
+        before = guesses()
+        self.add(raw)
+        return guesses() != before
+
+    def _several_types(self, place: Place, effect: str, fix: str) -> str:
+        return (
+            f"{self._topic}: {text_of_place(place)} has values of several types, "
+            f"so {effect}; choose one, as with {fix}"
         )
-        return whole
 
     def _warn_of_numbers_in_strings(
         self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]
@@ -441,11 +469,15 @@ class Survey:
         places = [place for place, each in simple_types(kind) if each == MIXED]
         of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
         for place in places:
-            if is_for_sql:
+            is_guessed = type_at(of_schemas, place) == UNKNOWN
+            if is_for_sql and is_guessed and self._json.type_of_numbers(place) == UNKNOWN:
+                effect = "all of them are text"
+                other = JSON
+            elif is_for_sql:
                 effect = "its numbers are compared as text"
                 other = pa.float64()
-            elif type_at(of_schemas, place) == UNKNOWN:
-                # Records with other values are reported as not fitting, and keep their bytes.
+            elif is_guessed:
+                # Other values are shown as text, and their records keep their bytes.
                 kind = with_type_at(kind, place, pa.string())
                 continue
             else:
@@ -453,11 +485,7 @@ class Survey:
                 effect = "it is JSON, in which text has quotes"
                 other = pa.string()
             if option is not None:
-                fix = option(declaration_of(place, other))
-                warn(
-                    f"{self._topic}: {text_of_place(place)} has values of several types, "
-                    f"so {effect}; choose one, as with {fix}"
-                )
+                warn(self._several_types(place, effect, option(declaration_of(place, other))))
         return kind
 
     def fields(self, known: Type = NO_FIELDS) -> Type:

@@ -2,7 +2,8 @@
 
 Each attempt opens a new database, finds the tables in the parsed query, rewrites the text, and
 registers the topics as data sets. If arithmetic overflows before the caller has seen a row, the
-next attempt computes with a wider type.
+next attempt computes with a wider type. If a value after the sample does not fit its column, the
+next attempt has it in its sample.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import os
 import re
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import cache
@@ -28,6 +29,7 @@ import pyarrow.dataset as ds
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress
 from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.declared_types import text_of_place
 
 from . import SAMPLE_DEFAULT, sql_text
 from .changes.latest import LatestRows
@@ -35,11 +37,14 @@ from .client import TableClient
 from .columns import UNDECODED, distinct
 from .conditions import cut_for
 from .confinement import check_node, confine
-from .declared import wanted_by_topic
+from .declared import Wanted, wanted_by_topic
 from .duckdb_types import check_exportable, with_json
+from .formats.misfits import declaration_of
+from .late_values import LateValues, ReadAgain
 from .query_thread import QueryThread
 from .scan import count_of
-from .sql_csv import csv_views, with_bignums_as_text
+from .sql_conversions import Untraceable
+from .sql_csv import CsvView, csv_views, with_bignums_as_text
 from .sql_overflow import (
     HELD_BYTES_MAX,
     OVERFLOW,
@@ -50,7 +55,9 @@ from .sql_overflow import (
     spooled,
     warning_of,
 )
-from .sql_uses import ColumnUses
+from .sql_scopes import columns_of
+from .sql_tracing import with_conversions
+from .sql_uses import ColumnUses, TableUses, name_in_query
 from .table import Cut, Misfits, TopicTable, progress_of
 
 OFFLINE: Final = {
@@ -86,6 +93,8 @@ class Request(NamedTuple):
     is_one_of_several: bool
     confined_bytes: int | None
     latest_rows: Sequence[str]
+    late: LateValues
+    can_discard_rows: bool
 
 
 @contextmanager
@@ -103,6 +112,7 @@ def query(
     types: Sequence[str] = (),
     is_one_of_several: bool = False,
     confined_bytes: int | None = None,
+    late: LateValues | None = None,
 ) -> Iterator[pa.RecordBatchReader]:
     """Run one SELECT, and return its rows while they are computed.
 
@@ -117,14 +127,26 @@ def query(
         is_one_of_several: The options are for several queries, so this one need not read the
             topics in `latest`.
         confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.
+        late: Given by a caller that can discard rows. The rows may then raise ReadAgain.
 
     Raises:
         ClientError: The query has failed. The rows can raise this too.
     """
     warn = cache(warn)  # Each attempt has the same warnings.
     request = Request(
-        text, registry, sample, latest, types, is_one_of_several, confined_bytes, latest_rows
+        text,
+        registry,
+        sample,
+        latest,
+        types,
+        is_one_of_several,
+        confined_bytes,
+        latest_rows,
+        late or LateValues(),
+        can_discard_rows=late is not None,
     )
+    if _reads_pipe(request):
+        request.late.forbid_restarts()
     widened: list[Operand] = []
     overflows: list[Overflow] = []
     with ExitStack() as stack:
@@ -134,6 +156,8 @@ def query(
                     _attempt(client, request, widened, Scans(client, warn, progress), check)
                 )
                 break
+            except ReadAgain:
+                continue
             except Overflow as overflow:
                 overflows.append(overflow)
                 operand = overflow.operand
@@ -187,6 +211,7 @@ def _attempt(
 ) -> Iterator[pa.RecordBatchReader]:
     """Run a query, which computes with wider types for the `widened` fields. Raises Overflow."""
     confined_bytes = request.confined_bytes
+    request.late.begin_attempt()
     with ExitStack() as stack:
         spill = ""  # A confined query has no temporary directory.
         if confined_bytes is None:
@@ -237,6 +262,10 @@ def _attempt(
         elif scans.operands:
             holds_many = bool(spill) and scans.operands.may_widen
             batches = held(batches, size_bytes_max=HELD_BYTES_MAX if holds_many else 0)
+        if not request.can_discard_rows:
+            if scans.is_guessing:
+                batches = held(batches, size_bytes_max=HELD_BYTES_MAX if spill else 0)
+            request.late.forbid_restarts()
         yield pa.RecordBatchReader.from_batches(schema, batches)
 
 
@@ -257,12 +286,10 @@ def _prepare(
     tables = _tables_in(database, text, topics, is_confined=request.confined_bytes is not None)
     names = _topics_among(tables.names, topics)
 
-    views = {}
+    views = []
     if spill:
         views = _views_of_files(database, text, tables, topics, Path(spill), scans.warn)
-    for file, view in views.items():
-        _add_operands(database.sql(f"from {view}"), file, tables.uses, widened, scans.operands)
-    text = _rewritten(database, text, tables, widened, views)
+    text = _rewritten(database, text, tables, widened, {view.file: str(view) for view in views})
 
     latest, latest_rows = (
         [(_topics_among([[name]], topics) or [name])[0] for name in given]
@@ -277,6 +304,7 @@ def _prepare(
     json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
     # Fix the end offsets of all topics before the first one is sampled.
     found = [client.find(name) for name in names]
+    opened = []
     for topic in found:
         of_topic = replace(
             wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
@@ -295,12 +323,68 @@ def _prepare(
                 sample=request.sample,
                 wanted=of_topic,
                 is_for_sql=True,
+                late=request.late,
             )
-            scans.is_sampled |= count_of(topic.offsets) > request.sample
-        is_latest = topic.name in (*latest, *latest_rows)
-        database.register(topic.name, TopicDataset(table, scans, is_latest=is_latest))
-        scans.operands.choose(topic.name, table.schema, tables.uses, widened)
+            if count_of(topic.offsets) > request.sample:
+                scans.is_sampled = True
+                scans.is_guessing |= table.guessed is not None and table.guessed.may_change
+        opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
+
+    text = _converted(database, text, opened, views, may_bind=not _reads_pipe(request))
+    for view in views:
+        view.report(scans.warn)
+        _add_operands(database, view, tables.uses, widened, scans.operands)
+    for name, dataset in zip(names, opened, strict=True):
+        scans.operands.choose(name, dataset.table.computed_schema, tables.uses, widened)
+        _warn_of_text(dataset.table, tables.uses.of_table(name), wanted[name], scans.warn)
     return text
+
+
+def _converted(
+    database: Any,
+    text: str,
+    topics: Sequence[TopicDataset],
+    views: Sequence[CsvView],
+    *,
+    may_bind: bool,
+) -> str:
+    """Register the topics, and return the query with conversions to the usual types of columns."""
+
+    def convert() -> str:
+        columns = {f"{view.schema}.{view.alias}".lower(): view.columns for view in views}
+        for dataset in topics:
+            table = dataset.table
+            database.register(table.topic.name, dataset)
+            columns[table.topic.name.lower()] = columns_of(table.schema.names, table.usual_types)
+        try:
+            return with_conversions(database, text, columns)
+        except RecursionError:
+            raise InvalidArgument("the query is nested too deeply") from None
+
+    if any(usual.is_json for each in topics for usual in each.table.usual_types.values()):
+        with suppress(Untraceable, duckdb.BinderException):
+            converted = convert()
+            if may_bind:
+                database.sql(converted)
+            return converted
+        # The query needs whole columns of numbers, as SUMMARIZE does. It warns of other values.
+        for dataset in topics:
+            dataset.table = dataset.table.narrowed()
+    return convert()
+
+
+def _warn_of_text(
+    table: TopicTable, uses: TableUses, wanted: Wanted, warn: Callable[[str], None]
+) -> None:
+    """Warn of numbers in text that the query seems to compare without a conversion."""
+    for place, usual in table.usual_types.items():
+        is_converted = usual.is_computed or usual.is_sorted or usual.name == "boolean"
+        if len(place) == 1 and not is_converted and uses.may_compare(name_in_query(place)):
+            fix = wanted.option(declaration_of(place, pa.float64()))
+            warn(
+                f"{table.topic.name}: {text_of_place(place)} is text, "
+                f"so its numbers may be compared as text; {fix} makes numbers"
+            )
 
 
 def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
@@ -395,7 +479,7 @@ def _views_of_files(
     topics: Sequence[str],
     folder: Path,
     warn: Callable[[str], None],
-) -> dict[str, str]:
+) -> list[CsvView]:
     """Return a view for each local CSV file of the query.
 
     Copies of the files are written to `folder`. Raises ClientError.
@@ -411,9 +495,14 @@ def _views_of_files(
 
 
 def _add_operands(
-    rows: Any, file: str, uses: ColumnUses, widened: Sequence[Operand], operands: Operands
+    database: Any, view: CsvView, uses: ColumnUses, widened: Sequence[Operand], operands: Operands
 ) -> None:
     """Find the columns of a file that may overflow, and their largest values."""
+    file = view.file
+    rows = database.sql(f"from {view}")
+    for column, usual in view.computed.items():
+        quoted = sql_text.quoted_name(column)
+        rows = rows.project(f"* replace (try_cast({quoted} as {usual.name}) as {quoted})")
     columns = zip(rows.columns, map(str, rows.types), strict=True)
     schema = pa.schema([(name, pa.int64()) for name, kind in columns if kind == "BIGINT"])
     operands.choose(file, schema, uses, widened)
@@ -477,6 +566,7 @@ class Scans(Events):
         self._progress = progress
         self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
         self.is_sampled = False  # A topic has more records than its sample.
+        self.is_guessing = False  # Such a topic may have a value that changes a type.
         self.operands = Operands()
         self._open: list[Generator[pa.RecordBatch]] = []
         self._misfits: list[Misfits] = []
@@ -502,6 +592,8 @@ class Scans(Events):
                 self._open.pop().close()
 
     def warn_of_misfits(self) -> None:
+        if isinstance(self._failure, ReadAgain):  # The next attempt counts them again.
+            return
         for text in dict.fromkeys(str(each) for each in self._misfits if each.count):
             self._warn(text)
 
@@ -634,19 +726,19 @@ class TopicDataset(ds.Dataset):  # type: ignore[misc]
     """
 
     def __init__(self, table: TopicTable, scans: Scans, *, is_latest: bool) -> None:
-        self._table = table
+        self.table = table
         self._scans = scans
         self._is_latest = is_latest
 
     @property
     def schema(self) -> pa.Schema:
-        return self._table.schema
+        return self.table.schema
 
     def scanner(
         self, columns: Sequence[str] | None = None, filter: pc.Expression | None = None
     ) -> Scan:
         return Scan(
             lambda: self._scans.start(
-                self._table, columns or self.schema.names, filter, is_latest=self._is_latest
+                self.table, columns or self.schema.names, filter, is_latest=self._is_latest
             )
         )

@@ -10,7 +10,7 @@ import csv
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -24,8 +24,10 @@ from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 
 from .columns import distinct
+from .sql_scopes import Column, columns_of
 from .sql_text import quoted_name, quoted_string
-from .sql_uses import ColumnUses, TableUses
+from .sql_uses import ColumnUses
+from .usual_types import UsualType
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 # DuckDB's name for a first column without one, such as the index of pandas.
@@ -51,6 +53,53 @@ class Copy(NamedTuple):
     number_columns: set[str]  # At least half of their values look like numbers.
 
 
+class TextColumn(NamedTuple):
+    """A column of text that is meant to have numbers. Codes and words have no usual type."""
+
+    usual: UsualType | None = None
+    warnings: Sequence[str] = ()  # These two are for a query that computes with the column.
+    refusal: str | None = None
+
+
+class CsvView(NamedTuple):
+    """The view that stands for a file in a query."""
+
+    file: str
+    schema: str
+    alias: str
+    names: list[str]
+    texts: dict[str, TextColumn]
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{quoted_name(self.alias)}"
+
+    @property
+    def columns(self) -> list[Column]:
+        texts = self.texts.items()
+        return columns_of(self.names, {(name,): text.usual for name, text in texts if text.usual})
+
+    @property
+    def computed(self) -> dict[str, UsualType]:
+        """The columns of text that the query computes with."""
+        found = ((name, text.usual) for name, text in self.texts.items())
+        return {name: usual for name, usual in found if usual and usual.is_computed}
+
+    def report(self, warn: Callable[[str], None]) -> None:
+        """Say how the converted query treats the columns of text. Raises InvalidArgument."""
+        for column, (usual, warnings, refusal) in self.texts.items():
+            if column in self.computed:
+                if refusal is not None:
+                    raise InvalidArgument(refusal)
+                for warning in warnings:
+                    warn(warning)
+            elif usual is None or refusal is not None or not usual.is_sorted:
+                fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
+                warn(
+                    f"{self.file}: {column} has cells that are not plain numbers, "
+                    f"so its numbers are compared as text; {fix}"
+                )
+
+
 def csv_views(
     database: Any,
     names: Iterable[str],
@@ -58,13 +107,13 @@ def csv_views(
     uses: ColumnUses,
     folder: Path,
     warn: Callable[[str], None],
-) -> dict[str, str]:
-    """Create a view for each name that is a CSV file, and return the views by these names.
+) -> list[CsvView]:
+    """Create a view for each name that is a CSV file.
 
     `words` are the words of the query, in lower case. The copies of the files are written to
     `folder`. Raises ClientError.
     """
-    views = {}
+    views = []
     _keep_casts_from_reader(database)
     for number, name in enumerate(dict.fromkeys(filter(CSV_NAME.fullmatch, names))):
         path = Path(os.path.expanduser(name))
@@ -87,11 +136,18 @@ def csv_views(
             # of 'cities.csv'.
             schema = f"raftlog_csv_{number}"
             alias = path.name.strip(".").partition(".")[0]
-            views[name] = f"{schema}.{quoted_name(alias)}"
+            rows = database.sql(copy.query)
+            has_unnamed = uses.of_table(name).has_unnamed
+            texts = {
+                column: _text_column(database, copy.query, name, column)
+                for column, kind in zip(rows.columns, map(str, rows.types), strict=True)
+                if kind == "VARCHAR" and column in copy.number_columns
+                if has_unnamed or column.lower() in words
+            }
+            views.append(view := CsvView(name, schema, alias, rows.columns, texts))
             database.execute(f"create schema {schema}").fetchall()
-            query = _with_numbers(database, copy, name, words, uses.of_table(name), warn)
-            database.execute(f"create view {views[name]} as {query}").fetchall()
-            _warn_of_bignums(database.sql(f"from {views[name]}"), name, uses, warn)
+            database.execute(f"create view {view} as {copy.query}").fetchall()
+            _warn_of_bignums(rows, name, uses, warn)
     return views
 
 
@@ -117,37 +173,6 @@ def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str
             )
 
 
-def _with_numbers(
-    database: Any,
-    copy: Copy,
-    file: str,
-    words: Set[str],
-    uses: TableUses,
-    warn: Callable[[str], None],
-) -> str:
-    """Return a query that converts the text columns that are used as numbers. Warn of others."""
-    rows = database.sql(copy.query)
-    casts = []
-    for column, found in zip(rows.columns, map(str, rows.types), strict=True):
-        name = quoted_name(column)
-        if found != "VARCHAR" or column not in copy.number_columns:
-            continue
-        kind = None
-        if column.lower() in uses.numbers:
-            kind = _number_type(database, copy.query, file, column, warn)
-        if kind is not None:
-            casts.append(f"try_cast({name} as {kind}) as {name}")
-        elif column.lower() in words or uses.has_unnamed:
-            fix = f"try_cast({name} as double) converts the plain ones"
-            warn(
-                f"{file}: {column} has cells that are not plain numbers, "
-                f"so its numbers are compared as text; {fix}"
-            )
-    if not casts:
-        return copy.query
-    return f"select * replace ({', '.join(casts)}) from ({copy.query})"
-
-
 def _keep_casts_from_reader(database: Any) -> None:
     """Disable the optimizer that moves `try_cast` into the CSV reader.
 
@@ -157,14 +182,8 @@ def _keep_casts_from_reader(database: Any) -> None:
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _number_type(
-    database: Any, rows: str, file: str, column: str, warn: Callable[[str], None]
-) -> str | None:
-    """Return the type for the numbers in a column of text, or None if they are codes.
-
-    Cells that are not numbers become null, with a warning. Raises InvalidArgument if such a cell is
-    a number in a form that DuckDB can't convert, such as `1,5`.
-    """
+def _text_column(database: Any, rows: str, file: str, column: str) -> TextColumn:
+    """Find the type for the numbers in a column of text."""
     name = quoted_name(column)
     query = f"""
         select
@@ -204,30 +223,31 @@ def _number_type(
     ) = summary
 
     if has_codes:
-        return None
+        return TextColumn()
     if odd_number is not None:
-        raise InvalidArgument(
+        refusal = (
             f"{file}: {column} has numbers such as {quoted(odd_number)}, "
             "which would be compared as text; "
             f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
         )
+        return TextColumn(UsualType("varchar"), refusal=refusal)
     if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
-        return None
+        return TextColumn()
+    warnings = []
     if odd_count:
-        warn(
+        warnings.append(
             f"{file}: {column} is null in {counted(odd_count, 'row')} without a number. "
             f"The first is row {first_row}, with {quoted(first_cell)}; "
             f"{name}::varchar keeps the text"
         )
-    if not is_whole:
-        return "double"
-    if is_hugeint:
-        return "bigint" if is_bigint else "hugeint"
-    warn(
-        f"{file}: {column} has more than 38 digits, so it is a double, which keeps 15; "
-        f"{name}::varchar keeps all"
-    )
-    return "double"
+    if is_whole and is_hugeint:
+        return TextColumn(UsualType("bigint" if is_bigint else "hugeint"), warnings)
+    if is_whole:
+        warnings.append(
+            f"{file}: {column} has more than 38 digits, so it is a double, which keeps 15; "
+            f"{name}::varchar keeps all"
+        )
+    return TextColumn(UsualType("double"), warnings)
 
 
 def _is_missing(cell: str) -> bool:

@@ -74,6 +74,8 @@ class Operand:
         if column not in batch.schema.names:
             return
         values = values_at(batch[column], tuple(inner))
+        if not is_number(values.type):  # The query converts this text.
+            return
         for extreme in pc.min_max(values).values():
             size = Decimal(extreme.as_py() or 0).copy_abs()
             if not size.is_finite() or size <= self.largest:

@@ -50,8 +50,6 @@ class TableUses(NamedTuple):
 
     # The query sorts these, compares them by size, or computes with them.
     compared: frozenset[str] = frozenset()
-    # The compared columns that the query does not also cast, or use as text.
-    numbers: frozenset[str] = frozenset()
     # True if the query also compares columns that it does not name, as SUMMARIZE does.
     has_unnamed: bool = False
 
@@ -71,8 +69,6 @@ class ColumnUses:
     def __init__(self, topics: Iterable[str]) -> None:
         self._topics = {topic.lower() for topic in topics}
         self._compared: set[Reference] = set()  # These include the results of CASE.
-        self._as_numbers: set[Reference] = set()
-        self._as_text: set[Reference] = set()
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
         # For each alias: the columns that it renames.
@@ -88,14 +84,9 @@ class ColumnUses:
         self._bare_starts: set[int] = set()
 
     def of_table(self, table: str) -> TableUses:
-        """Return how the query uses the columns of one table.
-
-        A use through CASE, or through the alias of an expression, counts only as `compared`. So it
-        can cause a warning, but changes no type.
-        """
+        """Return how the query uses the columns of one table. This only causes warnings."""
         compared = _followed(set(self._names(self._compared, table)), self._choices)
-        numbers = self._names(self._as_numbers, table) - self._names(self._as_text, table)
-        return TableUses(compared=compared, numbers=numbers, has_unnamed=self._has_unnamed)
+        return TableUses(compared=compared, has_unnamed=self._has_unnamed)
 
     def is_in_arithmetic(self, name: str) -> bool:
         return name in _followed(self._in_arithmetic, self._inputs)
@@ -122,23 +113,18 @@ class ColumnUses:
         self._add_starts(node)
         self._add_compared(list(_sorted_by(node)))
         self._has_unnamed |= _hides_names(node)
-        operands = _operands_of(node)
-        function = _function_of(node)
-        is_comparison = BY_SIZE.fullmatch(str(node.get("type"))) is not None
+        operands = operands_of(node)
+        function = function_of(node)
+        is_numeric = NUMBER_FUNCTION.fullmatch(function) or BY_SIZE.fullmatch(str(node.get("type")))
         if ARITHMETIC.fullmatch(function):
             self._in_arithmetic.update(_names_within(operands))
         if function in BY_SECOND_ARGUMENT:
             self._add_compared(operands[1:2])
-        elif any(map(_is_word, operands)) or node.get("class") == "CAST":
-            self._as_text.update(_references_of(operands))
-        elif NUMBER_FUNCTION.fullmatch(function) or is_comparison:
+        elif is_numeric and not any(map(is_word, operands)):
             self._add_compared(operands)
-        elif function and function not in ANY_TYPE_FUNCTIONS:
-            self._as_text.update(_references_of(operands))
 
     def _add_compared(self, expressions: list[Node]) -> None:
-        self._compared.update(_references_of(expressions, through_case=True))
-        self._as_numbers.update(_references_of(expressions))
+        self._compared.update(_references_of(expressions))
 
     def _add_names(self, node: Node) -> None:
         alias = str(node.get("alias") or "").lower()
@@ -151,9 +137,7 @@ class ColumnUses:
         elif alias:
             if node.get("class") == "COLUMN_REF":
                 self._originals[alias].add(_reference_of(node).name)
-            self._choices[alias].update(
-                each.name for each in _references_of([node], through_case=True)
-            )
+            self._choices[alias].update(each.name for each in _references_of([node]))
             self._inputs[alias].update(_names_within([node]))
 
     def _add_starts(self, node: Node) -> None:
@@ -164,8 +148,8 @@ class ColumnUses:
             *(node.get("group_expressions") or ()),
             *_sorted_by(node),
         ]
-        if node.get("class") == "CAST" or _function_of(node) in ANY_TYPE_FUNCTIONS:
-            bare += _operands_of(node)
+        if node.get("class") == "CAST" or function_of(node) in ANY_TYPE_FUNCTIONS:
+            bare += operands_of(node)
         columns = [each for each in bare if each.get("class") == "COLUMN_REF"]
         self._bare_starts.update(column.get("query_location", -1) for column in columns)
 
@@ -179,11 +163,11 @@ def _followed(names: set[str], aliases: Mapping[str, set[str]]) -> frozenset[str
     return frozenset(found)
 
 
-def _function_of(node: Node) -> str:
+def function_of(node: Node) -> str:
     return str(node.get("function_name", "")).lower()
 
 
-def _operands_of(node: Node) -> list[Node]:
+def operands_of(node: Node) -> list[Node]:
     operands = [node.get(name) for name in ("child", "left", "right", "input", "lower", "upper")]
     operands += [check["then_expr"] for check in node.get("case_checks") or ()]
     operands.append(node.get("else_expr"))
@@ -197,7 +181,7 @@ def _sorted_by(node: Node) -> Iterator[Node]:
     yield from (order["expression"] for order in node.get("orders") or ())
     for modifier in node.get("modifiers") or ():
         for expression in _sorted_by(modifier):
-            position = _constant_of(expression, "INTEGER") or ""
+            position = constant_of(expression, "INTEGER") or ""
             for selected in _select_lists(node):
                 if _is_star(expression):  # This is ORDER BY ALL.
                     yield from selected
@@ -210,7 +194,7 @@ def _select_lists(node: Node) -> Iterator[list[Node]]:
     if "select_list" in node:
         yield node["select_list"]
     elif node.get("type") == "SET_OPERATION_NODE":
-        for part in _operands_of(node):
+        for part in operands_of(node):
             yield from _select_lists(part)
 
 
@@ -230,8 +214,8 @@ def _hides_names(node: Node) -> bool:
     new_names = node.get("column_name_alias") or node.get("aliases") or node.get("rename_list")
     renames = bool(new_names) and node.get("type") != "TABLE_FUNCTION"
     compared = list(_sorted_by(node)) if "modifiers" in node else []
-    if NUMBER_FUNCTION.fullmatch(_function_of(node)) or BY_SIZE.fullmatch(str(node.get("type"))):
-        compared += _operands_of(node)
+    if NUMBER_FUNCTION.fullmatch(function_of(node)) or BY_SIZE.fullmatch(str(node.get("type"))):
+        compared += operands_of(node)
     return is_positional or is_summary or renames or any(map(_is_star, compared))
 
 
@@ -240,15 +224,15 @@ def _reference_of(column: Node) -> Reference:
     return Reference(outer[0] if outer else "", name)
 
 
-def _references_of(expressions: Iterable[Node], *, through_case: bool = False) -> list[Reference]:
+def _references_of(expressions: Iterable[Node]) -> list[Reference]:
     """Return the columns whose values these expressions may have, also through `coalesce`."""
-    choices = ("OPERATOR_COALESCE", "CASE_EXPR") if through_case else ("OPERATOR_COALESCE",)
+    choices = ("OPERATOR_COALESCE", "CASE_EXPR")
     found = []
     for expression in expressions:
         if expression.get("class") == "COLUMN_REF":
             found.append(_reference_of(expression))
-        elif expression.get("type") in choices or _function_of(expression) in SAME_VALUE:
-            found += _references_of(_operands_of(expression), through_case=through_case)
+        elif expression.get("type") in choices or function_of(expression) in SAME_VALUE:
+            found += _references_of(operands_of(expression))
     return found
 
 
@@ -257,16 +241,16 @@ def _names_within(expressions: list[Node]) -> Iterator[str]:
     for expression in expressions:
         if expression.get("class") == "COLUMN_REF":
             yield _reference_of(expression).name
-        elif not ARITHMETIC.fullmatch(_function_of(expression)):
-            yield from _names_within(_operands_of(expression))
+        elif not ARITHMETIC.fullmatch(function_of(expression)):
+            yield from _names_within(operands_of(expression))
 
 
-def _constant_of(expression: Node, kind: str) -> str | None:
+def constant_of(expression: Node, kind: str) -> str | None:
     literal = expression.get("literal") or {}
     return str(literal.get("text", "")) if literal.get("kind") == kind else None
 
 
-def _is_word(expression: Node) -> bool:
+def is_word(expression: Node) -> bool:
     """True for a string that is not a number."""
-    text = _constant_of(expression, "STRING")
+    text = constant_of(expression, "STRING")
     return text is not None and not PLAIN_NUMBER.fullmatch(text)

@@ -13,6 +13,7 @@ import pyarrow as pa
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
 from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.declared_types import Place
 
 from .columns import (
     ERROR,
@@ -33,8 +34,11 @@ from .columns import (
 )
 from .decoding import Decoder, Reasons
 from .formats.types import VALUE, item_width_max
+from .guessed import GuessedColumns
+from .late_values import ReadAgain
 from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
 from .split_keys import SplitKeys
+from .usual_types import UsualType
 
 # From the year 1 to 9999. Python and many databases support no other years.
 TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)
@@ -63,8 +67,16 @@ class TopicTable:
     """A topic with fixed end offsets and columns. It can be read repeatedly, and concurrently."""
 
     value_formats: Sequence[Any] = ()  # The parsed schemas of the values, if they are known.
+    guessed: GuessedColumns | None = None  # The decoder of the values, if a sample has chosen it.
 
-    def __init__(self, session: Session, topic: Topic, *, keys: Decoder, values: Decoder) -> None:
+    def __init__(
+        self,
+        session: Session,
+        topic: Topic,
+        *,
+        keys: Decoder | GuessedColumns,
+        values: Decoder | GuessedColumns,
+    ) -> None:
         self.topic = topic
         self._session = session
         self._keys = keys
@@ -90,6 +102,32 @@ class TopicTable:
         # These two limit the memory of a decoded chunk.
         self.rows_max = min(ROWS_MAX, CELLS_MAX // len(self.schema))
         self.part_bytes = BYTE_CELLS_MAX // width if width > 1 else None
+
+    @property
+    def usual_types(self) -> dict[Place, UsualType]:
+        """The types with which SQL computes, for fields of text or JSON."""
+        if self.guessed is None:
+            return {}
+        names = dict(zip(self.guessed.type.names, self._fields, strict=True))
+        return {(names[at[0]], *at[1:]): each for at, each in self.guessed.usual_types.items()}
+
+    @property
+    def computed_schema(self) -> pa.Schema:
+        """The schema with the usual types of the fields that a query computes with."""
+        schema = self.schema
+        if self.guessed is not None and self.usual_types:
+            for index, field in enumerate(self.guessed.computed_type):
+                schema = schema.set(index, schema.field(index).with_type(field.type))
+        return schema
+
+    def narrowed(self) -> TopicTable:
+        """Return a table that has the usual types in place of JSON. It replaces this one."""
+        if self.guessed is None:
+            return self
+        self.guessed.narrow()
+        table = TopicTable(self._session, self.topic, keys=self._keys, values=self.guessed)
+        table.guessed = self.guessed
+        return table
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         """Yield the rows in the order of each partition.
@@ -269,6 +307,9 @@ def batches_of(
                 progress(progress_of(table.topic, completed, total))
                 if len(batch):
                     yield batch
+    except ReadAgain:
+        misfits.count = 0  # The next attempt counts them again.
+        raise
     finally:
         if misfits.count:
             events.warn(str(misfits))

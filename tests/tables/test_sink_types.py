@@ -51,20 +51,21 @@ def test_the_first_record_does_not_make_a_table_narrow(
         "parts": [{"n": 1}],
         "title": 1776,
     }
-    topic = topic_with(json.dumps(first))
+    topic = topic_with(json.dumps(first | {"room": 101}))
     warnings = follow(
         cluster,
         topic,
         lake,
-        lambda: admin.produce(topic, [json.dumps(second), '{"id": 1.5}', '{"mag": "n/a"}']),
+        lambda: admin.produce(topic, [json.dumps(second), '{"id": 1.5}', '{"room": "12B"}']),
     )
     assert lake.read().select(list(first)).to_pylist()[:2] == [first, second | {"title": "1776"}]
     assert lake.read().schema.names[:6] == list(first)
-    # A double would round the first id, and numbers never become text.
-    assert lake.errors.column("_offset") == [2, 3]
+    # A double would round the first id.
+    assert lake.errors.column("_offset") == [2]
+    assert lake.column("room") == ["101", None, '"12B"']
     assert any("the column mag becomes double" in warning for warning in warnings)
     assert any(
-        "title has strings, so its numbers are stored as text" in warning for warning in warnings
+        "title has strings, so its other values are stored as text" in warning for warning in warnings
     )
     assert lake.sink(topic) == []
 
@@ -117,8 +118,8 @@ def test_earlier_objects_fill_the_fields_or_stay_whole(
     lake.sink(topic := topic_with(*whole, "again"))
     admin.produce(topic, [' {"n": 1}', '\n{\n  "n": 2\n}'])
     lake.sink(topic)
-    assert lake.column("_whole_value") == [*whole, "again", None, None]
-    assert lake.column() == [*[None] * 5, 1, 2]
+    assert lake.column("_whole_value") == ["test", "", None, whole[3], "again", None, None]
+    assert lake.column() == [None, None, '"n/a"', None, None, "1", "2"]
 
 
 @pytest.mark.usefixtures("old_tables")

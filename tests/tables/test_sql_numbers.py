@@ -134,7 +134,7 @@ def test_sorting_keeps_the_words_of_a_file(word: str, tmp_path: Path) -> None:
 def test_a_file_has_numbers_also_if_most_are_missing(tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text("id,price\n1,9.5\n2,100\n3,n/a\n4,n/a\n5,n/a\n")
     assert sql(f"select max(price) from '{path}'")[0] == [100]
-    assert "compared as text" in sql(f"select max(price) from '{path}' where price <> 'n/a'")[1]
+    assert sql(f"select max(price) from '{path}' where price <> 'n/a'")[0] == [100]
 
 
 def test_sorting_keeps_the_codes_of_a_file(prices: str, tmp_path: Path) -> None:
@@ -191,7 +191,11 @@ def test_mostly_text_stays_text_beside_a_schema(
 def test_comparing_unnamed_columns_gets_a_warning(query: str, prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text(CSV)
     assert "price has numbers in strings" in sql(query.format(prices))[1]
-    assert "price has cells that are not plain numbers" in sql(query.format(f"'{path}'"))[1]
+    found, warning = sql(query.format(f"'{path}'"))
+    if "columns" in query or "summarize" in query:
+        assert "price has cells that are not plain numbers" in warning
+    else:
+        assert found[:2] == ([100] if "max" in query else [1, 2])
 
 
 @pytest.mark.parametrize(
@@ -204,7 +208,7 @@ def test_comparing_unnamed_columns_gets_a_warning(query: str, prices: str, tmp_p
 def test_a_column_is_followed_through_a_query(query: str, prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text(CSV)
     assert "price has numbers in strings" in sql(query.format(prices))[1]
-    assert sql(query.format(f"'{path}'"))[0][0] == 100
+    assert float(sql(query.format(f"'{path}'"))[0][0]) == 100
 
 
 def test_a_query_that_compares_no_text_gets_no_warning(prices: str) -> None:
@@ -237,7 +241,7 @@ def test_numbers_of_a_file_are_found_in_any_form(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("cluster")
 def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> None:
     ids = file_with(tmp_path, [2**64 + 1, 2**64, "n/a"])
-    assert sql(f"select distinct x from {ids} order by x")[0] == [2**64, 2**64 + 1, None]
+    assert sql(f"select distinct x from {ids} order by x")[0] == [str(2**64), str(2**64 + 1), "n/a"]
     extreme = file_with(tmp_path, [9, 10**40, 100])
     assert sql(f"select x from {extreme}")[0] == ["9", str(10**40), "100"]
     assert sql(f"select x, x from {extreme} order by x") == (["9", "100", str(10**40)], "")
@@ -248,13 +252,6 @@ def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> Non
     found, warning = sql(f"select max(x) from {file_with(tmp_path, [9, 10**40, 'n/a'])}")
     assert found == [10**40]
     assert "x has more than 38 digits, so it is a double" in warning
-
-
-def test_equal_plain_numbers_are_one_group_unless_they_are_cast(topic_with: TopicWith) -> None:
-    topic = topic_with("1.1", "1.10", "2")
-    assert sql(f"select count(*) from {topic} group by value order by value")[0] == [2, 1]
-    found, _ = sql(f"select distinct value::varchar from {topic} order by 1")
-    assert found == ["1.1", "1.10", "2"]
 
 
 def test_widening_an_integer_rounds_no_fraction(topic_with: TopicWith, tmp_path: Path) -> None:
@@ -285,9 +282,8 @@ def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -
     file = file_with(tmp_path, [9, 100, "n/a"])
     assert sql(f"select sqrt(case when x > 10 then x else 0 end) from {file}")[0] == [0, 10, 0]
     assert sql(f"select c::int from (select coalesce(x, 0) c from {file} where x > 10)")[0] == [100]
-    found, warning = sql(f"select coalesce(x, id::varchar) c from {file} order by c")
-    assert found == ["100", "9", "n/a"]
-    assert "compared as text" in warning
+    found, _ = sql(f"select coalesce(x, id::varchar) c from {file} order by c")
+    assert found == ["9", "100", "n/a"]
 
 
 def test_computing_with_integers_needs_no_temporary_file(

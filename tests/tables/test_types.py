@@ -88,7 +88,7 @@ def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> Non
     plain = topic_with("9", "100")
     assert (
         "--types value=double makes numbers"
-        in sql(f"select max(value) from {plain} where value like '1%'")[1]
+        in sql(f"select max(columns('^value')) from {plain}")[1]
     )
     strings = topic_with(*objects("x", "9.50", "100.00", "", "n/a"))
     assert (
@@ -137,13 +137,15 @@ def test_numbers_of_a_local_csv_do_not_become_text_without_a_word(odd: str, tmp_
 def test_plain_numbers_are_compared_as_numbers(
     query: str, topic_with: TopicWith, tmp_path: Path
 ) -> None:
+    expected = [100] if query.startswith(("select max", "select sum")) else ["100"]
+    is_computed = "order by" not in query
     found, warning = sql(query.format(topic_with("9", "100", "n/a")))
-    assert found == [100]
-    assert re.search("offset 2: .*--types value=string would hold it", warning)
+    assert found == expected
+    assert bool(re.search("offset 2: .*--types value=string would hold it", warning)) == is_computed
     (path := tmp_path / "a.csv").write_text("id,value\n1,9\n2,100\n3,n/a\n4,\n")
     found, warning = sql(query.format(f"'{path}'"))
-    assert found == [100]
-    assert "value is null in 1 row without a number. The first is row 3, with 'n/a'" in warning
+    assert found == expected
+    assert ("1 row without a number. The first is row 3, with 'n/a'" in warning) == is_computed
 
 
 def test_plain_numbers_stay_text_in_other_queries(topic_with: TopicWith) -> None:
@@ -219,7 +221,7 @@ def test_one_number_leaves_text_without_quotes(topic_with: TopicWith) -> None:
     with pytest.warns(
         RuntimeWarning, match="offset 1: .* title: .*; types='title=string' would hold it"
     ):
-        assert read(topic)["title"].to_pylist() == ["Alien", None, "Up"]
+        assert read(topic)["title"].to_pylist() == found
     assert read(topic, types="title=string")["title"].to_pylist() == found
 
 

@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -124,6 +125,7 @@ def sql(
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
+        from raftlog.tables.late_values import LateValues, with_restarts
         from raftlog.tables.sql import check_options
         from raftlog.tables.sql import query as run_query
 
@@ -138,7 +140,7 @@ def sql(
     def show(report: object) -> None:
         status.show(str(report))
 
-    def run(text: str) -> None:
+    def run(text: str, late: LateValues | None = None) -> None:
         try:
             with run_query(
                 client,
@@ -152,6 +154,7 @@ def sql(
                 latest_rows=latest_rows or (),
                 types=types or (),
                 is_one_of_several=len(statements) != 1,
+                late=late,
             ) as rows:
                 if output is None:
                     print_batches(rows, "json" if session.as_json else form or "table", status)
@@ -173,7 +176,10 @@ def sql(
             run_shell(client, run, registry=registry, sample=sample)
         for number, statement in enumerate(statements, 1):
             try:
-                run(statement)
+                if output is None:
+                    run(statement)
+                else:
+                    with_restarts(partial(run, statement))
             except ClientError:
                 if len(statements) > 1:
                     print_error(f"statement {number} of {len(statements)} has failed")

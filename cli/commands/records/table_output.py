@@ -133,21 +133,28 @@ def save_topic(
     with needed_for("--output", extra="tables"):
         from raftlog.tables.client import TableClient
         from raftlog.tables.files import check_new
+        from raftlog.tables.late_values import LateValues, with_restarts
         from raftlog.tables.table import Cut, batches_of
     check_new(path)
     status = session.status()
     with raising_on_hangup(), connect(TableClient, session) as client:
         found = client.find(topic, partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
-        table = client.open(found, Warnings(status), registry=registry, within=offsets)
-        batches = batches_of(
-            table,
-            Cut(offsets, since_ms, until_ms),
-            Warnings(status),
-            lambda report: status.show(str(report)),
-        )
-        try:
-            save_batches(path, table.schema, batches, status, as_json=session.as_json)
-        finally:
-            batches.close()
-            status.clear()
+
+        def export(late: LateValues) -> None:
+            table = client.open(
+                found, Warnings(status), registry=registry, within=offsets, late=late
+            )
+            batches = batches_of(
+                table,
+                Cut(offsets, since_ms, until_ms),
+                Warnings(status),
+                lambda report: status.show(str(report)),
+            )
+            try:
+                save_batches(path, table.schema, batches, status, as_json=session.as_json)
+            finally:
+                batches.close()
+                status.clear()
+
+        with_restarts(export)

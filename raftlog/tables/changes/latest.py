@@ -11,12 +11,16 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.declared_types import Place
+from raftlog.text.exact_json import dumps
 
 from ..client import TableClient
 from ..columns import ERROR
 from ..declared import Wanted
+from ..formats.types import JSON
 from ..scan import ROWS_MAX, Chunk, Scanner, Topic
 from ..table import Cut, TopicTable, within
+from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of
 from .change import (
     NO_FORM,
@@ -36,6 +40,7 @@ class LatestRows(TopicTable):
     """The newest row of each key. It is held in memory, because any record can add a column.
 
     As in any other topic's table, a value that does not fit is null, and its row has the reason.
+    Guessed numbers with other values among them are JSON.
     """
 
     def __init__(
@@ -59,6 +64,7 @@ class LatestRows(TopicTable):
         self._newest: list[Change] = []  # The last change with fields, for an empty table.
         self._kinds: dict[str, str] = {}  # The kind of each field, even of replaced rows.
         self._keyless_count = 0
+        self._usual_types: dict[Place, UsualType] = {}
         with closing(Scanner(client.session(), topic, events)) as scanner:
             for raw, _ in scanner.chunks(cut.offsets):
                 changes = self._parser.parse(within(raw, cut))
@@ -98,6 +104,7 @@ class LatestRows(TopicTable):
         fields = {name for row in changes for name, value in row.row.items() if value is not None}
         fields -= {column.field for column in layout.columns}
         kept = {name: kind for name, kind in self._kinds.items() if name in fields}
+        mixed = layout.mixed_fields(changes)
         layout = layout.declaring(kept | self._declared, Naming())
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
@@ -106,11 +113,50 @@ class LatestRows(TopicTable):
             if change.error is not None:
                 change.row = {}
                 change.form = NO_FORM
+        self._warn(changes, events)
+        return self._converted(changes, layout, mixed)
+
+    def _converted(self, changes: list[Change], layout: ChangeLayout, mixed: list[str]) -> pa.Table:
+        """Return the rows, in which the `mixed` fields are JSON."""
+        as_json = {
+            column.name: _json_column(changes, column.field)
+            for column in layout.columns
+            if column.field in mixed
+        }
+        # The other values in those columns are errors only for a query that computes with them.
+        parts = [
+            msgspec.structs.replace(each, row={name: each.row.pop(name, None) for name in mixed})
+            for each in (changes if mixed else ())
+        ]
+        for part, reason in convert_rows(parts, layout):
+            part.error = reason
         for change, reason in convert_rows(changes, layout):
             change.error = reason
-        self._warn(changes, events)
         errors = pa.array([change.error for change in changes], pa.string())
-        return table_of(changes, layout).append_column(ERROR, errors)
+        for change, part in zip(changes, parts, strict=False):
+            change.row |= part.row
+            change.error = change.error or part.error
+        rows = table_of(changes, layout)
+        all_errors = pa.array([change.error for change in changes], pa.string())
+        self._narrow_rows = rows.append_column(ERROR, all_errors)
+        for name, values in as_json.items():
+            self._usual_types[(name,)] = UsualType.of(rows[name].type, is_json=True, may_quote=True)
+            rows = rows.set_column(rows.schema.get_field_index(name), name, values)
+        return rows.append_column(ERROR, errors)
+
+    @property
+    def usual_types(self) -> dict[Place, UsualType]:
+        return self._usual_types
+
+    @property
+    def computed_schema(self) -> pa.Schema:
+        return self._narrow_rows.schema
+
+    def narrowed(self) -> TopicTable:
+        self._rows = self._narrow_rows
+        self.schema = self._rows.schema
+        self._usual_types = {}
+        return self
 
     def _warn(self, changes: list[Change], events: Events) -> None:
         name = self.topic.name
@@ -124,5 +170,14 @@ class LatestRows(TopicTable):
                 events.warn(split_key_warning(name, key))
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
-        for batch in self._rows.to_batches(ROWS_MAX):
+        rows = self._rows
+        if any(usual.is_computed for usual in self._usual_types.values()):
+            rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
+        for batch in rows.to_batches(ROWS_MAX):
             yield Chunk(batch, {})
+
+
+def _json_column(changes: list[Change], field: str) -> pa.Array:
+    values = (change.row.get(field) for change in changes)
+    texts = [None if each is None or type(each) is bytes else dumps(each) for each in values]
+    return pa.array(texts, pa.string()).cast(JSON)

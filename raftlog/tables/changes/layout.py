@@ -7,6 +7,7 @@ whole numbers to fractions.
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -15,10 +16,13 @@ import msgspec
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.formats.problems import Mismatch
+from raftlog.records.formats.values import NOT_FINITE_NAMES
 
 from ..columns import KEY, OF_RECORD, distinct
 from ..declared import Wanted
+from ..usual_types import JSON_INTEGER, JSON_NUMBER
 from .change import Change, Form, Horizon
+from .encodings import text_of
 from .kinds import BIGINT, JSONB, NUMBER, TEXT, common_kind, declared_kind
 
 UNAVAILABLE: Final = "_unavailable"
@@ -103,6 +107,26 @@ class ChangeLayout(NamedTuple):
                 change.error = change.error or problems.get(change.form)
         return layout
 
+    def mixed_fields(self, changes: Sequence[Change], *, since: int = 0) -> list[str]:
+        """Return the guessed numbers and booleans for which some of these rows have other values.
+
+        Only the columns from the index `since` on are checked.
+        """
+        return [
+            field
+            for field, _, kind, is_declared in self.columns[since:]
+            if kind in (BIGINT, NUMBER, "boolean") and not is_declared
+            if all(field in each.form.guessed for each in changes if field in each.form.kinds)
+            if not all(_is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
+        ]
+
+    def grown_for_all(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
+        """Like `grown`, but a new column is text if its first value's kind does not hold all."""
+        layout = self.grown(changes, naming)
+        mixed = layout.mixed_fields(changes, since=len(self.columns))
+        columns = (one._replace(kind=TEXT) if one.field in mixed else one for one in layout.columns)
+        return layout._replace(columns=tuple(columns))
+
     def fits(self, form: Form, naming: Naming) -> bool:
         """True if rows of this form need no new column and no other type."""
         try:
@@ -130,6 +154,18 @@ class ChangeLayout(NamedTuple):
         """Return the old and the new version of each column whose kind has changed."""
         pairs = zip(before.columns, self.columns, strict=False)  # New columns come last.
         return [(old, new) for old, new in pairs if old.kind != new.kind]
+
+
+def _is_of_kind(value: Any, kind: str) -> bool:
+    """True for a value of a guessed kind, also in a string that has its usual spelling."""
+    if value is None or type(value) is bytes:  # Text would not hold the bytes either.
+        return True
+    text = text_of(value)
+    if kind == "boolean":
+        return text in ("true", "false")
+    if kind == BIGINT:
+        return re.fullmatch(JSON_INTEGER, text) is not None
+    return text in NOT_FINITE_NAMES or re.fullmatch(JSON_NUMBER, text) is not None
 
 
 def declared_kinds(wanted: Wanted) -> dict[str, str]:

@@ -1,7 +1,7 @@
 """Infers column types from samples of JSON.
 
-If one type holds every value of the sample, that type is chosen. Otherwise the majority decides, so
-that a few odd values do not turn numbers into text, or text into quoted JSON.
+The type holds every value of the sample. Numbers or booleans with a few other values are JSON, and
+SQL computes with their usual type. Text with a few other values stays text, without quotes.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from .types import (
     UNKNOWN,
     Type,
     fields_of,
+    is_number,
 )
 
 # Only this many strings of each batch are checked for being numbers.
@@ -48,6 +49,7 @@ class Guess:
         self._depth: int = 0 if outer is None else outer._depth + 1
         self._field_count = 0  # Only the root counts, for all objects in it.
         self._forms: Counter[type] = Counter()  # The number of values of each Python type.
+        self._votes: Counter[Any] = self._forms  # Those of them that decide the majority.
         self._fields: dict[str, Guess] = {}
         self._item: Guess | None = None
         # True if the values are nested too deeply or have too many names to get columns.
@@ -86,6 +88,12 @@ class Guess:
                 self._add_numbers(alike if max(-least, most) > DOUBLE_WHOLE_MAX else (least, most))
             elif form is Raw:
                 self._add_numbers([Raw(text) for text in set(map(bytes, alike))])
+
+    def end_vote(self) -> None:
+        """Let later values widen the types, but not change which type most values have."""
+        self._votes = self._forms.copy() or self._forms
+        for inner in filter(None, (*self._fields.values(), self._item)):
+            inner.end_vote()
 
     def _add_strings(self, texts: Sequence[str]) -> None:
         self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(texts)
@@ -162,7 +170,24 @@ class Guess:
             return pa.string()
         if declared != UNKNOWN or not forms:
             return declared
-        return self._type_of_most()
+        return JSON if self.usual_type(()) != UNKNOWN else self._type_of_most()
+
+    def usual_type(self, place: Place) -> Type:
+        """Return the number type or boolean that holds most values of a field, but not all.
+
+        Return UNKNOWN for any other field.
+        """
+        guess = self._at(place)
+        kind = guess._type_of_most()
+        if not is_number(kind) and kind != pa.bool_():
+            return UNKNOWN
+        if kind == pa.float64():
+            others = guess._forms.keys() - {int, Raw, str}
+            holds_all = guess._is_double and guess._is_not_finite and not others
+        else:
+            is_short = guess._whole_digits <= DECIMAL_DIGITS_MAX
+            holds_all = is_short and not guess.has_several_types(())
+        return UNKNOWN if holds_all else kind
 
     def has_several_types(self, place: Place) -> bool:
         """True if a field has values of more than one of JSON's types."""
@@ -193,14 +218,15 @@ class Guess:
     def _type_of_most(self) -> Type:
         """Return the type for the JSON type that most values have."""
         forms = self._forms
-        numbers = forms[int] + forms[Raw]
+        votes = self._votes
+        numbers = votes[int] + votes[Raw]
         if numbers and forms[str] and self._is_not_finite and forms.keys() <= {str, int, Raw}:
             return pa.float64()
-        structures = forms[dict] + forms[list]
-        most = max(forms[str], numbers, forms[bool], structures)
+        structures = votes[dict] + votes[list]
+        most = max(votes[str], numbers, votes[bool], structures)
         if structures == most:
             return JSON
-        if forms[str] == most:
+        if votes[str] == most:
             return pa.string() if len(forms) == 1 else MIXED
         if self._is_irregular:
             return JSON

@@ -133,7 +133,7 @@ class ChangeSink(Sink, ABC):
             raise self._stop_at(changes[0], problem)
         # A few values without fields among objects are bad records, and get no column.
         with_fields = [each for each in changes if each.form.kinds.keys() - {VALUE}]
-        layout = ChangeLayout(self._is_upsert).grown(with_fields or changes, self.NAMING)
+        layout = ChangeLayout(self._is_upsert).grown_for_all(with_fields or changes, self.NAMING)
         self._warn_of_new_names(layout)
         if self._is_upsert:
             warn_of_deleted_start(self._topic, self._warn_once)
@@ -280,7 +280,7 @@ class ChangeSink(Sink, ABC):
     def _fitted(self, raw: pa.RecordBatch) -> list[Change]:
         """Return the changes of records, after the table has got the columns that they need."""
         changes = self._parser.parse(raw)
-        layout = self._changes_layout.grown(changes, self.NAMING)
+        layout = self._changes_layout.grown_for_all(changes, self.NAMING)
         if self._is_upsert:
             horizon = horizon_after(layout.horizon, changes, self._topic, self._warn_once)
             layout = layout._replace(

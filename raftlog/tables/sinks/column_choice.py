@@ -21,7 +21,7 @@ from ..columns import HEADERS
 from ..declared import Wanted
 from ..formats.misfits import declaration_of
 from ..formats.places import simple_types, type_at
-from ..formats.types import MIXED, VALUE
+from ..formats.types import JSON, MIXED, VALUE
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .layout import Layout
 from .reading import Growth, LayoutReader, RowMisfit, advice_for
@@ -71,10 +71,12 @@ class ColumnChoice:
         self._commit = commit
         self._warn = warn
         self._is_large = False
+        self._is_new = False  # True if this sink has created the table.
         self._has_warned_of_fields = False
 
     def create(self, layout: Layout) -> None:
         """Create the table with its first layout."""
+        self._is_new = True
         self._adopt(layout)
 
     def declare(self, wanted: Wanted) -> None:
@@ -193,7 +195,7 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
-            wider = layout.with_fields(part, widened(fields, misfit))
+            wider = layout.with_fields(part, widened(fields, misfit, is_new=self._is_new))
             if wider != layout and self._is_young() and self._obstacle(wider) is None:
                 layout = wider
         self._adopt(layout)
@@ -228,7 +230,7 @@ class ColumnChoice:
     def _adopt(self, layout: Layout) -> None:
         """Commit a layout unless the table already has it.
 
-        Warn about each column that begins to store numbers as text.
+        Warn about each column that begins to store other values as text.
         """
         before = self._reader.layout
         if layout == before and self._store.state is not None:
@@ -236,8 +238,8 @@ class ColumnChoice:
         self._change(layout)
         for place, kind in simple_types(layout.values.type):
             if kind == MIXED and type_at(before.values.type, place) != MIXED:
-                fix = advice_for(layout, declaration_of(place, pa.float64()))
+                fix = advice_for(layout, declaration_of(place, JSON))
                 self._warn(
-                    f"{self._store.place}: {text_of_place(place)} has strings, "
-                    f"so its numbers are stored as text; {fix} would make numbers"
+                    f"{self._store.place}: {text_of_place(place)} has strings, so its other "
+                    f"values are stored as text; choose a type, as with {fix}"
                 )

@@ -13,7 +13,7 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.schemas.codec import Part, SchemaId
 from raftlog.records.schemas.conversion import PARTS, subject_of
-from raftlog.records.schemas.declared_types import parse_declaration
+from raftlog.records.schemas.declared_types import parse_declaration, text_of_place
 from raftlog.records.schemas.registry import SchemaRegistry
 
 from ..client import NO_REGISTRY, TableClient
@@ -21,7 +21,7 @@ from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
 from ..declared import Declared, Wanted, as_option, option_for_keys
 from ..decoding import Decoder
 from ..formats.evolution import Renaming
-from ..formats.misfits import Misfit
+from ..formats.misfits import Misfit, declaration_of
 from ..formats.places import covers
 from ..formats.types import UNKNOWN
 from ..misspellings import misspellings
@@ -128,6 +128,12 @@ class LayoutReader:
             Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
         )
         self.check_names(declared, values, warn)
+        for place, usual in surveys[1].usual_types(values.type).items():
+            warn(
+                f"{self._store.place}: {text_of_place(place)} has values of several types, so it "
+                f"is stored as JSON; a new table with {as_option(declaration_of(place, usual))} "
+                "would have that type, and the other records would be bad"
+            )
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:

@@ -1,0 +1,105 @@
+"""Decodes values whose types were guessed from a sample, and keeps those of other types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+from typing import Final
+
+import pyarrow as pa
+
+from raftlog.records.schemas.declared_types import Place
+
+from .decoding import Decoder, Reasons
+from .formats.misfits import Misfit
+from .formats.places import Places, simple_types, type_at, with_type_at
+from .formats.types import JSON, MIXED, Type, is_number
+from .usual_types import UsualType
+
+DECODERS_MAX: Final = 8
+
+
+class GuessedColumns:
+    """A decoder that tells apart what a column shows and what is reported as not fitting.
+
+    A number in a column of strings is shown as text. It is also reported, so that its row keeps the
+    bytes for `write`. A word among numbers is reported only if a query computes with the column.
+    """
+
+    def __init__(
+        self,
+        decoder_for: Callable[[Type], Decoder],
+        kind: Type,
+        *,
+        guessed: Places,
+        usual: Mapping[Place, Type],
+    ) -> None:
+        """`usual` has the type of most values, for the fields that `kind` has as text or JSON."""
+        self._decoder_for = lru_cache(DECODERS_MAX)(decoder_for)
+        self._kind = kind
+        self._usual = usual
+        leaves = {place: each for place, each in simple_types(kind) if place in guessed}
+        self._texts = {place for place, each in leaves.items() if each == pa.string()}
+        # These fields get another type if the sample has one more value.
+        self._narrow = {at for at, each in leaves.items() if is_number(each) or each == pa.bool_()}
+        self._narrow |= set(usual)
+        self.may_change = bool(self._narrow)
+        self._seen: set[tuple[Place, Type, object]] = set()
+        self.has_fields = self._decoder_for(kind).has_fields
+        self.usual_types = {
+            place: UsualType.of(each, is_json=type_at(kind, place) == JSON)
+            for place, each in usual.items()
+        }
+        # It gets the first records with each kind of value that a guessed type does not hold.
+        self.on_surprise: Callable[[pa.RecordBatch], None] = lambda raw: None
+
+    @property
+    def type(self) -> Type:
+        return self._decoder_for(self._kind).type
+
+    @property
+    def computed_type(self) -> Type:
+        """The type of the fields as a query computes with them."""
+        return self._with_usual(at for at, usual in self.usual_types.items() if usual.is_computed)
+
+    def narrow(self) -> None:
+        """Give the fields of JSON their usual types. Their other values then do not fit."""
+        self._kind = self._with_usual(at for at, usual in self.usual_types.items() if usual.is_json)
+        self.usual_types = {at: each for at, each in self.usual_types.items() if not each.is_json}
+
+    def _with_usual(self, places: Iterable[Place]) -> Type:
+        kind = self._kind
+        for place in places:
+            kind = with_type_at(kind, place, self._usual[place])
+        return kind
+
+    def decode(self, raw: pa.RecordBatch) -> tuple[list[pa.Array], Reasons]:
+        """Like `Decoder.decode`. It also raises what `on_surprise` raises."""
+        checked = self.computed_type
+        columns, reasons = self._decoder_for(checked).decode(raw)
+        self._note_surprises(raw, reasons)
+
+        # A record reports only its first misfit, so each round may find more of them.
+        shown = self._kind
+        left = reasons
+        while True:
+            for place in {each.place for each in left.values() if isinstance(each, Misfit)}:
+                if place in self._texts:
+                    shown = with_type_at(shown, place, MIXED)
+            if shown == checked:
+                return columns, reasons
+            checked = shown
+            columns, left = self._decoder_for(shown).decode(raw)
+            self._note_surprises(raw, left)
+
+    def _note_surprises(self, raw: pa.RecordBatch, reasons: Reasons) -> None:
+        rows = []
+        for row, reason in reasons.items():
+            if not isinstance(reason, Misfit) or reason.place not in self._narrow:
+                continue
+            surprise = (reason.place, reason.needed, type(reason.value))
+            if surprise not in self._seen:
+                self._seen.add(surprise)
+                rows.append(row)
+        if rows:
+            self.on_surprise(raw.take(rows))

@@ -1,0 +1,197 @@
+"""A guessed type never changes or drops a value that is shown, grouped or copied."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from raftlog import Admin, Record
+from tests.in_process import run_here
+from tests.tables.lakes import Lake
+from tests.tables.test_read import read, write
+from tests.tables.test_types import objects, sql
+
+TopicWith = Callable[..., str]
+ROOMS = [101, 9, "12B", 20]
+SORTED = [9, 20, 101, "12B"]
+VERSIONS = ["1.1", "1.10", "9", "10"]
+QUERIES = {
+    "from rooms": ROOMS,
+    "select room, sum(room) from rooms group by room order by room": SORTED,
+    "select value from versions group by value order by value": VERSIONS,
+    "select sum(r) from (select room r from rooms)": [130],
+}
+MORE_QUERIES = {
+    "select * from rooms order by 1": SORTED,
+    "from rooms order by #1": SORTED,
+    "select distinct room from rooms order by all": SORTED,
+    "select room, count(*) from rooms group by all order by room": SORTED,
+    "select r.room x, count(*) from rooms r group by all order by r.room": SORTED,
+    "select value from versions group by all order by all": VERSIONS,
+    "select first(room), n from rooms group by all order by 1": SORTED,
+    "select room, room = n + 8, room in (select 9) from rooms order by n": ROOMS,
+    "select room as n from rooms order by n desc": [101, 20, 9, "12B"],
+    "select r.* exclude (r.n, ok) rename (room as x) from rooms r order by x": SORTED,
+    "select room from rooms union select room from rooms order by room": SORTED,
+    "select room from rooms union select 50 order by 1": [9, 20, 50, 101, "12B"],
+    "select sum(room) from (select room from rooms union all select 0.5)": [130.5],
+    "with t(a) as (from rooms) select a, a + 1 from t order by a": SORTED,
+    "with rooms as (select 'x' room) select max(room) from rooms": ["x"],
+    "with recursive t(a, i) as (select room, 0 from rooms union all "
+    "select a, i + 1 from t where i < 1) select sum(a) from t": [260],
+    "select room, sqrt(room), room::int, round(room / 2) from rooms": ROOMS,
+    "select room, sum(room) over (order by room range 5 preceding) from rooms order by n": ROOMS,
+    "select rank() over (order by room) from rooms order by n": [3, 1, 4, 2],
+    "select list(room order by room) from rooms": [SORTED],
+    "select string_agg(distinct room, ' ' order by room) from rooms where n > 1": ["12B 20"],
+    "select percentile_cont(0.5) within group (order by room) from rooms": [20],
+    "select room // 100 from rooms group by room // 100 order by room // 100": [0, 1, None],
+    "select room from rooms group by room having room > 10 order by 1": [20, 101],
+    "select room from rooms where room = '12B'": ["12B"],
+    "select room from rooms where room <> 101": ROOMS[1:],
+    "select room from rooms where room in (9, '12B', '20')": ROOMS[1:],
+    "select room from rooms where room like '1%'": [101, "12B"],
+    "select room from rooms where room = (select max(room) from rooms)": [101],
+    "select room from rooms where room in (select n + 7 from rooms)": [9],
+    "select room from rooms where room in (select name from names)": [9, "12B"],
+    "select name from names where name in (select room from rooms)": ["12B", "9"],
+    "select room::varchar || lower(room) from rooms where n = 2": ["12B12b"],
+    "select coalesce(room, 0) from rooms": ROOMS,
+    "select case when n > 0 then room else 'none' end from rooms": ["none", *ROOMS[1:]],
+    "select case room when 9 then 1 else 0 end from rooms": [0, 1, 0, 0],
+    "select avg(coalesce(room, 0)) from rooms": [32.5],
+    "select sum(nullif(room, 9)) from rooms": [121],
+    "select arg_max(n, room) from rooms": [0],
+    "select count(distinct room) from rooms": [4],
+    "select a.room from rooms a join rooms b on a.room = b.room order by 1": SORTED,
+    "select room from rooms join names on room = name order by 1": [9, "12B"],
+    "select room from rooms join (select name room from names) using (room) order by 1": [9, "12B"],
+    "select room from rooms left join (values (9)) v(room) using (room) order by 1": SORTED,
+    "select room from rooms join versions on room = value": [9],
+    "select max(value) from names where exists (from versions where value > 9)": ["tea"],
+    "select door.room from rooms order by door.room": SORTED,
+    "select max(door['room']) + max(items[1]) from rooms": [202],
+    "select list_sum(items) from rooms": [101, 9, None, 20],
+    "select i from rooms, unnest(items) u(i) order by i": SORTED,
+    "select max(s.r) from (select {'r': room} s from rooms)": [101],
+    "select max(room) from (select unnest(door) from rooms)": [101],
+    "select max(columns('room')) from rooms": [101],
+    "select max from (summarize select room from rooms)": ["101"],
+    "select room from rooms where ok": [101, "12B"],
+    "select ok from rooms": [True, False, True, "maybe"],
+    "select count_if(ok) + count(*) filter (ok = false) from rooms": [3],
+    "select value, value * 2 from versions where value < 5": VERSIONS[:2],
+    "select value from versions where value = '1.10'": ["1.10"],
+    "select count(distinct value), sum(value) from versions": [4],
+}
+
+
+@pytest.fixture(scope="module")
+def hotel(admin: Admin) -> None:
+    rooms = [
+        {"room": room, "n": n, "ok": ok, "door": {"room": room}, "items": [room]}
+        for n, (room, ok) in enumerate(zip(ROOMS, [True, False, True, "maybe"], strict=True))
+    ]
+    names = [{"name": "12B", "value": "tea"}, {"name": "9", "value": "cup"}]
+    for topic, values in {"rooms": rooms, "names": names, "versions": VERSIONS}.items():
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, values)
+
+
+@pytest.mark.usefixtures("hotel")
+@pytest.mark.parametrize(
+    "query", [*QUERIES, *(pytest.param(each, marks=pytest.mark.long) for each in MORE_QUERIES)]
+)
+def test_each_use_gets_its_own_form(query: str) -> None:
+    assert sql(query)[0] == (QUERIES | MORE_QUERIES)[query]
+
+
+@pytest.mark.usefixtures("hotel")
+def test_only_arithmetic_warns_and_columns_keep_their_names() -> None:
+    assert sql("from rooms order by room")[1] == ""
+    printed, warning = run_here("sql", "select room, room + 1 from rooms where n = 2", "--json")
+    assert json.loads(printed) == {"room": "12B", "(room + 1)": None}
+    assert "offset 2" in warning
+
+
+@pytest.mark.usefixtures("hotel")
+def test_a_declared_type_applies_everywhere() -> None:
+    assert sql("from rooms", "--types", "room=long")[0] == [101, 9, None, 20]
+    assert sql("select max(room) from rooms", "--types", "room=string") == (["9"], "")
+    assert sql("select count(distinct value) from versions", "--types", "value=double")[0] == [3]
+
+
+def test_words_get_no_advice_for_numbers(topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("kind", "phone", "phone", ["case"]))
+    found, warning = sql(f"select count(*) from {topic} where kind = 'phone'")
+    assert found == [2]
+    assert "--types kind=json" in warning
+    assert "double" not in warning
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("cells", [["9.50", "100.00", "n/a"], ["100,00", "9,50", "n/a"]], ids=str)
+def test_sorting_keeps_the_cells_of_a_file(cells: list[str], tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text("x;id\n" + "".join(f"{x};a\n" for x in cells[::-1]))
+    found, warning = sql(f"from '{path}' order by x")
+    assert found == cells
+    assert ("compared as text" in warning) == ("9,50" in cells)
+
+
+@pytest.mark.parametrize("odd", ["12B", 1.5, [1]], ids=str)
+def test_a_value_after_the_sample_stays(odd: Any, topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", 1, 2, odd, 4, 5))
+    assert sql(f"from {topic}", "--sample", "2") == ([1, 2, odd, 4, 5], "")
+    assert sql(f"select sum(x) from {topic}", "--sample", "2")[0] == [13.5 if odd == 1.5 else 12]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["consume", "sql"])
+def test_an_export_starts_again(command: str, topic_with: TopicWith, tmp_path: Path) -> None:
+    values = [*range(70_000), "12B", *range(6000)]
+    topic = topic_with(*objects("x", *values))
+    path = tmp_path / "a.parquet"
+    source = topic if command == "consume" else f"from {topic}"
+    _, notes = run_here(command, source, "--output", str(path), "--timeout", "60")
+    assert list(map(json.loads, pq.read_table(path)["x"].to_pylist())) == values
+    assert "not fit" not in notes
+    assert list(tmp_path.iterdir()) == [path]
+
+
+@pytest.mark.parametrize("values", [ROOMS, ["Alien", 1776, "Up"]], ids=["numbers", "text"])
+def test_a_copy_has_the_same_values(values: list[Any], topic_with: TopicWith, admin: Admin) -> None:
+    with pytest.warns(RuntimeWarning, match="types='x="):
+        table = read(topic_with(*objects("x", *values)))
+    assert table["x"].null_count == 0
+    write(copy := topic_with(), table)
+    assert [json.loads(record.value or b"")["x"] for record in admin.consume(copy)] == values
+
+
+def test_a_new_table_has_all_rows(lake: Lake, topic_with: TopicWith) -> None:
+    assert "--types n=long" in lake.notes(topic_with(*objects("n", *ROOMS)))
+    assert list(map(json.loads, lake.column())) == ROOMS
+
+
+@pytest.mark.long
+def test_an_existing_table_keeps_its_type(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    lake.sink(topic := topic_with(*objects("n", 1)))
+    admin.produce(topic, objects("n", *ROOMS))
+    lake.sink(topic)
+    assert (lake.read()["n"].type, lake.errors.column("_offset")) == (pa.int64(), [3])
+
+
+@pytest.mark.long
+def test_latest_rows_keep_all_values(lake: Lake, topic_with: TopicWith) -> None:
+    topic = topic_with(*(Record(value, key=value) for value in objects("n", *ROOMS)))
+    assert sql(f"select n from {topic} order by n", "--latest-rows", topic) == (SORTED, "")
+    for query in ("sum(n)", "sum(columns('^n$'))"):
+        found, warning = sql(f"select {query} from {topic}", "--latest-rows", topic)
+        assert (found, "offset 2" in warning) == ([130], True)
+    lake.sink(topic, "--upsert")
+    assert lake.column() == list(map(str, ROOMS))
