@@ -18,6 +18,14 @@ def run_here(*arguments: str, stdin: str = "", status: int = 0) -> tuple[str, st
 
     Return its standard output and error, without what librdkafka logs.
     """
+    found, output, errors = outcome_of(*arguments, stdin=stdin)
+    assert found == status, (output, errors)
+    assert "Traceback" not in errors
+    return output, errors
+
+
+def outcome_of(*arguments: str, stdin: str = "") -> tuple[int, str, str]:
+    """Run a command, and return its exit status, standard output and standard error."""
     with contextlib.ExitStack() as stack:
         given, out, err = (
             stack.enter_context(tempfile.TemporaryFile("w+", encoding="utf-8")) for _ in range(3)
@@ -28,7 +36,4 @@ def run_here(*arguments: str, stdin: str = "", status: int = 0) -> tuple[str, st
             found = run(list(arguments))
         out.seek(0)
         err.seek(0)
-        printed = out.read(), err.read()
-    assert found == status, printed
-    assert "Traceback" not in printed[1]
-    return printed
+        return found, out.read(), err.read()

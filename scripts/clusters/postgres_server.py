@@ -61,10 +61,17 @@ def installations() -> dict[int, Path]:
 class PostgresServer:
     """A server with a new data directory, which runs within a `with` block.
 
-    The superuser is `postgres`, and no user needs a password.
+    No user needs a password.
     """
 
-    def __init__(self, version: int, settings: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        version: int,
+        settings: Mapping[str, str] | None = None,
+        *,
+        superuser: str = "postgres",
+    ) -> None:
+        self.superuser = superuser
         self.version = version
         self.settings = {**SETTINGS, **(settings or {})}  # A change applies at the next start.
         (self.port,) = free_ports(1)
@@ -79,7 +86,7 @@ class PostgresServer:
         try:
             if not self.data.exists():
                 options = ["--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync"]
-                self.run_program("initdb", "--username=postgres", *options, str(self.data))
+                self.run_program("initdb", f"--username={self.superuser}", *options, str(self.data))
             self.start()
         except BaseException:
             self.__exit__()
@@ -90,8 +97,8 @@ class PostgresServer:
         self.stop(signal.SIGQUIT)
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    def url(self, database: str = "postgres", user: str = "postgres") -> str:
-        return f"postgresql://{user}@{HOST}:{self.port}/{database}"
+    def url(self, database: str = "postgres", user: str = "") -> str:
+        return f"postgresql://{user or self.superuser}@{HOST}:{self.port}/{database}"
 
     def connect(self, database: str = "postgres") -> psycopg.Connection[Any]:
         """Return a connection of the superuser that commits each statement."""

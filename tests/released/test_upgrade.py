@@ -7,20 +7,17 @@ Clients work meanwhile.
 
 from __future__ import annotations
 
-import io
 import json
-import shlex
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
+from releases import python_of
 
 from raftlog.testing import histories
 
-RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f")
-REPOSITORY = Path(__file__).parents[2]
+RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8")
 # A run takes about a minute, and its own waits end earlier with a better message.
 RUN_TIMEOUT_S = 600.0
 SCENARIO = """
@@ -42,31 +39,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(params=RELEASES)
 def former_python(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a Python program that has an earlier release instead of this one, with the same
-    dependencies.
-    """
-    packed = subprocess.run(
-        ["git", "archive", request.param, "raftlog", "cli"],
-        cwd=REPOSITORY,
-        capture_output=True,
-        check=False,
-    )
-    if packed.returncode:
-        pytest.skip(
-            f"the git history does not have {request.param}: {packed.stderr.decode().strip()}"
-        )
-    source = tmp_path / "former"
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extractall(source, filter="data")
-    (source / "cli").rename(source / "raftlog_cli")
-    program = tmp_path / "python"
-    program.write_text(
-        f"#!/bin/sh\nPYTHONPATH={shlex.quote(str(source))} exec "
-        f'{shlex.quote(sys.executable)} "$@"\n',
-        encoding="utf-8",
-    )
-    program.chmod(0o755)
-    return program
+    return python_of(request.param, tmp_path)
 
 
 def test_nodes_are_replaced_one_by_one(former_python: Path, tmp_path: Path) -> None:

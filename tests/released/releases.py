@@ -1,0 +1,38 @@
+"""Runs earlier releases, whose source comes from the git history."""
+
+from __future__ import annotations
+
+import io
+import shlex
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+REPOSITORY = Path(__file__).parents[2]
+
+
+def python_of(release: str, folder: Path) -> Path:
+    """Return a Python program that has this release, with today's dependencies."""
+    packed = subprocess.run(
+        ["git", "archive", release, "raftlog", "cli"],
+        cwd=REPOSITORY,
+        capture_output=True,
+        check=False,
+    )
+    if packed.returncode:
+        pytest.skip(f"the git history does not have {release}: {packed.stderr.decode().strip()}")
+    source = folder / "former"
+    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
+        archive.extractall(source, filter="data")
+    (source / "cli").rename(source / "raftlog_cli")
+    program = folder / "python"
+    program.write_text(
+        f"#!/bin/sh\nPYTHONPATH={shlex.quote(str(source))} exec "
+        f'{shlex.quote(sys.executable)} "$@"\n',
+        encoding="utf-8",
+    )
+    program.chmod(0o755)
+    return program
