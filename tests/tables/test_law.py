@@ -56,8 +56,8 @@ EXCUSES = re.compile(
     r"the digits|more digits than"
 )
 TIME = re.compile(r"\d-\d\d-|\d:\d\d:")
-# Most values choose the type of plain JSON, so others of the sample may not fit it.
-PLAIN_EXCUSES = re.compile(rf"{EXCUSES.pattern}|is not of type")
+# In a row that keeps its bytes, a column of text shows other values as their JSON.
+REPORTED_JSON = "reported JSON"
 
 
 class Registry:
@@ -131,6 +131,9 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
             * {"D": 86_400 * 10**9, "ms": 10**6, "us": 1000, "ns": 1}[getattr(kind, "unit", "D")]
         )
     value = cell.as_py()
+    if dialect == REPORTED_JSON:
+        is_as_text = isinstance(value, str) and not isinstance(shown, str)
+        return loads(value) == shown if is_as_text else is_same(cell, shown, "JSON")
     if (
         dialect != "JSON"
         and type(value) in (int, float, Decimal)
@@ -215,11 +218,10 @@ def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -
     registry = Registry(dialect, texts) if texts else None
     values = [*valid, *(damaged(rng, each) if rng.random() < 0.6 else each for each in valid)]
     table, problems, _ = table_of(values, registry, len(valid))
-    excuses = EXCUSES if texts else PLAIN_EXCUSES
     assert [
         problem
         for row, problem in problems.items()
-        if row < len(valid) and not excuses.search(problem)
+        if row < len(valid) and not EXCUSES.search(problem)
     ] == [], texts
     rows = (
         table.drop_columns("row").to_struct_array()
@@ -237,8 +239,9 @@ def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -
             shown.pop("@type", None)
         if row in problems:  # Each field is right, or null.
             fields = shown if isinstance(shown, dict) and dialect != "AVRO" else {}
+            form = REPORTED_JSON if dialect == "JSON" else dialect
             assert all(
-                not cell.is_valid or is_same(cell, fields[name], dialect)
+                not cell.is_valid or is_same(cell, fields[name], form)
                 for name, cell in rows[row].items()
                 if name in fields
             )

@@ -65,7 +65,8 @@ def test_the_first_record_does_not_make_a_table_narrow(
     assert lake.column("room") == ["101", None, '"12B"']
     assert any("the column mag becomes double" in warning for warning in warnings)
     assert any(
-        "title has strings, so its other values are stored as text" in warning for warning in warnings
+        "title has strings, so its other values are stored as text" in warning
+        for warning in warnings
     )
     assert lake.sink(topic) == []
 

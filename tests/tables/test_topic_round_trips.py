@@ -173,7 +173,7 @@ def test_a_partitioner_that_the_rows_override_gets_a_warning(
 def test_a_correction_is_not_dropped_without_a_word(topic_with: TopicWith, admin: Admin) -> None:
     with pytest.warns(RuntimeWarning, match="does not fit"):
         rows = polars.DataFrame(
-            read(topic_with('{"price": 1}', '{"price": 2}', '{"price": "n/a"}'))
+            read(topic_with('{"price": 1}', '{"price": 2}', '{"price": "n/a"}'), types="price=long")
         )
     corrected = rows.with_columns(polars.col("price").fill_null(0))
     with pytest.warns(RuntimeWarning, match="changes to their fields are lost; set it to null"):
