@@ -13,7 +13,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-VERSION: Final = "0.2.0"
+VERSION: Final = "0.3.0"
 COMMIT_FILE: Final = "commit.txt"
 SHOWN_DIGITS: Final = 10
 
@@ -33,7 +33,7 @@ def is_source_tree(directory: Path) -> bool:
 
 
 def release_text(commit: str | None) -> str:
-    """Return a text such as `raftlog 0.2.0 (commit 1d87fa5f03)`."""
+    """Return a text such as `raftlog 0.3.0 (commit 1d87fa5f03)`."""
     shown = "unknown" if commit is None else commit[:SHOWN_DIGITS]
     return f"raftlog {VERSION} (commit {shown})"
 

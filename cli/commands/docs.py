@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from pathlib import Path
@@ -44,7 +45,7 @@ def docs(
         print_list(("page", "title"), rows, as_json=session.as_json)
         return
     # A page shows its links as `../guides/restore.md#steps`, so that form names a page, too.
-    name = Path(page.partition("#")[0]).name.removesuffix(".md")
+    name = _current_name(page)
     if name not in pages:
         raise ClientError(f"there is no page {page!r}: choose one of {', '.join(sorted(pages))}")
     text = pages[name].read_text(encoding="utf-8")
@@ -60,3 +61,14 @@ def docs(
 
 def _title(text: str) -> str:
     return text.partition("\n")[0].lstrip("# ")
+
+
+def _current_name(link: str) -> str:
+    """Return the name of the linked page, or of the page that has replaced it."""
+    aliases = json.loads((MANUAL / "aliases.json").read_text(encoding="utf-8"))
+    replacements = {_name(old): new for old, new in aliases.items()}
+    return _name(replacements.get(_name(link), link))
+
+
+def _name(link: str) -> str:
+    return Path(link.partition("#")[0]).name.removesuffix(".md")

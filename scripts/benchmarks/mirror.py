@@ -217,7 +217,7 @@ def main() -> int:
     form.add_argument(
         "--markdown",
         action="store_true",
-        help="print the table for raftlog/docs/reference/benchmark-mirror.md",
+        help="print the results as a Markdown table",
     )
     form.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()

@@ -1,6 +1,6 @@
 """The results of comparisons, as a table and as a JSON file.
 
-`scripts/bench page` writes such files into the manual.
+`scripts/bench page` writes such files into the manual and README.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import platform
 import re
 import statistics
 import sys
+import sysconfig
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
@@ -22,7 +23,7 @@ from typing import Final
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
 from manual import comparison_plot, comparison_summary, comparison_table, pages
-from manual.comparison_table import Row, make_row
+from manual.comparison_table import Row, Workload, make_row
 from manual.markdown import between
 
 from benchmarks.measures import Measure, number
@@ -74,7 +75,7 @@ def _median(measure: Measure) -> str:
 
 
 def this_machine() -> str:
-    """Return the system, the number of cores and the processor's model."""
+    """Return the system, the number of cores, the processor's model and the build of Python."""
     model = platform.processor() or platform.machine()
     with suppress(OSError):
         facts = dict(
@@ -83,7 +84,17 @@ def this_machine() -> str:
         # In a virtual machine, the name alone often says little.
         if {"model name", "cpu family", "model"} <= facts.keys():
             model = f"{facts['model name']}, family {facts['cpu family']}, model {facts['model']}"
-    return f"{platform.system()}, {os.cpu_count()} cores of {model}"
+    return f"{platform.system()}, {os.cpu_count()} cores of {model}; {_this_python()}"
+
+
+def _this_python() -> str:
+    """Return the version, and whether the build is optimized. That changes raftlog's figures."""
+    version = f"Python {platform.python_version()}"
+    if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or ""):
+        return f"{version}, built with optimizations"
+    if sys.base_prefix == "/usr":  # Debian optimizes its build without that option.
+        return f"the system's {version}"
+    return f"{version}, built without optimizations"
 
 
 def load(path: Path) -> dict[str, Result]:
@@ -138,7 +149,7 @@ def save(path: Path, results: Mapping[str, Result]) -> None:
 
 
 def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]:
-    """Write the results into the full table and the summary, and draw the plot.
+    """Write the results into the full comparison, the summary and README, and draw the plot.
 
     Return the workloads that keep their figures. Raises ClientError.
     """
@@ -148,29 +159,25 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
         for name, result in load(path).items()
         if KafkaCluster.name in result.systems
     }
-    machines = {result.machine for result in results.values()}
-    if not machines:
+    if not results:
         raise ClientError(f"the files have no results of {KafkaCluster.name}")
-    if len(machines) > 1:
-        raise ClientError(f"the results are from different machines: {'; '.join(sorted(machines))}")
     page = directory / pages.COMPARISON
     text = page.read_text(encoding="utf-8")
     workloads = comparison_table.read(text) | {
-        name: result.rows(KafkaCluster.name) for name, result in results.items()
+        name: Workload(result.machine, result.rows(KafkaCluster.name))
+        for name, result in results.items()
     }
-    text = comparison_table.written(
-        text, workloads, other=KafkaCluster.name, machine=machines.pop()
-    )
+    text = comparison_table.written(text, workloads, other=KafkaCluster.name)
     try:
-        summary = comparison_summary.summary(text)
+        summaries = {
+            directory / pages.BENCHMARKS: comparison_summary.summary(text),
+            directory / pages.README: comparison_summary.speeds(text),
+        }
     except LookupError as error:
-        raise ClientError(f"{error}; update scripts/manual/comparison_summary.py") from None
-    overview = directory / pages.BENCHMARKS
-    contents = {
-        page: text,
-        overview: between(overview.read_text(encoding="utf-8"), comparison_summary.MARKER, summary),
-        directory / pages.PLOT: comparison_plot.plot(text),
-    }
+        raise ClientError(str(error)) from None
+    contents = {page: text, directory / pages.PLOT: comparison_plot.plot(text)}
+    for path, table in summaries.items():
+        contents[path] = between(path.read_text(encoding="utf-8"), comparison_summary.MARKER, table)
     for path, content in contents.items():
         replace_file(path, content, keeps_access=True)
     return [name for name in workloads if name not in results]
@@ -179,7 +186,7 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/bench page",
-        description="Write saved results into the manual's comparison with Apache Kafka.",
+        description="Write saved results into the manual's benchmarks and README's table.",
     )
     parser.add_argument(
         "files",

@@ -61,7 +61,6 @@ EXAMPLES: Final = {
     "10⁹, large batches": replace(BILLION, linger_ms=100, spread=1, compressed_to=0.3),
     "10⁹, single records": BILLION,
     "10¹², large batches": replace(TRILLION, linger_ms=100, spread=1),
-    "10¹², small batches": replace(TRILLION, linger_ms=100, spread=50),
 }
 
 

@@ -30,7 +30,7 @@ def plot(page: str) -> str:
     found = [
         row
         for workload in comparison_table.read(page).values()
-        for row in workload
+        for row in workload.rows
         if not row.is_detail
     ]
     rows = sorted(((row.ratio, row) for row in found if row.ratio is not None), reverse=True)

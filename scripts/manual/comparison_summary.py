@@ -1,4 +1,4 @@
-"""Writes the short table that the page of benchmarks begins with, from the full comparison."""
+"""Writes the short tables of README and of the page of benchmarks, from the full comparison."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from manual import comparison_table
-from manual.comparison_table import Row, two_digits
+from manual.comparison_table import Row, Workload, two_digits
 
 MARKER: Final = "summary"
 TIE_RATIO_MAX: Final = 1.1  # A smaller difference is within the noise of the machine.
@@ -20,19 +20,17 @@ class Highlight(NamedTuple):
     what: str
 
 
-HIGHLIGHTS: Final = (
+# README has these in its first sentences, and the others in its table.
+HEADLINES: Final = (
     Highlight("start three new nodes", "nodes", "three fresh nodes: process start to all ready"),
-    Highlight(
-        "start three nodes with a year's data, until all groups work",
-        "aged",
-        "aged, start: all groups available",
-    ),
     Highlight("memory of an idle node", "nodes", "three fresh nodes: idle memory (RSS) per node"),
     Highlight(
         "pause in writes after `kill -9` of a leader",
         "failover",
         "kill -9 of a leader to its next acked write: not the active controller",
     ),
+)
+SPEEDS: Final = (
     Highlight(
         "write batches, one replica",
         "throughput",
@@ -49,6 +47,11 @@ HIGHLIGHTS: Final = (
         "one small record a request, 1 connection, 1 in flight, 3 replicas",
     ),
     Highlight(
+        "write single records: 10 connections, 1 request in flight",
+        "replicated-requests",
+        "one small record a request, 10 connections, 1 in flight, 3 replicas",
+    ),
+    Highlight(
         "write single records: 100 connections, 1 request in flight",
         "replicated-requests",
         "one small record a request, 100 connections, 1 in flight, 3 replicas",
@@ -59,28 +62,48 @@ HIGHLIGHTS: Final = (
         "one small record a request, 100 connections, 5 in flight, 3 replicas",
     ),
     Highlight(
+        "from producer to consumer, at 1,000 records/s",
+        "replication",
+        "producer to consumer, 1,000 records/s, three replicas: p50",
+    ),
+    Highlight(
+        "commit an offset", "replication", "synchronous commit of an offset, three nodes: p50"
+    ),
+    Highlight(
         "commit an empty transaction",
         "transactions",
         "commit of an empty transaction, three nodes: to the answer",
     ),
-    Highlight(
-        "read from the page cache, one consumer",
-        "consume",
-        "1 librdkafka consumer, records of 100 bytes",
-    ),
-    Highlight("read from the disk, one consumer", "cold-read", "the consumer"),
 )
 
 
 def summary(comparison_page: str) -> str:
-    """Return the short table, with figures rounded to two digits.
+    """Return the table that the page of benchmarks begins with, and its machine.
 
     Raises:
-        LookupError: The full table lacks one of the rows.
+        LookupError: The full comparison lacks one of the rows, or has them from several machines.
     """
     workloads = comparison_table.read(comparison_page)
+    highlights = (*HEADLINES, *SPEEDS)
+    table = _table(highlights, workloads)
+    names = sorted({highlight.workload for highlight in highlights})
+    machines = sorted({workloads[name].machine for name in names})
+    if len(machines) > 1:
+        raise LookupError(
+            f"the summary would mix different machines ({' and '.join(machines)}); "
+            f"measure these workloads in one run: {', '.join(names)}"
+        )
+    return f"{table}\n{machines[0]}.\n"
+
+
+def speeds(comparison_page: str) -> str:
+    """Return README's table, which is a part of the summary."""
+    return _table(SPEEDS, comparison_table.read(comparison_page))
+
+
+def _table(highlights: Sequence[Highlight], workloads: Mapping[str, Workload]) -> str:
     lines = ["| what | raftlog | Apache Kafka | ahead |", "|---|--:|--:|---|"]
-    for highlight in HIGHLIGHTS:
+    for highlight in highlights:
         row = _find(highlight, workloads)
         lines.append(
             f"| {highlight.label} | {_rounded(row.ours)} | {_rounded(row.theirs)} | {_ahead(row)} |"
@@ -88,11 +111,15 @@ def summary(comparison_page: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _find(highlight: Highlight, workloads: Mapping[str, Sequence[Row]]) -> Row:
-    for row in workloads.get(highlight.workload, ()):
+def _find(highlight: Highlight, workloads: Mapping[str, Workload]) -> Row:
+    workload = workloads.get(highlight.workload)
+    for row in workload.rows if workload else ():
         if row.what.strip() == highlight.what and row.ratio is not None:
             return row
-    raise LookupError(f"the summary needs the row {highlight.what!r} of {highlight.workload}")
+    raise LookupError(
+        f"the summary needs the row {highlight.what!r} of {highlight.workload}; "
+        "update scripts/manual/comparison_summary.py"
+    )
 
 
 def _rounded(figure: str) -> str:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from math import floor, log10
 from typing import Final, NamedTuple
 
-from manual.markdown import between
+from manual.markdown import between, joined
 
 MARKER: Final = "comparison"
+HEADING: Final = "### Results of"
 INDENT: Final = "  "  # A row that begins with it says more about the row above.
 SHOWN_INDENT: Final = "… "
 MISSING: Final = "-"  # Stands for a figure that only raftlog has.
@@ -50,6 +52,13 @@ class Row(NamedTuple):
         return f"{self.ratio:.{decimals}f}"
 
 
+class Workload(NamedTuple):
+    """The rows of one workload, and the machine and Python that they were measured on."""
+
+    machine: str
+    rows: Sequence[Row]
+
+
 def make_row(what: str, *, ours: str, theirs: str) -> Row:
     """Return the row for a measurement.
 
@@ -68,31 +77,38 @@ def two_digits(value: float) -> str:
     return f"{rounded:,.{decimals}f}"
 
 
-def read(page: str) -> dict[str, list[Row]]:
-    """Return the rows of the table by the name of their workload."""
-    table = page.partition(f"<!-- {MARKER} -->")[2].partition(f"<!-- /{MARKER} -->")[0]
-    workloads: dict[str, list[Row]] = {}
-    name = ""
-    for line in [line for line in table.splitlines() if line.startswith("|")][2:]:
-        first, what, ours, theirs, _ = (cell.strip() for cell in line.split("|")[1:-1])
-        name = first.strip("`") or name
-        if what.startswith(SHOWN_INDENT):
-            what = INDENT + what.removeprefix(SHOWN_INDENT)
-        workloads.setdefault(name, []).append(Row(what, ours, theirs))
-    return workloads
+def read(page: str) -> dict[str, Workload]:
+    """Return the workloads of the page by their name."""
+    results = page.partition(f"<!-- {MARKER} -->")[2].partition(f"<!-- /{MARKER} -->")[0]
+    sections = re.findall(rf"{HEADING} `(.+)`\n\n(.*)\.\n\n((?:\|.*\n)+)", results)
+    assert len(sections) == results.count(HEADING), "a workload lacks its machine or its table"
+    return {
+        name: Workload(machine, [_read_row(line) for line in table.splitlines()[2:]])
+        for name, machine, table in sections
+    }
 
 
-def written(page: str, workloads: Mapping[str, Sequence[Row]], *, other: str, machine: str) -> str:
-    """Return the page with a table of these rows. A ratio is bold where raftlog is behind."""
-    lines = [f"| workload | what | raftlog | {other} | times as good |", "|---|---|--:|--:|--:|"]
-    for name, rows in workloads.items():
-        for number, row in enumerate(rows):
-            what = SHOWN_INDENT + row.what.strip() if row.is_detail else row.what
-            ratio = "" if row.ratio is None else two_digits(row.ratio)
-            if ratio and float(ratio.replace(",", "")) < 1:
-                ratio = f"**{ratio}**"
-            lines.append(
-                f"| {'' if number else f'`{name}`'} | {what} | {row.ours} | "
-                f"{row.theirs} | {ratio} |"
-            )
-    return between(page, MARKER, "\n".join([*lines, "", f"Machine: {machine}.", ""]))
+def _read_row(line: str) -> Row:
+    what, ours, theirs, _ = (cell.strip() for cell in line.split("|")[1:-1])
+    if what.startswith(SHOWN_INDENT):
+        what = INDENT + what.removeprefix(SHOWN_INDENT)
+    return Row(what, ours, theirs)
+
+
+def written(page: str, workloads: Mapping[str, Workload], *, other: str) -> str:
+    """Return the page with a section for each of these workloads."""
+    header = [f"| what | raftlog | {other} | times as good |", "|---|--:|--:|--:|"]
+    blocks = []
+    for name, workload in workloads.items():
+        table = "\n".join([*header, *map(_written_row, workload.rows)])
+        blocks += [f"{HEADING} `{name}`", f"{workload.machine}.", table]
+    return between(page, MARKER, joined(blocks))
+
+
+def _written_row(row: Row) -> str:
+    """Return a line of the table. The ratio is bold where raftlog is behind."""
+    what = SHOWN_INDENT + row.what.strip() if row.is_detail else row.what
+    ratio = "" if row.ratio is None else two_digits(row.ratio)
+    if ratio and float(ratio.replace(",", "")) < 1:
+        ratio = f"**{ratio}**"
+    return f"| {what} | {row.ours} | {row.theirs} | {ratio} |"

@@ -17,6 +17,7 @@ from raftlog.server.apis import APIS
 from raftlog.server.dispatch.api import Api, Listeners
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
+README: Final = "../../README.md"
 PLOT: Final = "images/benchmarks.svg"
 BENCHMARKS: Final = "reference/benchmarks.md"
 COMPARISON: Final = "reference/benchmark-comparison.md"
@@ -117,6 +118,7 @@ GENERATED: Final = {
     "reference/sizing-formula.md": {"formula": sizing_page.formula},
     "concepts/sizing.md": {"examples": sizing_page.current_examples},
     BENCHMARKS: {comparison_summary.MARKER: lambda: comparison_summary.summary(comparison_page())},
+    README: {comparison_summary.MARKER: lambda: comparison_summary.speeds(comparison_page())},
     PLOT: {},
 }
 

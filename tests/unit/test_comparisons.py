@@ -1,6 +1,7 @@
 """How the samples of a comparison get into the page of benchmarks."""
 
 import json
+import platform
 import shutil
 import signal
 from pathlib import Path
@@ -9,11 +10,11 @@ import pytest
 from benchmarks import beside_kafka
 from benchmarks.comparing import Comparison, Kinds, in_turns
 from benchmarks.measures import Measure
-from benchmarks.results import Result, load, save, write_page
+from benchmarks.results import Result, load, save, this_machine, write_page
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
 from manual import comparison_table, pages
-from manual.comparison_table import Row
+from manual.comparison_table import Row, Workload
 
 from raftlog.client.errors import ClientError
 
@@ -35,31 +36,34 @@ def failing(runs: int, kinds: Kinds) -> Comparison:
     raise ClientError("no leader")
 
 
+@pytest.fixture
+def docs(tmp_path: Path) -> Path:
+    """A copy of the files that `write_page` changes."""
+    directory = tmp_path / "raftlog" / "docs"
+    for name in (pages.BENCHMARKS, pages.COMPARISON, pages.PLOT, pages.README):
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(pages.DOCS / name, directory / name)
+    return directory
+
+
 def test_the_medians_reach_the_page_although_another_workload_fails(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    docs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(beside_kafka, "WORKLOADS", {"logins": failing, "tls": made_up})
-    for folder in ("reference", "images"):
-        (tmp_path / folder).mkdir()
-    for name in (pages.BENCHMARKS, pages.COMPARISON):
-        shutil.copy(pages.DOCS / name, tmp_path / name)
-    page = tmp_path / pages.COMPARISON
+    page = docs / pages.COMPARISON
     saved = tmp_path / "saved.json"
     before = comparison_table.read(page.read_text(encoding="utf-8"))
     assert beside_kafka.compare(["logins", "tls"], KINDS, runs=3, path=saved) == ["logins"]
-    assert "logins" in write_page([saved], tmp_path)
+    assert "logins" in write_page([saved], docs)
     text = page.read_text(encoding="utf-8")
-    assert comparison_table.read(text) == before | {
-        "tls": [
-            Row("writes", "2,000 /s", "4,000 /s"),
-            Row("  their CPU time", "2.00 µs", "4.00 µs"),
-        ]
-    }
+    rows = [Row("writes", "2,000 /s", "4,000 /s"), Row("  their CPU time", "2.00 µs", "4.00 µs")]
+    assert comparison_table.read(text) == before | {"tls": Workload(this_machine(), rows)}
+    assert f"Python {platform.python_version()}" in this_machine()
     assert (
-        "| `tls` | writes | 2,000 /s | 4,000 /s | **0.50** |\n"
-        "|  | … their CPU time | 2.00 µs | 4.00 µs | 2.0 |"
+        "| writes | 2,000 /s | 4,000 /s | **0.50** |\n"
+        "| … their CPU time | 2.00 µs | 4.00 µs | 2.0 |"
     ) in text
-    assert ">writes<" in (tmp_path / pages.PLOT).read_text(encoding="utf-8")
+    assert ">writes<" in (docs / pages.PLOT).read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
@@ -98,19 +102,34 @@ def test_a_floor_does_not_stand_in_the_column_of_raftlog() -> None:
     assert result.rows(KafkaCluster.name) == [Row("  floor: a stub (68,400 /s)", "", "")]
 
 
-def test_results_without_a_row_of_the_summary_are_refused(tmp_path: Path) -> None:
-    (tmp_path / "reference").mkdir()
-    shutil.copy(pages.DOCS / pages.COMPARISON, tmp_path / pages.COMPARISON)
-    save(tmp_path / "saved.json", {"nodes": Result("m", {kind.name: [] for kind in KINDS})})
+def test_results_without_a_row_of_the_summary_are_refused(docs: Path) -> None:
+    save(docs / "saved.json", {"nodes": Result("m", {kind.name: [] for kind in KINDS})})
     with pytest.raises(ClientError, match="the summary needs the row"):
-        write_page([tmp_path / "saved.json"], tmp_path)
+        write_page([docs / "saved.json"], docs)
 
 
-def test_results_of_different_machines_are_refused(tmp_path: Path) -> None:
-    for machine in ("one", "another"):
-        save(tmp_path / "saved.json", {machine: Result(machine, {kind.name: [] for kind in KINDS})})
+def write_throughput(docs: Path, *, machine: str | None = None) -> None:
+    """Write a result in which raftlog loses. By default, it is from the summary's machine."""
+    before = comparison_table.read(pages.comparison_page())["throughput"]
+    systems = {
+        kind.name: [Measure(before.rows[0].what, "/s", samples=[rate])]
+        for kind, rate in zip(KINDS, (100, 300), strict=True)
+    }
+    save(docs / "saved.json", {"throughput": Result(machine or before.machine, systems)})
+    write_page([docs / "saved.json"], docs)
+
+
+def test_a_result_reaches_the_summary_and_the_readme(docs: Path) -> None:
+    write_throughput(docs)
+    for name in (pages.BENCHMARKS, pages.README):
+        text = (docs / name).read_text(encoding="utf-8")
+        assert "| 100 /s | 300 /s | **Apache Kafka, 3.0 times** |" in text
+
+
+def test_a_summary_of_different_machines_is_refused(docs: Path) -> None:
     with pytest.raises(ClientError, match="different machines"):
-        write_page([tmp_path / "saved.json"], tmp_path)
+        write_throughput(docs, machine="another")
+    assert (docs / pages.COMPARISON).read_text(encoding="utf-8") == pages.comparison_page()
 
 
 def saved_with(machine: object = "m", *, ours: int = 1, **changes: object) -> str:

@@ -21,6 +21,7 @@ from raftlog_cli.main import make_app, run
 from tests.manual_pages import FENCE, PAGES, ROOT, blocks, typed_lines
 
 APP: Any = typer.main.get_command(make_app())
+ALIASES = json.loads((pages.DOCS / "aliases.json").read_text(encoding="utf-8"))
 PLACEHOLDER = re.compile(r"[A-Z_]+…?|…|\[.*")
 each_page = pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
 
@@ -66,23 +67,36 @@ def test_the_command_lists_every_page(capsys: pytest.CaptureFixture[str]) -> Non
     assert listed == {path.stem for path in pages.DOCS.rglob("*.md")}
 
 
+@pytest.mark.parametrize(("old", "new"), ALIASES.items())
+def test_the_name_of_a_merged_page_shows_its_new_place(
+    old: str, new: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, _, anchor = new.partition("#")
+    assert not anchor or anchor in anchors(pages.DOCS / file)
+    assert list(pages.DOCS.rglob(Path(old).name)) == []
+    for name in (Path(old).stem, f"../{old}#results"):
+        assert run(["docs", name]) == 0
+        assert capsys.readouterr().out == (pages.DOCS / file).read_text(encoding="utf-8")
+
+
+def test_no_page_installs_a_frozen_copy_of_the_clone() -> None:
+    frozen = re.compile(r'pip\s+install\s+"?\.[\[\s`"]')
+    manual = [ROOT / "README.md", *pages.DOCS.rglob("*.md")]
+    assert [path.name for path in manual if frozen.search(path.read_text(encoding="utf-8"))] == []
+
+
 def test_a_command_may_continue_on_the_next_line() -> None:
     page = "```sh\nraftlog up \\\n--detach\n```\n```console\n$ raftlog \\\ndown\nstopped\n```\n"
     assert typed_lines(page) == ["raftlog up --detach", "raftlog down"]
 
 
-def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
+def test_the_headline_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     benchmarks = (pages.DOCS / pages.BENCHMARKS).read_text(encoding="utf-8")
     summary = benchmarks.partition("<!-- /summary -->")[0]
 
-    speed = readme.partition("## Speed and limits")[2].partition("\n## ")[0]
-    rows = [line for line in speed.splitlines() if line.startswith("|")]
-    assert rows
-    assert [row for row in rows if row not in summary] == []
-
     highlights = readme.partition("```")[0]
-    figures = re.findall(r"[\d.]+ (?:s|MiB)\b", highlights)
+    figures = re.findall(r"[\d.,]+ (?:s|MiB|records/s)\b", highlights)
     assert figures
     assert [figure for figure in figures if f"| {figure} |" not in summary] == []
 

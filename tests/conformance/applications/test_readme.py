@@ -126,17 +126,24 @@ def test_the_tour(tree: Path) -> None:
 
 
 def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Path) -> None:
-    (install,) = re.findall(r"`(pip install \. [^`]*)`", README)
+    (install,) = re.findall(r"`(pip install -e \. [^`]*)`", README)
     (example,) = re.findall(
         r"```python\n(.*?)```", README.partition("## In your tests")[2], re.DOTALL
     )
     subprocess.run([sys.executable, "-m", "venv", tree / ".venv"], check=True, timeout=TIMEOUT_S)
     shell(install, tree)
-    # From here on, only the installed copy is left.
-    for name in ("raftlog", "cli", "pyproject.toml"):
-        (tree / name).rename(tree / f"{name}.gone")
     (tree / "test_example.py").write_text(example, encoding="utf-8")
     shell("pytest test_example.py", tree)
+    # The installation follows later changes of the clone.
+    (tree / "raftlog" / "docs" / "later.md").write_text("# Later\n", encoding="utf-8")
+    shell("raftlog docs later", tree)
+
+    # From here on, only an installed copy is left.
+    shell("pip install .", tree)
+    for name in ("raftlog", "cli", "pyproject.toml"):
+        (tree / name).rename(tree / f"{name}.gone")
+    shell("pytest test_example.py", tree)
+    shell("raftlog docs operations", tree)
     first, *_, registry = free_ports(5)
     refused = shell(
         f"raftlog up --registry --no-console --base-port {first} --registry-port {registry}",

@@ -88,6 +88,18 @@ def test_a_search_leads_to_the_guide(page: Page) -> None:
 
 
 @needs_chromium
+def test_the_address_of_a_merged_page_leads_to_its_new_place(page: Page) -> None:
+    for old, new, title in [
+        ("/guides/operations/", "/#operate-a-cluster", "The raftlog manual"),
+        ("/guides/recovery/", "/guides/troubleshooting/", "What broke"),
+        ("/reference/benchmark-mirror/", "/reference/benchmarks/#the-mirror", "Benchmarks"),
+    ]:
+        page.goto(old, wait_until="commit")
+        expect(page).to_have_url(new)
+        expect(page.locator(".md-content h1")).to_contain_text(title)
+
+
+@needs_chromium
 @pytest.mark.parametrize(
     "path", ["guides/troubleshooting", "concepts/replication", "reference/configuration"]
 )
@@ -106,6 +118,7 @@ def test_a_broken_link_fails_the_build(target: str, tmp_path: Path) -> None:
     shutil.copy(ROOT / "pyproject.toml", tree)
     docs = tree / "raftlog" / "docs"
     docs.mkdir(parents=True)
+    (docs / "aliases.json").write_text("{}", encoding="utf-8")
     (docs / "index.md").write_text(f"# Manual\n\n[A link]({target})\n", encoding="utf-8")
 
     built = build_site(tmp_path / "site", root=tree)
