@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -11,6 +12,8 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
+from urllib.parse import urljoin
+from urllib.request import urlopen
 
 import pytest
 from playwright.sync_api import Page, Route, expect, sync_playwright
@@ -87,16 +90,17 @@ def test_a_search_leads_to_the_guide(page: Page) -> None:
     expect(page.locator(".md-content h1")).to_contain_text("Recover a lost quorum")
 
 
-@needs_chromium
-def test_the_address_of_a_merged_page_leads_to_its_new_place(page: Page) -> None:
+def test_the_address_of_a_merged_page_leads_to_its_new_place(address: str) -> None:
     for old, new, title in [
         ("/guides/operations/", "/#operate-a-cluster", "The raftlog manual"),
         ("/guides/recovery/", "/guides/troubleshooting/", "What broke"),
         ("/reference/benchmark-mirror/", "/reference/benchmarks/#the-mirror", "Benchmarks"),
     ]:
-        page.goto(old, wait_until="commit")
-        expect(page).to_have_url(new)
-        expect(page.locator(".md-content h1")).to_contain_text(title)
+        with urlopen(urljoin(address, old)) as moved:
+            (target,) = re.findall(r'"refresh" content="0; url=(.*)"', moved.read().decode())
+        assert urljoin(old, target) == new
+        with urlopen(urljoin(address, new)) as found:
+            assert re.search(f"<h1[^>]*>{title}", found.read().decode())
 
 
 @needs_chromium
