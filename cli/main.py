@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
+from itertools import takewhile
 from typing import Any, Final
 
 import typer
@@ -19,6 +20,7 @@ from typer.core import TyperGroup
 
 from raftlog.client.errors import ClientError, reason_of
 from raftlog.system.terminal import is_reader_gone, prepare_output
+from raftlog.text.names import nearest
 
 from .common_options import add_common_options
 from .exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE, exit_status
@@ -43,7 +45,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "produce": "Send records from standard input or a file.",
         "consume": "Print the records of topics, or write them to a file.",
         "sql": "Query topics and local files with SQL.",
-        "sink": "Copy a topic into a table of Delta Lake or Iceberg.",
+        "sink": "Copy a topic into Delta Lake, Iceberg or PostgreSQL.",
         "mirror": "Copy topics from another cluster, at the same offsets.",
         "capture": "Copy the rows and changes of PostgreSQL tables into topics.",
         "jobs": "Keep captures, mirrors and sinks running, and show their state.",
@@ -76,6 +78,21 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "docs": "Show the manual.",
     },
 }
+EXAMPLE: Final = (
+    "raftlog up --detach",
+    "echo hello | raftlog produce greetings",
+    "raftlog consume greetings",
+    "raftlog down",
+)
+# Words that people try, and the commands that do what they mean.
+MEANT: Final = {
+    "ls": "list",
+    "schema": "registry",
+    "schemas": "registry",
+    "stop": "down",
+    "import": "produce",
+}
+LIKENESS_MIN: Final = 0.7  # With typer's 0.6, unrelated commands are suggested.
 
 # The modules of each command. The first one defines the command, the others add subcommands to it.
 COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -143,6 +160,31 @@ class Group(TyperGroup):
         super().__init__(**settings)
         add_common_options(self)
 
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Read `help COMMAND` as `COMMAND --help`, and suggest a command for an unknown word."""
+        name = args[0]
+        if ctx.resilient_parsing or name in self.commands or name.startswith("-"):
+            return super().resolve_command(ctx, args)
+        if name == "help":
+            # Options are dropped. One could take --help as its value, and the command would run.
+            words = list(takewhile(lambda word: not word.startswith("-"), args[1:]))
+            if words:
+                return self.resolve_command(ctx, [*words, "--help"])
+            typer.echo(ctx.get_help())
+            raise typer.Exit
+        meant = MEANT.get(name)
+        if meant not in self.commands:
+            meant = nearest(name, self.commands, likeness_min=LIKENESS_MIN)
+        hint = "" if meant is None else f" Did you mean {meant!r}?"
+        return ctx.fail(f"No such command {name!r}.{hint}")
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """Write the commands before the options."""
+        self.format_commands(ctx, formatter)
+        rows = [parameter.get_help_record(ctx) for parameter in self.get_params(ctx)]
+        with formatter.section("Options"):
+            formatter.write_dl([row for row in rows if row is not None])
+
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         for command in self.commands.values():
             command.short_help = (command.help or "").partition("\n\n")[0]
@@ -153,10 +195,17 @@ class Program(Group):
     """The topmost group. Its help lists the commands by task."""
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
+        with formatter.section("Example"):
+            for line in EXAMPLE:
+                formatter.write_text(line)
         width = max(map(len, COMMANDS))
         for task, lines in TASKS.items():
             with formatter.section(task):
                 formatter.write_dl([(name.ljust(width), line) for name, line in lines.items()])
+        formatter.write_paragraph()
+        formatter.write_text(
+            "`raftlog help COMMAND` explains a command. Start with `raftlog docs tutorial`."
+        )
 
 
 def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
@@ -196,7 +245,7 @@ def needed_commands(arguments: list[str]) -> Iterable[str]:
     name of a command. If no argument names one, all are needed to suggest one.
     """
     # The general help is printed from TASKS.
-    if arguments in (["--help"], ["-h"]):
+    if arguments in (["--help"], ["-h"], ["help"]):
         return ()
     named = [argument for argument in arguments if argument in COMMANDS]
     before = arguments[: arguments.index(named[0])] if named else arguments

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -18,6 +19,7 @@ from ..terminal.output import print_list, print_text, terminal_width
 # A page is known by the name of its file alone, so these names are unique in all folders.
 MANUAL: Final = Path(raftlog.__file__).with_name("docs")
 WIDTH_MAX: Final = 120  # Longer lines are hard to read.
+SUGGESTIONS_MAX: Final = 5
 
 
 def register(app: typer.Typer) -> None:
@@ -46,7 +48,7 @@ def docs(
     # A page shows its links as `../guides/restore.md#steps`, so that form names a page, too.
     name = Path(page.partition("#")[0]).name.removesuffix(".md")
     if name not in pages:
-        raise ClientError(f"there is no page {page!r}: choose one of {', '.join(sorted(pages))}")
+        raise _no_such_page(name, sorted(pages))
     text = pages[name].read_text(encoding="utf-8")
     if not sys.stdout.isatty():
         print_text(text.rstrip())
@@ -56,6 +58,13 @@ def docs(
     # Otherwise `less` prints the codes of the colours.
     os.environ["LESS"] = f"-R {os.environ.get('LESS', '')}"
     show_markdown(text, width=min(terminal_width(), WIDTH_MAX))
+
+
+def _no_such_page(name: str, names: list[str]) -> ClientError:
+    word = name.lower()
+    similar = [each for each in names if word in each] or get_close_matches(word, names, cutoff=0.7)
+    hint = f" (similar: {', '.join(similar[:SUGGESTIONS_MAX])})" if similar else ""
+    return ClientError(f"there is no page {name!r}{hint}; `raftlog docs` lists all pages")
 
 
 def _title(text: str) -> str:
