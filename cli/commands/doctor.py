@@ -82,7 +82,8 @@ def doctor(
         for finding in found:
             show(finding)
         for note in found.notes:
-            print_text(note)
+            if note not in found.routine_notes:
+                print_text(note)
 
         levels = Counter(finding.level for finding in found)
         counts = [counted(levels[level], level) for level in Level if levels[level]]

@@ -14,8 +14,8 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
-from .checks.damage import scrub_notes
-from .checks.versions import version_notes
+from .checks.damage import repair_notes, scrub_notes
+from .checks.versions import all_run, version_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
 
@@ -72,9 +72,13 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     skipped = tuple(
         SkippedCheck(name, reason) for name, reason in left_out(facts, ignored=ignored).items()
     )
-    notes = [f"checked with {RELEASE}", *version_notes(facts), *facts.notes]
+    versions = [f"checked with {RELEASE}", *version_notes(facts)]
+    notes = [*versions, *facts.notes]
+    routine = versions if all_run(facts, RELEASE) else []
     if "archive" not in ignored:
         notes += archive_notes(facts)
     if "scrubs" not in ignored:
-        notes += scrub_notes(facts)
-    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped, tuple(notes))
+        scrubs = scrub_notes(facts)
+        notes += scrubs + repair_notes(facts)
+        routine += scrubs
+    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped, tuple(notes), tuple(routine))

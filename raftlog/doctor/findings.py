@@ -71,12 +71,14 @@ class Diagnosis:
     Iteration, `len` and `bool` refer to the findings.
 
     `notes` are figures that are worth knowing even if nothing is wrong, such as how much the
-    archive lacks.
+    archive lacks. `routine_notes` are those of them that every healthy cluster has, such as its
+    version. The command prints them only with --json.
     """
 
     findings: tuple[Finding, ...]
     skipped: tuple[SkippedCheck, ...]
     notes: tuple[str, ...] = ()
+    routine_notes: tuple[str, ...] = ()
 
     def __iter__(self) -> Iterator[Finding]:
         return iter(self.findings)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
@@ -79,6 +80,7 @@ def readings_of(
     partitions = sorted({partition for _, partition in committed})
     starts = known_offsets(brokers, partitions, EARLIEST) if partitions else {}
     ends = known_offsets(brokers, partitions, LATEST) if partitions else {}
+    committed = _past_last_markers(brokers, committed, ends)
 
     late = sorted(
         {
@@ -122,6 +124,28 @@ def readings_of(
         if (lag := lags.get((one.group, one.partition))) is not None
     }
     return [one._replace(finished=finished.get(one, 0)) for one in found]
+
+
+def _past_last_markers(
+    brokers: Brokers, committed: Mapping[_GroupPartition, int], ends: Mapping[TopicPartition, int]
+) -> dict[_GroupPartition, int]:
+    """Move each offset to the end of its partition if only a transaction marker is left.
+
+    Many clients commit the offset after their last record, so they never pass that marker.
+    """
+    last = {name: offset for (_, name), offset in committed.items() if offset + 1 == ends.get(name)}
+    markers = set()
+    with suppress(ClientError):  # The user may not be allowed to read the topics.
+        for name, data in fetch(brokers, last).items():
+            markers |= {
+                (name, header.base_offset)
+                for header, _ in iterate_batches(data)
+                if header.is_control
+            }
+    return {
+        (group, name): offset + 1 if (name, offset) in markers else offset
+        for (group, name), offset in committed.items()
+    }
 
 
 def _deletes(facts: Facts, partition: TopicPartition) -> bool:

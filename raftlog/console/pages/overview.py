@@ -162,7 +162,7 @@ async def attention(request: Request) -> Response:
         request,
         "pages/attention.html",
         findings=found.findings,
-        notes=found.notes,
+        notes=[note for note in found.notes if note not in found.routine_notes],
         skipped=skipped,
         groups_in=groups_in,
     )

@@ -173,31 +173,36 @@ def _overdue(node: int, disk: DiskScrub, age_ms: int) -> Finding:
 
 
 def scrub_notes(facts: Facts) -> list[str]:
-    """Return notes on each disk's last scrub, oldest first, and on recent repairs, newest first."""
+    """Return notes on each disk's last scrub, oldest first."""
     if facts.scrubs is None:
         return []
     now_ms = facts.scrubs.now_ms
     disks = [(node, disk) for node, report in _reports(facts) for disk in report.disks]
-    checks = []
-    if any(disk.checked_ms >= 0 for _, disk in disks):  # A new cluster has nothing to say.
-        by_age = sorted((disk.checked_ms, node, disk.path) for node, disk in disks)
-        checks = [
-            _check_note(node, path, checked_ms=checked_ms, now_ms=now_ms)
-            for checked_ms, node, path in by_age
-        ]
+    if all(disk.checked_ms < 0 for _, disk in disks):  # A new cluster has nothing to say.
+        return []
+    by_age = sorted((disk.checked_ms, node, disk.path) for node, disk in disks)
+    checks = [
+        _check_note(node, path, checked_ms=checked_ms, now_ms=now_ms)
+        for checked_ms, node, path in by_age
+    ]
+    return _first_of(checks, "disks were checked later")
 
+
+def repair_notes(facts: Facts) -> list[str]:
+    """Return notes on recent repairs, newest first."""
+    if facts.scrubs is None:
+        return []
+    now_ms = facts.scrubs.now_ms
     recent = [
         (node, repair)
-        for node, disk in disks
+        for node, report in _reports(facts)
+        for disk in report.disks
         for repair in disk.repairs
         if now_ms - repair.time_ms < RECENT_MS
     ]
     notes = {_repair_note(node, repair, now_ms): repair.time_ms for node, repair in recent}
     repairs = sorted(notes, key=notes.__getitem__, reverse=True)
-    return [
-        *_first_of(checks, "disks were checked later"),
-        *_first_of(repairs, "repairs were earlier"),
-    ]
+    return _first_of(repairs, "repairs were earlier")
 
 
 def _check_note(node: int, path: str, *, checked_ms: int, now_ms: int) -> str:

@@ -165,7 +165,10 @@ def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
 
 
 def check_leadership(facts: Facts) -> Iterator[Finding]:
-    """Report brokers that do not lead the partitions for which they are the preferred leader."""
+    """Report brokers that do not lead the partitions for which they are the preferred leader.
+
+    That is normal after a restart, so it is not reported if the cluster corrects it by itself.
+    """
     preferred: Counter[int] = Counter()
     stray: dict[int, list[TopicPartition]] = defaultdict(list)
     for partition in facts.partitions or ():
@@ -187,10 +190,12 @@ def check_leadership(facts: Facts) -> Iterator[Finding]:
         for settings in (facts.broker_settings or {}).values()
         if AUTOMATIC in settings
     }
+    if automatic == {"true"}:
+        return
     soon = (
         f"It stays so, because {AUTOMATIC} is false."
         if "false" in automatic
-        else "The cluster corrects this by itself within some minutes."
+        else f"If {AUTOMATIC} is true, the cluster corrects this within some minutes."
     )
     yield Finding(
         Level.WARNING,

@@ -163,6 +163,10 @@ def check_retention(facts: Facts) -> Iterator[Finding]:
             deletes = "delete" in (facts.topic_setting(topic, "cleanup.policy") or "")
             if kept is None or rolled is None or not deletes:
                 continue
+            # A short time with the default segments is ordinary: Kafka Streams sets it for each
+            # window store. A limit in bytes protects a disk, so it must hold.
+            if segment == "segment.ms" and rolled.source != TOPIC:
+                continue
             if kept.source == TOPIC and 0 <= int(kept.value) < int(rolled.value):
                 late[int(kept.value), int(rolled.value)].append(topic)
         for (kept_value, rolled_value), topics in sorted(late.items()):

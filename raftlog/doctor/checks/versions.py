@@ -17,6 +17,12 @@ EARLIER_RELEASE: Final = "raftlog before 0.2.0"
 KAFKA: Final = "Apache Kafka"
 
 
+def all_run(facts: Facts, release: str) -> bool:
+    """True unless `version_notes` names another release."""
+    reports = (facts.health or {}).values() if facts.is_raftlog else ()
+    return all(report.release == release for report in reports)
+
+
 def version_notes(facts: Facts) -> Iterator[str]:
     """Say what the brokers that answer run, if at least one of them is raftlog."""
     if not facts.is_raftlog or not facts.broker_settings or facts.health is None:

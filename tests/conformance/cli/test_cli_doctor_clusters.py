@@ -6,12 +6,15 @@ import time
 from collections.abc import Callable
 
 import pytest
-from command_line import CommandLine, produce, unique
+from command_line import CommandLine, output, produce, unique
 from share_member import ShareMember
 
+from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.doctor.checks import examine
+from raftlog.doctor.facts import Facts
 from raftlog.doctor.gathering import gather
+from raftlog.doctor.reading import readings_of
 from raftlog.testing import Cluster
 from raftlog.version import RELEASE
 from tests.waiting import eventually
@@ -26,14 +29,17 @@ def test_a_healthy_cluster_and_one_without_a_broker(
     cluster = raftlog_cluster_factory(nodes=3)
     cli = CommandLine(cluster, capfd)
     topic = unique("healthy")
-    cli("topics", "create", topic, "-p", "3", "-r", "3")
+    cli("topics", "create", topic, "-p", "3", "-r", "3", "--config", "retention.ms=1d")
+    # Kafka Streams creates this for a window store.
+    window = ("--config", "cleanup.policy=compact,delete", "--config", "retention.ms=90000000")
+    cli("topics", "create", "app-hours-changelog", "-r", "3", *window)
     produce(cluster, topic, {0: 5})
     cli("groups", "reset-offsets", unique("group"), "-t", topic, "--to-earliest", "--execute")
     notes = [f"checked with {RELEASE}", f"brokers 1, 2, 3 run {RELEASE}"]
     healthy = {"findings": [], "skipped": [], "notes": notes}
     eventually(lambda: cli.json("doctor", *OF_THIS_MACHINE) == healthy, ignoring=AssertionError)
     eventually(
-        lambda: cli("doctor", *OF_THIS_MACHINE).splitlines() == [*notes, "nothing is wrong"],
+        lambda: cli("doctor", *OF_THIS_MACHINE).splitlines() == ["nothing is wrong"],
         ignoring=AssertionError,
     )
 
@@ -125,3 +131,19 @@ def test_wrong_use(cli: CommandLine) -> None:
         "--ignore 'colds' is none of certificates, brokers, listeners, "
     )
     assert cli.errors("doctor", "/nowhere") == ["/nowhere: no such directory"]
+
+
+@pytest.mark.parametrize(
+    ("options", "offset", "lag"), [(("--transactional-id", "marker"), 2, 0), ((), 1, 1)]
+)
+def test_a_last_transaction_marker_is_no_lag(
+    cli: CommandLine, options: tuple[str, ...], offset: int, lag: int
+) -> None:
+    name = unique("marked")
+    cli("topics", "create", name, "-p", "1")
+    output(cli.cluster, "produce", name, *options, stdin="a\nb\n")
+    eventually(lambda: cli.json("offsets", name)["offsets"][0]["latest"] == offset + 1)
+    cli("groups", "reset-offsets", name, "-t", name, "--to-offset", str(offset), "--execute")
+    with Brokers(Session(cli.cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
+        (reading,) = readings_of(brokers, [name], Facts(), now_ms=2**42)
+    assert reading.lag == lag

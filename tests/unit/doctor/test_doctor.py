@@ -1042,3 +1042,15 @@ def test_a_failed_disk_comes_before_the_replicas_that_lag_because_of_it() -> Non
         "under-replicated",
     ]
     assert "full" in found[0].meaning
+
+
+@pytest.mark.parametrize(("automatic", "checks"), [("true", []), ("false", ["leadership"])])
+def test_leaders_that_return_by_themselves_are_no_finding(
+    automatic: str, checks: list[str]
+) -> None:
+    facts = dataclasses.replace(
+        HEALTHY,
+        partitions=[partition("orders-0", (1, 2, 3), leader=2)],
+        broker_settings={1: {"auto.leader.rebalance.enable": Setting(automatic)}},
+    )
+    assert [finding.check for finding in examine(facts)] == checks

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftlog.doctor.checks import examine
-from raftlog.doctor.checks.versions import version_notes
+from raftlog.doctor.checks.versions import all_run, version_notes
 from raftlog.doctor.facts import RAFTLOG_ONLY, Broker, Facts, Quorum, Setting, Voter
 from raftlog.protocol.health_report import HealthReport
 
@@ -63,3 +63,9 @@ def test_a_cluster_without_raftlog_has_no_note() -> None:
 def test_a_broker_that_stops_meanwhile_is_not_taken_for_an_earlier_release() -> None:
     facts = replace(UNIFORM, health={1: HealthReport(release=NEW)})
     assert list(version_notes(facts)) == [f"broker 1 runs {NEW}"]
+
+
+def test_only_the_own_version_on_all_brokers_is_routine() -> None:
+    assert all_run(UNIFORM, NEW)
+    assert not all_run(MIXED, NEW)
+    assert not all_run(UNIFORM, "raftlog 9.0.0")
