@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starlette.requests import Request
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.records.schemas.registry_access import open_registry
+from raftlog.errors import RaftlogError
+from raftlog.ids import SCHEMAS_TOPIC
+from raftlog.records.schemas.registry_access import LOCAL, open_registry
+from raftlog.registry.embedded import start_registry
 
 from .page import cluster_of
 
@@ -35,12 +39,34 @@ class Mark(NamedTuple):
     version: int | None = None
 
 
+async def registry_of(request: Request) -> str | None:
+    """Return the console's registry, or None.
+
+    If none was named, it is LOCAL as soon as the cluster has schemas. That is not so with client
+    properties: a registry that has the login of the console's owner starts only on request.
+    """
+    state = request.app.state
+    cluster = cluster_of(request)
+    if state.registry is None and cluster.session.config is None:
+        # Pages also work without a registry, for example if its packages are not installed.
+        with suppress(ClientError, RaftlogError):
+            if await cluster.ask(_has_schemas_topic):
+                await cluster.run(start_registry)
+                state.registry = LOCAL
+    url: str | None = state.registry
+    return url
+
+
+def _has_schemas_topic(brokers: Brokers) -> bool:
+    return not brokers.metadata([SCHEMAS_TOPIC]).topics[0].error_code
+
+
 async def decoder_of(request: Request, topic: str) -> Decoder | None:
     """Return the decoder for the records of a topic, or None without a registry.
 
     Raises ClientError.
     """
-    url: str | None = request.app.state.registry
+    url = await registry_of(request)
     if url is None:
         return None
     cluster = cluster_of(request)
@@ -56,7 +82,7 @@ async def has_schema(request: Request, topic: str) -> bool:
 
     Raises ClientError.
     """
-    url: str | None = request.app.state.registry
+    url = await registry_of(request)
     cluster = cluster_of(request)
 
     def ask(_brokers: Brokers) -> bool:

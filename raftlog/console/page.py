@@ -59,7 +59,7 @@ def render(request: Request, template: str, *, status: int = 200, **values: Any)
         "messages": messages,
         "request": request,
         "root": request.scope.get(ROOT, ""),
-        "tabs": request.app.state.tabs,
+        "tabs": request.app.state.tabs(),
         "theme": request.cookies.get("theme", ""),
     }
     response = HTMLResponse(

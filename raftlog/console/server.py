@@ -96,7 +96,7 @@ def make_app(
     app.state.registry = registry
     app.state.queries = Queries()
     app.state.warn = warn
-    app.state.tabs = [tab for tab in TABS if registry is not None or tab != SCHEMAS]
+    app.state.tabs = lambda: [tab for tab in TABS if app.state.registry or tab != SCHEMAS]
     return app
 
 

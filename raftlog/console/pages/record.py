@@ -23,7 +23,7 @@ from raftlog.records.record import Record as NewRecord
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.records.text.lines import ANY_PARTITION, Consumed, Record
 
-from ..decoding import decoder_of, has_schema
+from ..decoding import decoder_of, has_schema, registry_of
 from ..page import REFRESH_HEADER, cluster_of, done, form_of, path_part, render_aside
 from ..reading import read_page
 from ..record_form import fields_of_record, record_of_fields
@@ -154,7 +154,7 @@ async def send_new(request: Request) -> Response:
     topic = request.path_params["topic"]
     fields = await form_of(request)
     cluster = cluster_of(request)
-    registry = request.app.state.registry if "encode" in fields else None
+    registry = await registry_of(request) if "encode" in fields else None
     like = place_in(request, LIKE)
     try:
         new = await cluster.run(lambda _session: record_of_fields(fields))

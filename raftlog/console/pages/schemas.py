@@ -18,6 +18,7 @@ from raftlog.client.session import Session
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.contexts import ENDS, unqualified
 
+from ..decoding import registry_of
 from ..differences import differences
 from ..lists import Column, listed
 from ..page import cluster_of, name_of, render
@@ -39,16 +40,16 @@ COLUMNS: Final = {
 }
 
 
-def registry_of(request: Request) -> str:
+async def required_registry(request: Request) -> str:
     """Return the address of the registry. Raises HTTPException if there is none."""
-    url: str | None = request.app.state.registry
+    url = await registry_of(request)
     if url is None:
         raise HTTPException(404)
     return url
 
 
 async def schemas(request: Request) -> Response:
-    url = registry_of(request)
+    url = await required_registry(request)
 
     def ask(session: Session) -> list[str]:
         return open_registry(session, url).subjects()
@@ -59,7 +60,7 @@ async def schemas(request: Request) -> Response:
 
 async def schema(request: Request) -> Response:
     """One version of a subject and, with `compare`, how it differs from another one."""
-    url = registry_of(request)
+    url = await required_registry(request)
     subject = name_of(request, "subject")
     numbers = (request.query_params.get(name, "") for name in ("version", "compare"))
     wanted, compared = (

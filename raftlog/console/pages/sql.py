@@ -18,6 +18,7 @@ from raftlog.extras import require
 from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.registry.embedded import start_registry
 
+from ..decoding import registry_of
 from ..page import cluster_of, render, render_aside, status_of
 from ..queries import QUERY_CHARS_MAX, Queries, Result, job_of
 from .topics import rows_of
@@ -61,7 +62,7 @@ async def run(request: Request, text: str) -> Result:
     """Run a query in a child process. Raises ClientError."""
     queries: Queries = request.app.state.queries
     cluster = cluster_of(request)
-    registry = request.app.state.registry
+    registry = await registry_of(request)
     url = await cluster.run(start_registry) if registry == LOCAL else ""
     job = job_of(cluster.session, text, queries.limits, registry=registry, local_registry_url=url)
     return await queries.run(job, is_gone=request.is_disconnected)

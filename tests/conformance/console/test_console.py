@@ -10,11 +10,12 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
 import pytest
-from command_line import TIMEOUT_S, Served, unique
+from command_line import TIMEOUT_S, Served, output, unique
 from confluent_kafka import Producer
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
@@ -429,3 +430,25 @@ def test_topics_in_the_order_of_their_records(browser: TestClient) -> None:
         return [] if "being counted" in page else re.findall(rf'href="/topics/({common}-\d)"', page)
 
     wait_for(lambda: listed() == [names[1], names[2], names[0]], "the topics in order")
+
+
+def test_schemas_are_found_without_an_option(raftlog_cluster_factory: Any, tmp_path: Path) -> None:
+    cluster = raftlog_cluster_factory(nodes=1)
+    schema = tmp_path / "payment.avsc"
+    schema.write_text('{"type":"record","name":"P","fields":[{"name":"cents","type":"int"}]}')
+    session = Session(cluster.bootstrap_servers, timeout_s=60)
+    with stopping_registries(), TestClient(make_app(session), base_url=BASE) as browser:
+        assert browser.get("/schemas").status_code == 404
+        options = ("--registry", "local", "--schema", str(schema))
+        output(cluster, "produce", "payments", *options, stdin='{"cents":250}\n')
+        page = browser.get("/topics/payments").text
+        assert "cents" in page
+        assert 'href="/schemas"' in page
+        assert "checked with" not in browser.get("/attention").text
+
+    # Client properties may have a login, which a registry would use for other people.
+    config = tmp_path / "client.properties"
+    config.write_text("security.protocol=PLAINTEXT\n")
+    session = Session(cluster.bootstrap_servers, timeout_s=60, config=config)
+    with TestClient(make_app(session), base_url=BASE) as browser:
+        assert browser.get("/schemas").status_code == 404
