@@ -30,7 +30,7 @@ from .producing import ProduceOptions, with_original_topic
 from .reading.open_readers import closed_at_exit
 from .reading.reader import Events
 from .record import ConsumedRecord, Record, record_of
-from .record_file import RecordFile, reading
+from .record_file import RecordFile, check_file, reading
 from .schemas.registry_access import open_registry
 from .sending.placement import Placement
 from .sending.producers import DELIVERY_TIMEOUT_S_DEFAULT, has_topic
@@ -143,6 +143,9 @@ class RecordAdmin(Connected):
         def warn(line: str) -> None:
             report(Progress(line))
 
+        if isinstance(records, RecordFile):
+            with as_client_errors():
+                check_file(records, options, self._brokers, self._open_registry, warn)
         with _opened(records, warn) as (given, rejects):
             original = ""
             if registry is not None and isinstance(records, RecordFile):

@@ -26,7 +26,7 @@ from .sending.partitioners import choose_partitioner
 from .sending.producers import COMPRESSIONS, open_producer
 from .sending.sender import Sender, TransactionalSender
 from .text.lines import Record
-from .text.rejects import Rejects
+from .text.rejects import RefusedLines, Rejects
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
@@ -91,7 +91,7 @@ class ProduceOptions:
         registry: SchemaRegistry,
         *,
         original: str,
-        rejects: Rejects | None,
+        rejects: RefusedLines | None,
         note: Callable[[str], None],
         warn: Callable[[str], None],
     ) -> Iterator[Record]:

@@ -7,23 +7,30 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from raftlog.admin.arguments import one_name, whole_number
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text.spelling import as_keyword
 
+from .producing import ProduceOptions, with_original_topic
 from .record import Content, Record
+from .sending.file_check import NOTHING_SENT, read_through
 from .text import lines as text
 from .text.input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
-from .text.rejects import Rejects
+from .text.rejects import RefusedLines, Rejects
+
+if TYPE_CHECKING:
+    from .schemas.registry import SchemaRegistry
 
 
 @dataclass(frozen=True)
 class RecordFile:
     """A file of records for `produce`, which may be compressed.
 
-    The fields are the options of `raftlog produce` with the same names.
+    The fields are the options of `raftlog produce` with the same names. A regular file is checked
+    first: if a line is not valid, nothing is sent.
 
     `format` is `lines` for one value in each line, `csv` for a table whose rows become JSON
     objects, or `json-lines` for the output of `raftlog consume --json`. `key_field` is the column
@@ -48,6 +55,7 @@ class RecordFile:
     columns: Sequence[str] | None = None
     header_line: int | None = None
     short_rows: bool = False
+    decimal_mark: Literal["comma", "point"] | None = None
     rejects: str | os.PathLike[str] | None = None
 
 
@@ -67,6 +75,44 @@ def reading(
             rejects = stack.enter_context(Rejects(Path(file.rejects), warn=note))
         lines = lines_from(source, file.encoding, spell=as_keyword)
         yield layout.records(lines, note=note, rejects=rejects), rejects
+
+
+def check_file(
+    file: RecordFile,
+    options: ProduceOptions,
+    brokers: Brokers,
+    open_registry: Callable[[str], SchemaRegistry],
+    note: Callable[[str], None],
+) -> None:
+    """Raise ClientError if a regular file has a line that would stop `produce`.
+
+    `note` gets the schemas that are registered. Warnings are left to the second reading.
+    """
+    layout = _layout_of(file)
+    if not os.path.isfile(file.path):
+        return
+    rejects = None if file.rejects is None else RefusedLines()
+    with opened(Path(file.path)) as source:
+        start = source.tell()
+        lines = lines_from(source, file.encoding, spell=as_keyword)
+        records = layout.records(lines, note=lambda _: None, rejects=rejects)
+        if options.registry is not None:
+            original, records = with_original_topic(records)
+            schemas = open_registry(options.registry)
+            records = options.encode(
+                records, schemas, original=original, rejects=rejects, note=note, warn=lambda _: None
+            )
+        try:
+            needs = read_through(records)
+            if rejects is None:
+                needs.check_settings(
+                    brokers, options.topic, compression=options.compression, spell=as_keyword
+                )
+                needs.check_partitions(brokers, options.topic, spell=as_keyword)
+        except ClientError as error:
+            error.add_note(NOTHING_SENT)
+            raise
+        source.seek(start)  # On macOS, all readers of /dev/stdin share one position.
 
 
 def _check_types(file: RecordFile) -> None:
@@ -119,6 +165,7 @@ def _layout_of(file: RecordFile) -> Layout:
             names,
             line,
             short_rows=file.short_rows,
+            decimal_mark=file.decimal_mark,
             csv=file.format == CSV,
             spell=as_keyword,
         ),

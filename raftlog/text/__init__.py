@@ -9,6 +9,7 @@ compression.py     the same for streams that may be compressed (`lines_in`)
 file_kinds.py      recognises files that are not text, such as archives and spreadsheets
 tables.py          reads the rows of a CSV file
 table_layout.py    detects the separator and the header line of a CSV file
+decimal_marks.py   reads the numbers of a CSV file, also with decimal commas
 json_documents.py  splits a JSON file into its documents
 exact_json.py      JSON that keeps the digits of its numbers
 properties.py      .properties and .conf files

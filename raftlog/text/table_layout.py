@@ -51,6 +51,8 @@ class Options(NamedTuple):
     """Rows may have fewer fields than there are columns. The missing ones are empty."""
     spell: Spelling = as_option
     """How messages name these options."""
+    decimal_mark: str | None = None
+    """`comma` or `point`, for the cells that are read as numbers."""
 
 
 class Layout(NamedTuple):

@@ -62,6 +62,7 @@ class Table:
         self._text = chain(ahead.lines[self._layout.lines_before :], text)
         self.line = 0  # The first line of the latest row.
         self.names = [name for name in self._layout.names if name]
+        self.separator = self._layout.separator
         self.may_lack_names = self._layout.may_lack_names
         if self.may_lack_names and can_name_columns:
             note(f"{self._layout.note}; if it is a record, name them with {self._spell('columns')}")

@@ -74,6 +74,7 @@ _DATE_AND_TIME_DIGITS: Final = (
     r"(?:[01][0-9]|2[0-3])[0-5][0-9](?:[0-5][0-9](?:[0-9]{3})?)?"
 )
 _DAY_OR_MONTH_FIRST: Final = r"([0-9]{1,2})[-/.]([0-9]{1,2})[-/.]([0-9]{4}|[0-9]{2})(?!\d)"
+_DOTTED_DATE: Final = r"([0-9]{1,2})\. ?(0?[1-9]|1[0-2])\. ?([0-9]{4})(?:,?( .*))?"
 
 _UNIT_NAMES: Final = {
     "ms": ("ms", "millis", "milliseconds", "millisecond"),
@@ -132,6 +133,18 @@ def parse_moment(text: str) -> datetime:
     except ValueError:
         pass
     raise ValueError(_problem(text))
+
+
+def with_year_first(text: str) -> str:
+    """Return `31.01.2026 12:00` as `2026-01-31 12:00`, and other text unchanged.
+
+    By convention, a date with dots has the day first. Dates with slashes have no such convention.
+    """
+    found = re.fullmatch(_DOTTED_DATE, text)
+    if found is None:
+        return text
+    day, month, year, rest = found.groups(default="")
+    return f"{year}-{month:0>2}-{day:0>2}{rest}"
 
 
 def timestamp_of(value: object) -> int:

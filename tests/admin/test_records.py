@@ -197,18 +197,20 @@ def test_a_refused_batch_is_sent_again_although_the_file_is_cut_off(
     lines = [
         {"value": "0", "timestamp": FIRST_MS},
         *({"value": str(number)} for number in range(1, 50)),
-        {"value": os.urandom(200_000).hex()},
+        {"unknown": "field"},
+        {"value": os.urandom(600_000).hex()},
     ]
-    (tmp_path / "lines.gz").write_bytes(
-        gzip.compress("".join(f"{json.dumps(line)}\n" for line in lines).encode())[:-1000]
-    )
+    path = tmp_path / "lines.gz"
+    size = path.write_bytes(gzip.compress("\n".join(map(json.dumps, lines)).encode()))
     with pytest.raises(ClientError, match="can't be decompressed"):
         admin.produce(
             "cut",
-            RecordFile(tmp_path / "lines.gz", format="json-lines", rejects=tmp_path / "rejects"),
+            RecordFile(path, format="json-lines", rejects=tmp_path / "rejects"),
+            # The first warning comes after the file has passed its check.
+            progress=lambda _: os.truncate(path, size - 1000),
         )
     assert sorted(values(admin, "cut")) == list(range(1, 50))
-    assert json.loads((tmp_path / "rejects").read_text()) == lines[0]
+    assert json.loads((tmp_path / "rejects").read_text().splitlines()[-1]) == lines[0]
 
 
 @pytest.mark.long

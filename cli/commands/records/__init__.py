@@ -7,6 +7,7 @@ produce.py, consume.py, sql.py, sink.py
 printer.py          the output of `consume`
 table_output.py     the output of `sql` and of `consume --output`
 sql_shell.py        the interactive shell of `sql`
+produce_input.py    the input of `produce` as records
 table_input.py      `produce` from Parquet, Arrow and Avro files
 typed_csv.py        `produce --csv` with --types
 registry_option.py  the option --registry

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
@@ -15,9 +15,10 @@ import typer
 
 from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.records.delivery_problems import Refusal
-from raftlog.records.producing import ProduceOptions, with_original_topic
+from raftlog.records.producing import ProduceOptions
+from raftlog.records.sending.file_check import NOTHING_SENT
 from raftlog.records.sending.partitioners import named_partitioner
 from raftlog.records.sending.placement import Placement
 from raftlog.records.sending.producers import (
@@ -29,13 +30,11 @@ from raftlog.records.sending.source_partitions import with_partitions
 from raftlog.records.text.input import (
     AS_BYTES,
     Layout,
-    lines_from,
     opened,
-    table_kind,
     table_options,
 )
 from raftlog.records.text.lines import Headers, Record
-from raftlog.records.text.rejects import Rejects
+from raftlog.records.text.rejects import RefusedLines, Rejects
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS
 from raftlog.tables import DERIVE
@@ -47,21 +46,22 @@ from raftlog.text.spelling import as_option
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...options import TopicArgument, parse_pair
-from ...terminal.output import print_error, print_json, print_text, progress_bar
-from .registry_option import RegistryOption, open_registry
-from .table_input import records_of_rows, registry_for_rows, table_rows
+from ...terminal.output import print_error, print_json, progress_bar
+from .produce_input import Input, note
+from .registry_option import RegistryOption
 from .table_options import (
     ColumnsOption,
+    DecimalMarkOption,
     DelimiterOption,
     HeaderLineOption,
     ShortRowsOption,
     TypesOption,
     parse_columns,
 )
-from .typed_csv import declared_for_csv, typed_records
+from .typed_csv import declared_for_csv
 
 if TYPE_CHECKING:
-    from confluent_kafka import KafkaError
+    from confluent_kafka import KafkaError, Producer
 
 # The values of --acks, and the same for `Admin.produce`.
 ACKS: Final[dict[str, str | int]] = {"0": 0, "1": 1, "all": "all", "-1": "all"}
@@ -164,6 +164,7 @@ def produce(
     header_line: HeaderLineOption = None,
     short_rows: ShortRowsOption = False,
     types: TypesOption = None,
+    decimal_mark: DecimalMarkOption = None,
     tombstones: Annotated[
         bool,
         typer.Option(
@@ -246,6 +247,15 @@ def produce(
             ),
         ),
     ] = None,
+    skip: Annotated[
+        int,
+        typer.Option(
+            "--skip",
+            min=0,
+            show_default=False,
+            help="Leave out the first N records of the input, to continue after an error.",
+        ),
+    ] = 0,
     registry: RegistryOption = None,
     schema: Annotated[
         Path | None,
@@ -259,6 +269,8 @@ def produce(
     ] = None,
 ) -> int:
     """Send one record for each line of standard input or a file.
+
+    A file is checked first: if a line is not valid, nothing is sent. A pipe is sent as it arrives.
 
     A topic that does not exist is created if the cluster has auto.create.topics.enable=true. If the
     input comes from another topic, the new topic gets the partitions of the original, and with
@@ -293,68 +305,38 @@ def produce(
         tombstones=tombstones,
         has_schema=registry is not None,
         table=table_options(
-            delimiter, parse_columns(columns), header_line, short_rows=short_rows, csv=csv
+            delimiter,
+            parse_columns(columns),
+            header_line,
+            short_rows=short_rows,
+            decimal_mark=decimal_mark,
+            csv=csv,
         ),
     )
     declared = declared_for_csv(types, is_csv=csv, schema=schema)
+    if decimal_mark is not None and not declared and registry is None:
+        raise InvalidArgument("--decimal-mark needs --types or --registry; other cells stay text")
     if file is not None:
         refuse_parquet_directory(file)
 
-    interactive = file is None and sys.stdin.isatty()
     with (
         nullcontext(sys.stdin.buffer) if file is None else opened(file) as source,
         open_rejects(rejects_file) as rejects,
         ExitStack() as stack,
     ):
-        # Read the input as records: the rows of a Parquet, Arrow or Avro file, or lines of text.
-        refuse = None if rejects is None else rejects.add
-        kind = table_kind(source) if file is not None and encoding != AS_BYTES else None
-        has_partitions = False
-        if kind is not None:
-            rows, own_schema = table_rows(source, kind, layout, encoding)
-            has_partitions = rows.has_partitions
-            found = registry_for_rows(session, stack, topic, registry, schema)
-            value_schema = own_schema if derives_schema and own_schema else schema
-            records = records_of_rows(rows, found, topic, value_schema, refuse)
-        elif derives_schema:
-            raise InvalidArgument(
-                f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; "
-                "`raftlog sql --output` makes one of CSV or JSON"
-            )
-        else:
-            name = "the input" if file is None else None
-            lines = source if interactive else lines_from(source, encoding, name=name)
-            records = layout.records(lines, note=print_error, rejects=rejects)
-
-        # Convert the values of text. The rows of a file were encoded above.
-        if declared:
-            records = typed_records(
-                session, records, declared, topic=topic, registry=registry, refuse=refuse
-            )
-        elif kind is None and registry is not None:
-            schemas = open_registry(session, registry)
-            original = ""
-            if json_lines and not interactive:
-                original, records = with_original_topic(records)
-            records = options.encode(
-                records, schemas, original=original, rejects=rejects, note=note, warn=print_error
-            )
-
-        producer = options.open_producer(session, warn=print_error, lingers=not interactive)
-        is_topic_new = False
-        if not has_topic(producer, topic, timeout_s=session.timeout_s):
-            if not interactive:
-                # Read the first record now, so that invalid input creates no topic.
-                records = chain(list(islice(records, 1)), records)
-            with Brokers(session) as brokers:
-                if is_topic_new := ensure_topic(brokers, topic):
-                    note(f"created topic {topic}, which did not exist")
-                    if json_lines and partition is None:
-                        records = with_partitions(session, producer, topic, records, note=note)
-        if has_partitions:
-            named = named_partitioner(partitioner, session.properties)
-            placement = Placement(records, is_topic_new, print_error, note, partitioner=named)
-            records = placement.placed(records, session, producer, topic)
+        given = Input(
+            session=session,
+            stack=stack,
+            source=source,
+            is_stdin=file is None,
+            encoding=encoding,
+            layout=layout,
+            declared=declared,
+            options=options,
+            schema=schema,
+            skip=skip,
+        )
+        producer, records = prepare(given, rejects)
 
         # The progress bar takes the place of the status line.
         quiet = replace(session, shows_waiting=False)
@@ -362,7 +344,7 @@ def produce(
             quiet, producer, rejects=rejects, warn=print_error, advise=advise
         )
         with sender.interrupts:
-            if interactive:
+            if given.is_interactive:
                 note(f"Type one record per line. {END_OF_INPUT_KEYS} ends.")
                 problem = sender.send_all(
                     records, rate=rate, poll_every=1, refresh=sender.warn_of_refusal
@@ -372,8 +354,79 @@ def produce(
             if problem is None or sender.sent or session.as_json:
                 report(sender, rejects, acks=acks, as_json=session.as_json)
             if problem is not None:
-                raise problem
+                raise with_way_to_continue(problem, given, sender)
     return 0 if sender.is_complete else EXIT_FAILED
+
+
+def prepare(given: Input, rejects: Rejects | None) -> tuple[Producer, Iterator[Record]]:
+    """Check a regular file, create a missing topic, and return a producer and the records."""
+    session = given.session
+    options = given.options
+    topic = options.topic
+    # The check passes over refused lines. They go to the rejects file in the second reading.
+    records = given.records(RefusedLines() if rejects and given.is_regular else rejects)
+    producer = options.open_producer(session, warn=print_error, lingers=not given.is_interactive)
+    exists = has_topic(producer, topic, timeout_s=session.timeout_s)
+    if not exists and not given.is_interactive:
+        # Read the first record now, so that invalid input creates no topic.
+        records = chain(list(islice(records, 1)), records)
+
+    needs = None
+    if given.is_regular:
+        with before_sending(given):
+            needs = given.check(records)
+        records = given.records(rejects)
+
+    is_topic_new = False
+    if not exists:
+        with Brokers(session) as brokers:
+            if is_topic_new := ensure_topic(brokers, topic):
+                note(f"created topic {topic}, which did not exist")
+    adds_partitions = is_topic_new and given.layout.is_json_lines and given.layout.partition is None
+    if needs is not None and rejects is None:
+        with Brokers(session) as brokers, before_sending(given):
+            needs.check_settings(brokers, topic, compression=options.compression, spell=as_option)
+            if not adds_partitions and not given.has_partitions:
+                needs.check_partitions(brokers, topic, spell=as_option)
+
+    if adds_partitions:
+        records = with_partitions(session, producer, topic, records, note=note)
+    if given.has_partitions:
+        named = named_partitioner(options.partitioner, session.properties)
+        placement = Placement(records, is_topic_new, print_error, note, partitioner=named)
+        records = placement.placed(records, session, producer, topic)
+    return producer, records
+
+
+@contextmanager
+def before_sending(given: Input) -> Iterator[None]:
+    """Add to an error that nothing was sent. With --json, also print the fields of `report`."""
+    try:
+        yield
+    except ClientError as error:
+        options = given.options
+        if given.session.as_json:
+            acknowledged = None if options.acks == 0 else 0
+            fields = {"sent": 0, "acknowledged": acknowledged, "failed": 0, "seconds": 0.0}
+            if options.transactional_id is not None:
+                fields["committed"] = 0
+            if options.has_rejects:
+                fields["refused"] = 0
+            print_json({**fields, "error": str(error)})
+        raise ClientError(f"{error}; {NOTHING_SENT}") from None
+
+
+def with_way_to_continue(problem: ClientError, given: Input, sender: Sender) -> ClientError:
+    """Add how to send the rest of the input, if it is certain where the rest begins."""
+    # Rows with partitions are read ahead, so the rejects file may have some of the rest.
+    is_read_ahead = given.has_partitions and given.options.has_rejects
+    done = sender.done_count
+    if not done or is_read_ahead or given.is_interactive or isinstance(problem, Interrupted):
+        return problem
+    return ClientError(
+        f"{problem}; to continue without repeating a record, "
+        f"give the whole input again with --skip {given.skip + done}"
+    )
 
 
 def refuse_parquet_directory(path: Path) -> None:
@@ -414,10 +467,6 @@ def parse_headers(pairs: list[str] | None) -> Headers:
         (name, encode_argument(value))
         for name, value in (parse_pair(pair, "--header") for pair in pairs or ())
     ]
-
-
-def note(text: str) -> None:
-    print_text(text, file=sys.stderr)
 
 
 def advise(error: KafkaError, refusal: Refusal) -> str:

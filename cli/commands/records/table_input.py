@@ -5,7 +5,7 @@ The packages of the extra `tables` are imported only then.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
@@ -19,7 +19,6 @@ from raftlog.records.text.lines import Record, Refuse
 from raftlog.tables import DERIVE
 
 from ...command import CommandSession
-from ...terminal.output import print_error
 from .registry_option import open_registry
 
 if TYPE_CHECKING:
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def table_rows(
-    source: BinaryIO, kind: str, layout: Layout, encoding: str | None
+    source: BinaryIO, kind: str, layout: Layout, encoding: str | None, warn: Callable[[str], None]
 ) -> tuple[Rows, Schema | None]:
     """Return the rows of a file, and its own schema if it is Avro. Raises ClientError."""
     if (
@@ -61,13 +60,19 @@ def table_rows(
         layout.key,
         layout.headers,
         layout.partition,
-        print_error,
+        warn,
     )
     return rows, file.schema
 
 
 def registry_for_rows(
-    session: CommandSession, stack: ExitStack, topic: str, url: str | None, schema: Path | None
+    session: CommandSession,
+    stack: ExitStack,
+    topic: str,
+    url: str | None,
+    schema: Path | None,
+    *,
+    warn: Callable[[str], None],
 ) -> SchemaRegistry | None:
     """Choose the registry for a table as `raftlog.write` does. Raises ClientError."""
     from raftlog.tables.client import NO_REGISTRY, TableClient
@@ -78,7 +83,7 @@ def registry_for_rows(
         return None if url == NO_REGISTRY else open_registry(session, url)
     client = stack.enter_context(connect(TableClient, session))
     if schema is None:
-        return client.registry_of_values(topic, print_error)
+        return client.registry_of_values(topic, warn)
     return client.registry(None) or client.registry(LOCAL)
 
 

@@ -58,6 +58,17 @@ ShortRowsOption = Annotated[
         ),
     ),
 ]
+DecimalMarkOption = Annotated[
+    str | None,
+    typer.Option(
+        "--decimal-mark",
+        metavar="NAME",
+        help=(
+            "With --csv and types or a schema: `comma` or `point`. "
+            "Needed only for numbers with two meanings, such as 1,234."
+        ),
+    ),
+]
 
 
 def parse_columns(text: str | None) -> list[str] | None:

@@ -20,7 +20,7 @@ from raftlog.text.times import EXAMPLES, fraction_of, moment_or_number, parse_mo
 
 from .problems import BeyondLimit, Mismatch, is_not, lacks_zone, quoted
 from .time_digits import check_days, check_time_of_day, check_timestamp
-from .values import NUMBER, Cell, exact_of, integer_of
+from .values import NUMBER, Cell, exact_of, integer_of, time_text_of
 
 RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63)}
 DECIMAL_DIGITS_MAX: Final = 2400
@@ -113,7 +113,7 @@ def _text_or_number(value: Any, kind: str, name: str) -> str | int:
         return integer_of(value, RANGES[kind], name)
     if len(value) > TEXT_CHARS_MAX:
         raise is_not(value, name)
-    return value.strip()
+    return time_text_of(value)
 
 
 def _check_digits(text: str, name: str) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from raftlog.registry.formats.json_schema import JsonSchema as Schema
 from raftlog.text import exact_json
 
-from .problems import Mismatch, is_not
+from .problems import Mismatch, UnclearNumber, is_not
 from .values import TRUTH, Cell, decimal_of, json_of, parsed, string_of, utf_8_of
 
 LEFT_OUT: Final = object()  # The meaning of a cell whose field is omitted.
@@ -90,6 +90,8 @@ class JsonSchema:
                     row[name] = next(meanings[name])
                 except StopIteration:
                     raise reasons[name] from None
+                except UnclearNumber as problem:
+                    raise problem.inside(name) from None
 
 
 def _meanings(cell: Cell) -> Iterator[Any]:
@@ -97,10 +99,14 @@ def _meanings(cell: Cell) -> Iterator[Any]:
     if cell.is_null:
         yield None
     yield str(cell)
-    with suppress(Mismatch):
+    try:
         number = decimal_of(cell, "number")
         is_whole = number == number.to_integral_value() and number.adjusted() < WHOLE_DIGITS_MAX
         yield int(number) if is_whole else parsed(str(number))
+    except UnclearNumber:
+        raise
+    except Mismatch:
+        pass
     if cell.strip().lower() in TRUTH:
         yield TRUTH[cell.strip().lower()]
     if cell.lstrip().startswith(("{", "[")):

@@ -49,6 +49,10 @@ class NotJson(Mismatch):
     """The text is not JSON."""
 
 
+class UnclearNumber(Mismatch):
+    """A cell is a number, but its decimal mark is in doubt."""
+
+
 class BeyondLimit(ValueError):
     """A record is nested too deeply, or needs too much work."""
 

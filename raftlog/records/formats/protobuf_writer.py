@@ -37,6 +37,7 @@ from .values import (
     integer_of,
     parsed,
     structure_of,
+    time_text_of,
     utf_8_of,
     varint,
     zigzag,
@@ -235,7 +236,7 @@ def _fields_of_text(message: Message, text: str, *, is_exact: bool) -> dict[str,
         if message.special != "Timestamp":
             raise is_not(text, message.name) from None
         try:  # As databases and spreadsheets write times.
-            moment = parse_moment(text)
+            moment = parse_moment(time_text_of(text))
             known.FromDatetime(moment.astimezone(UTC))
             known.nanos = int(fraction_of(text)[:9].ljust(9, "0"))
         except (ValueError, OverflowError, OSError):

@@ -15,8 +15,10 @@ from typing import Any, Final
 from msgspec import Raw
 
 from raftlog.text import exact_json
+from raftlog.text.decimal_marks import DecimalMarks
+from raftlog.text.times import with_year_first
 
-from .problems import Mismatch, NotJson, is_not, quoted, too_deep
+from .problems import Mismatch, NotJson, UnclearNumber, is_not, quoted, too_deep
 
 NULL_CELLS: Final = ("", "\\N")  # PostgreSQL and MySQL write the second.
 # These words mean null only if they are not a valid value of the type.
@@ -44,7 +46,7 @@ class Cell(str):
     Only the schema says whether it is a string, a number or null.
     """
 
-    __slots__ = ()
+    marks: DecimalMarks | None = None  # Reads the numbers of its file.
 
     @property
     def is_null(self) -> bool:
@@ -58,6 +60,19 @@ class Cell(str):
     def from_hex(self) -> bytes | None:
         found = HEX.fullmatch(self)
         return None if found is None else bytes.fromhex(found[1])
+
+
+def cells_of(row: Mapping[str, str], marks: DecimalMarks | None) -> dict[str, Cell]:
+    cells = {name: Cell(text) for name, text in row.items()}
+    for cell in cells.values():
+        if not cell.isalnum():  # Plain digits are the same with each decimal mark.
+            cell.marks = marks
+    return cells
+
+
+def time_text_of(value: str) -> str:
+    """Return the text of a date or a time. Only a cell may have a date such as 31.01.2026."""
+    return with_year_first(value.strip()) if type(value) is Cell else value.strip()
 
 
 def parsed(text: bytes | str) -> Any:
@@ -89,6 +104,11 @@ def decimal_of(value: Any, kind: str) -> Decimal:
     """Return a number, which may be given as text. `kind` is the name of the type."""
     if isinstance(value, (str, Raw)) or type(value) in (int, float):
         text = exact_json.text_of(value).strip()
+        if type(value) is Cell and value.marks is not None:
+            try:
+                text = value.marks.plain(text)
+            except ValueError as error:
+                raise UnclearNumber(str(error)) from None
         if len(text) <= NUMBER_CHARS_MAX and NUMBER.fullmatch(text):
             return Decimal(text)
     raise is_not(value, kind)

@@ -13,7 +13,8 @@ from typing import Final, Literal, NamedTuple, Protocol, TypeAlias
 from uuid import UUID
 
 from raftlog.records.formats.problems import BeyondLimit, Mismatch, NotJson, too_deep
-from raftlog.records.formats.values import Cell, json_of, string_of
+from raftlog.records.formats.values import Cell, cells_of, json_of, string_of
+from raftlog.text.decimal_marks import DecimalMarks
 
 
 class IdInSubject(NamedTuple):
@@ -187,9 +188,11 @@ class Codec:
 
         return prefix_of(schema_id) + self._converted(schema_id, "schema", convert)
 
-    def encode_row(self, row: Mapping[str, str], schema_id: SchemaId) -> bytes:
+    def encode_row(
+        self, row: Mapping[str, str], schema_id: SchemaId, marks: DecimalMarks | None = None
+    ) -> bytes:
         """Convert the texts of a row of a CSV, by column. The schema says what each text means."""
-        cells = {name: Cell(text) for name, text in row.items()}
+        cells = cells_of(row, marks)
         return prefix_of(schema_id) + self._converted(
             schema_id, "schema", lambda found: found.from_cells(cells)
         )

@@ -179,7 +179,7 @@ def _with_encoded(
     for schema_id, text in forms:
         try:
             if part == "value" and record.row is not None:
-                data = codec.encode_row(record.row.cells, schema_id)
+                data = codec.encode_row(record.row.cells, schema_id, record.row.marks)
             else:
                 data = codec.encode(text, schema_id, part, is_exact=is_exact)
         except Unconvertible as error:

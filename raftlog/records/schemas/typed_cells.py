@@ -18,6 +18,7 @@ from raftlog.records.formats.time_digits import is_usual_count
 from raftlog.records.formats.values import (
     Cell,
     boolean_of,
+    cells_of,
     exact_of,
     float_of,
     integer_of,
@@ -55,7 +56,7 @@ class TypedCells:
         """Replace the value of each row. Raises ClientError, unless `refuse` takes the row."""
         for record in records:
             assert record.row is not None
-            cells = {name: Cell(text) for name, text in record.row.cells.items()}
+            cells = cells_of(record.row.cells, record.row.marks)
             if missing := self._columns.keys() - cells.keys():
                 raise ClientError(
                     f"a type is declared for {min(missing)!r}, "

@@ -1,6 +1,7 @@
 """Sends records to a topic with librdkafka. Start in sender.py.
 
 sender.py              sends records and counts the results, also in transactions
+file_check.py          reads a whole file before its first record is sent
 producers.py           creates librdkafka's producer
 transaction_calls.py   waits for its transaction calls, for mirrors and captures
 partitioners.py        how keys choose partitions

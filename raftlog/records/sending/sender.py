@@ -143,6 +143,8 @@ class Sender:
     ) -> None:
         """Pass the records to librdkafka, at most `rate` in a second."""
         for record in self.interrupts.awaited(records):
+            # A slow input may need hours for `poll_every` records.
+            self._explain_silence()
             if self._has_timed_out:
                 raise ClientError("the cluster does not take the records")
             while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
@@ -186,6 +188,13 @@ class Sender:
 
     def _explain_silence(self) -> None:
         """Warn once, with the reason, if no acknowledgement has arrived for SILENCE_S_MAX."""
+        if time.monotonic() - self._answered_s <= SILENCE_S_MAX:
+            return
+        from confluent_kafka import KafkaException
+
+        # Nobody has read the delivery reports that arrived during a wait for input.
+        with suppress(KafkaException):  # The next call of the producer raises it again.
+            self._producer.poll(0)
         is_silent = (
             self.sent > self.acknowledged + self.failed
             and time.monotonic() - self._answered_s > SILENCE_S_MAX
@@ -205,6 +214,18 @@ class Sender:
         return (
             "the records before it were sent, nothing after it" if self.sent else "nothing was sent"
         )
+
+    @property
+    def done_count(self) -> int | None:
+        """How many of the first records are delivered or in the rejects file, after `send_all`.
+
+        It is None if others are missing between them, or if that is not known.
+        """
+        if self._rejects is None:
+            return self.acknowledged if self.acknowledged == self.sent else None
+        if self.first_error is not None and ends_sending(self.first_error):
+            return None
+        return self.acknowledged + self._rejects.count
 
     def _send(self, record: Record) -> None:
         """Send one record.
@@ -417,6 +438,10 @@ class TransactionalSender(Sender):
                 f"{self.committed:,} records before it are committed"
             )
         return f"the transaction was aborted; {committed}"
+
+    @property
+    def done_count(self) -> int | None:
+        return None if self._is_in_doubt else self.committed
 
     def _do(self, step: Callable[..., object], timeout_s: float | None = None) -> None:
         """Run one of librdkafka's transaction calls, in waits of STEP_S_MAX.

@@ -12,12 +12,13 @@ from typing import BinaryIO, Final
 
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.text.compression import lines_in
+from raftlog.text.decimal_marks import COMMA, POINT
 from raftlog.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
 from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options
 
 from .lines import ANY_PARTITION, Headers, Record, records_of_csv, records_of_json, records_of_lines
-from .rejects import Rejects
+from .rejects import RefusedLines
 
 AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are not text.
 CSV: Final = "csv"
@@ -64,7 +65,7 @@ class Layout:
             raise InvalidArgument(f"{spell('key_separator')} must not be empty")
 
     def records(
-        self, lines: Iterable[bytes], *, note: Callable[[str], None], rejects: Rejects | None
+        self, lines: Iterable[bytes], *, note: Callable[[str], None], rejects: RefusedLines | None
     ) -> Iterator[Record]:
         """Return the records of the lines.
 
@@ -115,6 +116,7 @@ def table_options(
     *,
     short_rows: bool,
     csv: bool,
+    decimal_mark: str | None = None,
     spell: Spelling = as_option,
 ) -> Options:
     """Check the options that override the detected layout of a CSV. Raises InvalidArgument."""
@@ -133,7 +135,13 @@ def table_options(
         raise InvalidArgument(
             f"{spell('columns')} {','.join(names)!r} has a name twice, or an empty one"
         )
-    return Options(separator, names, header_line, short_rows, spell)
+    if decimal_mark not in (None, COMMA, POINT):
+        raise InvalidArgument(
+            f"{spell('decimal_mark')} must be `{COMMA}` or `{POINT}`, not {decimal_mark!r}"
+        )
+    if decimal_mark is not None and not csv:
+        raise InvalidArgument(f"{spell('decimal_mark')} needs {spell('csv')}")
+    return Options(separator, names, header_line, short_rows, spell, decimal_mark)
 
 
 @contextmanager

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text import exact_json
+from raftlog.text.decimal_marks import DecimalMarks
 from raftlog.text.decoding import NotText, encode_argument, reason_of
 from raftlog.text.display import iso_time, printable
 from raftlog.text.json_documents import documents_in, numbered_lines
@@ -19,7 +20,7 @@ from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 from raftlog.text.times import timestamp_of
 
-from .rejects import Rejects, csv_line
+from .rejects import RefusedLines, csv_line
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
 Refuse: TypeAlias = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
@@ -49,6 +50,7 @@ class Row(NamedTuple):
 
     cells: Mapping[str, str]
     line: int
+    marks: DecimalMarks | None = None  # Shared by all rows of the file.
 
 
 class Record(NamedTuple):
@@ -247,7 +249,7 @@ def records_of_csv(
     partition: int,
     options: Options = TABLE,
     note: Callable[[str], None] = lambda text: None,
-    rejects: Rejects | None = None,
+    rejects: RefusedLines | None = None,
 ) -> Iterator[Record]:
     """Yield a record for each row. Its value is a JSON object with the row's texts by column.
 
@@ -265,6 +267,7 @@ def records_of_csv(
             raise ClientError(
                 f"there is no column {key_column!r}; the columns are {', '.join(table.names)}"
             )
+        marks = DecimalMarks(options.decimal_mark, options.spell)
         for fields in table:
             row_key = key if key_column is None else fields[key_column].encode()
             line = (
@@ -276,8 +279,14 @@ def records_of_csv(
                 headers,
                 partition,
                 line=line,
-                row=Row(fields, table.line),
+                row=Row(fields, table.line, marks),
             )
+            # The row was refused, but that is not enough: earlier rows may have been misread.
+            if marks.conflict:
+                raise ClientError(f"line {table.line}: {marks.conflict}")
+        # Programs that write decimal commas separate the columns in another way.
+        if marks.doubt and table.separator != ",":
+            note(marks.doubt)
     except (NotText, TableProblem) as error:
         raise ClientError(str(error)) from None
 

@@ -14,7 +14,17 @@ from raftlog.text.display import counted
 PROBLEMS_REPORTED_MAX: Final = 20
 
 
-class Rejects:
+class RefusedLines:
+    """Takes the lines that can't be sent, so that reading continues. This class drops them."""
+
+    def begin(self, names: Sequence[str]) -> None:
+        """Take the names of the columns of a CSV."""
+
+    def add(self, line: bytes, problem: str) -> None:
+        """Take a line, and the reason why it is refused."""
+
+
+class Rejects(RefusedLines):
     """Writes the refused lines as they were in the input.
 
     Use it as a context manager. If no line was refused, it deletes the file at the end.

@@ -210,10 +210,12 @@ def test_an_invalid_json_line_is_refused_before_it_is_sent(
         json.dumps(each) + "\n"
         for each in ({"key": "k", "value": None}, line, {"value": "never sent"})
     )
-    summary, problem = refusal(cluster, "produce", topic, "-J", stdin=lines).splitlines()
+    summary, problem = raftlog(
+        cluster, "produce", topic, "-J", stdin=lines, status=1
+    ).stderr.splitlines()
     assert summary.startswith("1 sent, 1 acknowledged, 0 failed")
     assert problem.startswith(f"raftlog: line 2 is not a valid record: {reason}")
-    assert problem.endswith("; the records before it were sent, nothing after it")
+    assert "; the records before it were sent, nothing after it" in problem
     assert from_json(cluster, "offsets", topic)["offsets"][0]["latest"] == 1
 
 
@@ -305,7 +307,7 @@ def test_empty_values_can_be_tombstones(cluster: Cluster, cli: CommandLine) -> N
         for line in output(cluster, "consume", "tombs", "--json").splitlines()
     ] == ["1", None]
     refused = refusal(cluster, "produce", "tombs", stdin="1\n")
-    assert "; first failure: topic tombs is compacted, so each record needs a key; see " in refused
+    assert "record 1: topic tombs is compacted, so each record needs a key; see " in refused
 
 
 def test_a_group_continues_at_its_committed_offsets(cluster: Cluster, cli: CommandLine) -> None:

@@ -152,7 +152,7 @@ def test_produce_and_consume(cli: CommandLine, registry: str, tmp_path: Path, ki
     (tmp_path / "lines").write_text(json.dumps(order) + '\n{"item": 7}\n')
     (error,) = cli.errors("--json", "produce", topic, "--registry", registry, "--file", lines)
     assert error.startswith("the value of record 2 does not fit schema ")
-    assert error.endswith("; the records before it were sent, nothing after it")
+    assert error.endswith("; nothing was sent")
 
 
 def test_keys_have_a_schema_if_the_registry_has_one(
@@ -438,6 +438,8 @@ def test_a_csv_into_a_schema_and_out_again(cli: CommandLine, registry: str, tmp_
         table,
     )[-1]
     assert error.startswith("line 5, column amount: 'much' is not of type double (schema ")
+    corrected = "id,amount\n1.0,2.5\n\n2,\n"
+    output(cli.cluster, "produce", topic, "--csv", "--registry", registry, stdin=corrected)
     rows = list(
         csv.DictReader(
             cli("consume", topic, "--registry", registry, "--format", "csv").splitlines()

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from raftlog.records.schemas.codec import Codec, Schema, Unconvertible
+from raftlog.text.decimal_marks import DecimalMarks
+from raftlog.text.spelling import as_option
 
 
 def avro(kind: Any) -> Schema:
@@ -41,9 +43,10 @@ def json_schema(kind: Any, **more: Any) -> Schema:
     )
 
 
-def stored(schema: Schema, cell: str) -> Any:
+def stored(schema: Schema, cell: str, mark: str | None = None) -> Any:
     codec = Codec(lambda _id: schema)
-    return json.loads(codec.decode(codec.encode_row({"c": cell}, 1))).get("c", "left out")
+    data = codec.encode_row({"c": cell}, 1, DecimalMarks(mark, as_option))
+    return json.loads(codec.decode(data)).get("c", "left out")
 
 
 @pytest.mark.parametrize(
@@ -306,3 +309,29 @@ def test_the_first_day_in_local_time() -> None:
     assert stored(logical("long", "timestamp-millis"), "0001-01-01 00:00:00").startswith(
         ("0001-01-01", "+0000-12-31")
     )
+
+
+@pytest.mark.parametrize(
+    "schema", [avro(["null", "double"]), protobuf("double"), json_schema("number")]
+)
+def test_decimal_marks(schema: Schema) -> None:
+    for cell in ("1234,5", "1.234,50", "1,234.50", "1\u202f234,5", "1'234.5", "1,2345E+03"):
+        assert stored(schema, cell) == 1234.5
+    assert stored(schema, "-0,125") == -0.125
+    assert stored(schema, "1.250") == stored(schema, "1,250", "comma") == 1.25
+    assert stored(schema, "1.250", "comma") == stored(schema, "1,250", "point") == 1250
+    for cell, mark in (("1,250", None), ("9.50", "comma"), ("9,50", "point")):
+        with pytest.raises(Unconvertible, match="--decimal-mark"):
+            stored(schema, cell, mark)
+    for cell in ("1,2,3", "12.34,5", "31.01.2026", "1 2", ",", "1.234 567,8"):
+        with pytest.raises(Unconvertible, match="is not of type"):
+            stored(schema, cell)
+
+
+def test_dates_with_dots_have_the_day_first() -> None:
+    assert stored(logical("int", "date"), "1.2.2026") == "2026-02-01"
+    for schema in (logical("long", "timestamp-millis"), protobuf("google.protobuf.Timestamp")):
+        assert stored(schema, "31.01.2026 12:30+01") == "2026-01-31T11:30:00Z"
+    for cell in ("01.31.2026", "30.02.2026", "31.01.26", "01/02/2026"):
+        with pytest.raises(Unconvertible):
+            stored(logical("int", "date"), cell)

@@ -1,0 +1,103 @@
+"""Reads a whole file before its first record is sent, so that a failed import can be repeated.
+
+The file is converted twice, and the check keeps no records. So its memory does not grow.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import BinaryIO, Final
+
+from raftlog.admin.queries.configs import TOPIC, Resource, describe_configs
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, Refused
+from raftlog.codes import Code
+from raftlog.records.delivery_problems import COMPACTED, SIZE_MAX
+from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.text.spelling import Spelling
+
+NOTHING_SENT: Final = "nothing was sent"
+REFRESH_EVERY: Final = 1000
+# The header of a batch, and the shortest framing of a record in it.
+OVERHEAD_BYTES_MIN: Final = 61 + 7
+
+
+def is_regular(source: BinaryIO) -> bool:
+    """True if the input can be read twice, unlike a pipe, a terminal or a device."""
+    try:
+        return stat.S_ISREG(os.fstat(source.fileno()).st_mode) and source.seekable()
+    except OSError:
+        return False
+
+
+@dataclass
+class Needs:
+    """What the records of a file need of their topic. A place is `line 7` or `record 7`."""
+
+    size_bytes: int = 0
+    size_place: str = ""
+    partition: int = ANY_PARTITION
+    partition_place: str = ""
+    keyless_place: str = ""
+
+    def check_settings(
+        self, brokers: Brokers, topic: str, *, compression: str, spell: Spelling
+    ) -> None:
+        """Raise Refused if the topic is certain to refuse a record, for its size or its key."""
+        settings = {}
+        with suppress(ClientError):  # A user who may write need not be allowed to read them.
+            configs = describe_configs(brokers, Resource(TOPIC, topic), [COMPACTED, SIZE_MAX])
+            settings = {config.name: config.value for config in configs}
+        if self.keyless_place and "compact" in (settings.get(COMPACTED) or ""):
+            raise Refused(
+                Code.INVALID_RECORD,
+                f"{self.keyless_place}: topic {topic} is compacted, so each record needs a key; "
+                f"see {spell('key')}, {spell('key_separator')} and {spell('key_field')}",
+            )
+        limit = settings.get(SIZE_MAX)
+        if limit and compression == "none" and self.size_bytes > int(limit):
+            raise Refused(
+                Code.MESSAGE_TOO_LARGE,
+                f"{self.size_place}: the record is larger than {SIZE_MAX}={limit} of topic {topic}",
+            )
+
+    def check_partitions(self, brokers: Brokers, topic: str, *, spell: Spelling) -> None:
+        """Raise Refused if a record names a partition that the topic lacks."""
+        if self.partition == ANY_PARTITION:
+            return
+        (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+        count = len(described.partitions)
+        if 0 < count <= self.partition:
+            raise Refused(
+                Code.UNKNOWN_TOPIC_OR_PARTITION,
+                f"{self.partition_place}: no such partition in {topic!r}: it has 0 to {count - 1}; "
+                f"{spell('partition')} -1 lets the keys choose the partitions",
+            )
+
+
+def read_through(records: Iterable[Record], refresh: Callable[[int], None] | None = None) -> Needs:
+    """Read all records, which raises their first error. `refresh` gets the count so far."""
+    needs = Needs()
+    for number, record in enumerate(records, 1):
+        size_bytes = OVERHEAD_BYTES_MIN + len(record.key or b"") + len(record.value or b"")
+        for name, value in record.headers:
+            size_bytes += len(name) + len(value or b"")
+        if size_bytes > needs.size_bytes:
+            needs.size_bytes = size_bytes
+            needs.size_place = _place_of(record, number)
+        if record.partition > needs.partition:
+            needs.partition = record.partition
+            needs.partition_place = _place_of(record, number)
+        if record.key is None and not needs.keyless_place:
+            needs.keyless_place = _place_of(record, number)
+        if refresh is not None and number % REFRESH_EVERY == 0:
+            refresh(number)
+    return needs
+
+
+def _place_of(record: Record, number: int) -> str:
+    return f"record {number}" if record.row is None else f"line {record.row.line}"
