@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -11,6 +12,8 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
+from urllib.parse import urljoin
+from urllib.request import urlopen
 
 import pytest
 from playwright.sync_api import Page, Route, expect, sync_playwright
@@ -87,6 +90,19 @@ def test_a_search_leads_to_the_guide(page: Page) -> None:
     expect(page.locator(".md-content h1")).to_contain_text("Recover a lost quorum")
 
 
+def test_the_address_of_a_merged_page_leads_to_its_new_place(address: str) -> None:
+    for old, new, title in [
+        ("/guides/operations/", "/#operate-a-cluster", "The raftlog manual"),
+        ("/guides/recovery/", "/guides/troubleshooting/", "What broke"),
+        ("/reference/benchmark-mirror/", "/reference/benchmarks/#the-mirror", "Benchmarks"),
+    ]:
+        with urlopen(urljoin(address, old)) as moved:
+            (target,) = re.findall(r'"refresh" content="0; url=(.*)"', moved.read().decode())
+        assert urljoin(old, target) == new
+        with urlopen(urljoin(address, new)) as found:
+            assert re.search(f"<h1[^>]*>{title}", found.read().decode())
+
+
 @needs_chromium
 @pytest.mark.parametrize(
     "path", ["guides/troubleshooting", "concepts/replication", "reference/configuration"]
@@ -106,6 +122,7 @@ def test_a_broken_link_fails_the_build(target: str, tmp_path: Path) -> None:
     shutil.copy(ROOT / "pyproject.toml", tree)
     docs = tree / "raftlog" / "docs"
     docs.mkdir(parents=True)
+    (docs / "aliases.json").write_text("{}", encoding="utf-8")
     (docs / "index.md").write_text(f"# Manual\n\n[A link]({target})\n", encoding="utf-8")
 
     built = build_site(tmp_path / "site", root=tree)
