@@ -11,6 +11,7 @@ from msgspec import Struct
 from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
+from raftlog.broker.sharing.opened_batches import OpenedBatches
 from raftlog.core.sharing.records_in_flight import Acquired
 from raftlog.environment import Buffer, in_memory
 from raftlog.errors import ApiError, OffsetOutOfRange, error_for
@@ -46,7 +47,10 @@ Results = Mapping[SharePartitionLeader, Delivered]
 
 
 async def serve(
-    fetch: ShareFetch, partitions: Sequence[SharePartitionLeader], replicas: ReplicaManager
+    fetch: ShareFetch,
+    partitions: Sequence[SharePartitionLeader],
+    replicas: ReplicaManager,
+    opened: OpenedBatches,
 ) -> Results:
     """Return the records that the member gets, and errors.
 
@@ -67,7 +71,7 @@ async def serve(
             continue
 
         try:
-            results = await _take(fetch, partitions, replicas)
+            results = await _take(fetch, partitions, replicas, opened)
         finally:
             for partition in partitions:
                 partition.wake()  # The next waiting fetch may acquire what is left.
@@ -119,7 +123,10 @@ def _end(woken: asyncio.Future[None]) -> None:
 
 
 async def _take(
-    fetch: ShareFetch, partitions: Sequence[SharePartitionLeader], replicas: ReplicaManager
+    fetch: ShareFetch,
+    partitions: Sequence[SharePartitionLeader],
+    replicas: ReplicaManager,
+    opened: OpenedBatches,
 ) -> dict[SharePartitionLeader, Delivered]:
     results: dict[SharePartitionLeader, Delivered] = {}
     count_left = fetch.count_max
@@ -129,7 +136,7 @@ async def _take(
             break
         try:
             acquired = await _take_from(
-                partition, fetch, replicas, count_max=count_left, size_bytes_max=bytes_left
+                partition, fetch, replicas, opened, count_max=count_left, size_bytes_max=bytes_left
             )
         except ApiError as error:
             results[partition] = Delivered(None, error)
@@ -145,6 +152,7 @@ async def _take_from(
     partition: SharePartitionLeader,
     fetch: ShareFetch,
     replicas: ReplicaManager,
+    opened: OpenedBatches,
     *,
     count_max: int,
     size_bytes_max: int,
@@ -158,20 +166,20 @@ async def _take_from(
             return None
         log = partition.partition.log
         changes = log.segments.changes
-        fetched = await read_log(
-            partition,
-            replicas,
-            offset,
-            size_bytes_max=min(partition.bytes_for(count_max), size_bytes_max),
-        )
-        if not len(fetched.records):
-            return None
-        await _check(partition, in_memory(fetched.records), offset)
+        fetched = await opened.read(partition, offset, count_max) if fetch.is_strict else None
+        if fetched is None:
+            wanted_bytes = min(partition.bytes_for(count_max), size_bytes_max)
+            fetched = await read_log(partition, replicas, offset, size_bytes_max=wanted_bytes)
+            if not len(fetched.records):
+                return None
+            await _check(partition, in_memory(fetched.records), offset)
         # The leadership or the log may have changed during the read and the check.
         if not partition.is_current:
             raise partition.not_current()
         if partition.partition.log is not log or log.segments.changes != changes:
             continue  # The check proves nothing if segments have changed since the read began.
+        if fetch.is_strict and opened.keep(partition, fetched, offset, count_max):
+            continue  # The next round cuts the records from that batch.
         acquired = partition.acquire(
             fetched, fetch.member, offset=offset, count_max=count_max, is_strict=fetch.is_strict
         )

@@ -22,6 +22,7 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing import share_fetch
 from raftlog.broker.sharing.config import ShareConfig
 from raftlog.broker.sharing.leader import ShareCounts, SharePartitionLeader
+from raftlog.broker.sharing.opened_batches import OpenedBatches
 from raftlog.broker.sharing.share_fetch import Delivered, ShareFetch
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.metadata.entities import EMPTY
@@ -84,6 +85,7 @@ class ShareGroups:
         self._clock = clock
         self._random = random
         self._replicas = replicas
+        self._opened = OpenedBatches()
         self._metadata = metadata
         self._states = states
         self._config = config
@@ -208,7 +210,7 @@ class ShareGroups:
             except ApiError as error:
                 results[place] = Delivered(None, error)
         if partitions:
-            delivered = await share_fetch.serve(fetch, partitions, self._replicas)
+            delivered = await share_fetch.serve(fetch, partitions, self._replicas, self._opened)
             results |= {
                 (partition.key.topic_id, partition.key.partition): one
                 for partition, one in delivered.items()

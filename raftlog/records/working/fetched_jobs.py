@@ -26,7 +26,7 @@ CACHED_BATCHES_MAX: Final = 16
 
 
 class FetchedJobs:
-    """Keeps the last decoded batches, because a broker sends a whole batch for each job in it."""
+    """Keeps the last decoded batches, because a broker may send a whole batch for each job."""
 
     def __init__(self, retry_topics: Collection[str]) -> None:
         self._retry_topics = retry_topics

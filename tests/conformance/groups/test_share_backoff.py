@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from clusters.local_cluster import LocalCluster, running_cluster
-from confluent_kafka import AcknowledgeType, ShareConsumer
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from matrix.programs import JVM, SOURCES
 
 from raftlog import Admin
@@ -67,10 +67,14 @@ def released_by_librdkafka(servers: str) -> dict[int, float]:
     return times_s
 
 
+def lines_of_java(name: str, *arguments: str) -> list[str]:
+    source = SOURCES / "share_jobs" / f"{name}.java"
+    command = [*JVM, "-cp", os.environ["KAFKA_CLASSPATH"], str(source), *arguments]
+    return subprocess.check_output(command, text=True, timeout=300).splitlines()
+
+
 def released_by_java(servers: str) -> dict[int, float]:
-    source = SOURCES / "releasing" / "Releasing.java"
-    command = [*JVM, "-cp", os.environ["KAFKA_CLASSPATH"], str(source), servers]
-    lines = subprocess.check_output(command, text=True, timeout=300).splitlines()
+    lines = lines_of_java("Releasing", servers)
     deliveries = (line.split() for line in lines if line.startswith("delivery "))
     return {int(count): float(time_s) for _, count, time_s in deliveries}
 
@@ -95,6 +99,22 @@ def test_a_released_job_comes_later_each_time(
     shortest_s = 0.79 * first_ms / 1000
     assert times_s[2] - times_s[1] > shortest_s
     assert times_s[3] - times_s[2] > 2 * shortest_s
+
+
+@needs_kafka
+@pytest.mark.long
+def test_java_reads_the_parts_of_a_large_batch() -> None:
+    values = [f"{number:0500}" for number in range(200)]
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers) as admin:
+        admin.create_topic("jobs", partitions=1)
+        admin.alter_configs("group", "workers", configs=CONFIGS)
+        producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "linger.ms": 60_000})
+        for value in values:
+            producer.produce("jobs", value)
+        assert producer.flush(120) == 0
+        lines = lines_of_java("TakingFew", cluster.bootstrap_servers, str(len(values)))
+    jobs = [line for line in lines if line.startswith("job ")]
+    assert jobs == [f"job {offset} {value}" for offset, value in enumerate(values)]
 
 
 def leave_a_wide_window(servers: str) -> None:

@@ -52,6 +52,28 @@ def test_records_are_delivered_and_accepted(tmp_path: pathlib.Path) -> None:
     with_world(tmp_path, test)
 
 
+def test_a_large_batch_is_read_once_for_members_that_take_few_records(tmp_path):
+    values = [f"{number:0100}" for number in range(600)]
+
+    async def test(world: World) -> None:
+        world.produce(*values[:300])
+        world.produce(*values[300:])
+        member = world.member("m")
+        received = []
+        while len(received) < len(values):
+            received += await member.fetch(count_max=7, is_strict=True)
+        assert received == values
+        (leader,) = world.groups.partitions()
+        assert leader.partition.bytes_out < 2 * len(batch(*values))
+
+        await member.acknowledge(400, 401, RELEASE)
+        assert await member.fetch(count_max=1, is_strict=True) == [values[400]]
+        await member.acknowledge(5, 6, RELEASE)
+        assert values[5] in await member.fetch(count_max=1, is_strict=True)
+
+    with_world(tmp_path, test)
+
+
 def test_waiting_members_get_records_in_their_order(tmp_path: pathlib.Path) -> None:
     async def test(world: World) -> None:
         waiting = []

@@ -1,0 +1,72 @@
+"""Keeps the large batch that a share partition delivers in parts, so that it is read only once."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftlog.broker.replication.partitions.reads import Fetched
+from raftlog.broker.sharing.leader import SharePartitionLeader
+from raftlog.core.sharing.opened_batch import OpenedBatch, is_worth_opening
+from raftlog.environment import in_memory
+from raftlog.ids import Offset
+from raftlog.protocol.batches import parse_header
+from raftlog.slices import in_slices
+
+BATCHES_MAX: Final = 32  # For the whole broker. Further share partitions send whole batches.
+
+
+class _Kept(NamedTuple):
+    batch: OpenedBatch
+    fetched: Fetched  # The read that it came from, without the records.
+    conditions: tuple[object, ...]
+
+
+class OpenedBatches:
+    """At most one opened batch for each share partition."""
+
+    def __init__(self) -> None:
+        self._kept: dict[SharePartitionLeader, _Kept] = {}
+
+    async def read(
+        self, partition: SharePartitionLeader, offset: Offset, count_max: int
+    ) -> Fetched | None:
+        """Return up to `count_max` records from `offset` on, or None if the log must be read."""
+        kept = self._kept.get(partition)
+        if kept is None or offset not in kept.batch or not _is_useful(partition, kept):
+            return None
+        records = await in_slices(kept.batch.cut(offset, count_max))
+        return None if records is None else kept.fetched._replace(records=records)
+
+    def keep(
+        self, partition: SharePartitionLeader, fetched: Fetched, offset: Offset, count_max: int
+    ) -> bool:
+        """Open the first batch of a checked read if it is large. Return True if it was opened."""
+        batches = in_memory(fetched.records)
+        if not is_worth_opening(parse_header(batches), offset=offset, count_max=count_max):
+            return False
+        self._kept = {each: kept for each, kept in self._kept.items() if _is_useful(each, kept)}
+        former = self._kept.get(partition)
+        if former is None and len(self._kept) >= BATCHES_MAX:
+            return False
+        # A retry of an older record must not displace the batch with the next new records.
+        if former is not None and offset < former.batch.header.end_offset:
+            return False
+        empty = fetched._replace(records=b"")
+        self._kept[partition] = _Kept(OpenedBatch(batches), empty, _conditions(partition))
+        return True
+
+
+def _conditions(partition: SharePartitionLeader) -> tuple[object, ...]:
+    """Return what a read depends on. While it stays equal, another read gives the same batch."""
+    log = partition.partition.log
+    return log, log.segments.changes, partition.config().isolation
+
+
+def _is_useful(partition: SharePartitionLeader, kept: _Kept) -> bool:
+    """True if the batch is still valid, and has unfinished records."""
+    return (
+        partition.is_current
+        and partition.records is not None
+        and partition.records.start < kept.batch.header.end_offset
+        and kept.conditions == _conditions(partition)
+    )
