@@ -215,9 +215,11 @@ class Loaded(NamedTuple):
 
     run: Callable[[Shape, float], Driven]
     pids: Sequence[int]
+    name: str = "floor"
 
     def warm(self) -> None:
         """Warm the server with a mixture of shapes."""
+        print(f"  {self.name}:", end="", file=sys.stderr, flush=True)
         warm_up(
             lambda: sum(self.run(shape, WARM_UP_SHAPE_S).requests for shape in WARM_UP_SHAPES),
             self.pids,
@@ -226,6 +228,7 @@ class Loaded(NamedTuple):
 
     def settle(self, shape: Shape) -> None:
         """Run one shape on a warm server until its own rate is steady."""
+        print(f"  {self.name}, {_described(shape)}:", end="", file=sys.stderr, flush=True)
         warm_up(lambda: self.run(shape, WARM_UP_SHAPE_S).requests, self.pids, jvm_s_min=0)
 
 
@@ -364,7 +367,7 @@ def _idempotent(cluster: LocalCluster) -> Loaded:
     """Create the topic for the client in Python."""
     first_write(cluster, TOPIC, acks=-1)
     leader = cluster.nodes[cluster.leaders(TOPIC)[0]]
-    return _idempotent_to(leader, _pids(leader, cluster))
+    return _idempotent_to(leader, _pids(leader, cluster))._replace(name=cluster.name)
 
 
 def _idempotent_to(leader: Node, pids: Sequence[int]) -> Loaded:
@@ -400,7 +403,7 @@ def _spread(cluster: LocalCluster) -> Loaded:
 
     wait_until(is_writable, what="all partitions to take records", timeout_s=SAMPLE_TIMEOUT_S)
     node = cluster.nodes[1]
-    return Loaded(partial(_drive_spread, node.port), _pids(node, cluster))
+    return Loaded(partial(_drive_spread, node.port), _pids(node, cluster), cluster.name)
 
 
 def _drive_spread(port: int, shape: Shape, seconds: float) -> Driven:

@@ -19,7 +19,7 @@ from clusters.local_cluster import cpu_s
 
 # Replaces SECONDS_MAX. With 0, the load runs once, which is enough to try a benchmark.
 LIMIT_VARIABLE: Final = "BENCH_WARM_UP_S"
-SECONDS_MAX: Final = 300.0
+SECONDS_MAX: Final = 600.0
 ROUNDS_MIN: Final = 6
 # A JVM's figure can stay level for a while and then improve, so its warm-up has a minimum. That
 # counts for each JVM, because they share the cores while they compile.

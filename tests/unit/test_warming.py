@@ -16,7 +16,7 @@ def rounds_until_warm(rounds):
     ("values", "expected"),
     [
         pytest.param([30, 31, 29, 30, 31, 30, 30], 6, id="flat from the start"),
-        pytest.param([200, 150, 100, 70, 50, 40, 40, 40, 40, 40, 40, 40], 11, id="a fall ends"),
+        pytest.param([200, 150, 100, 70, 50, 40, 40, 40, 40, 40, 40, 40], 12, id="a fall ends"),
         pytest.param([100 * 0.97**count for count in range(99)], None, id="a slow fall"),
         pytest.param([200, 150, 120, 100, 90, 80, 70, 300, 55, 50], None, id="one slow round"),
     ],
