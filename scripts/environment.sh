@@ -25,6 +25,10 @@ find_python() {  # prints a Python that is new enough and has venv, or says what
   return 1
 }
 
+new_seed() {  # prints a random TEST_SEED
+  echo $((RANDOM * 32768 + RANDOM + 2))
+}
+
 show_progress() {  # shows the last line of its input, if standard error is a terminal
   local line
   while IFS= read -r line; do if [[ -t 2 ]]; then printf '\r\033[K  %s' "${line:0:76}" >&2; fi; done
@@ -33,10 +37,12 @@ show_progress() {  # shows the last line of its input, if standard error is a te
 
 # prepare_environment EXTRA...: install raftlog with these extras (all, test, check) if needed.
 prepare_environment() {
-  local directory stamps python output
+  local directory stamps link python output
   directory="${VENV_DIRECTORY:-.venv}"
   stamps=("${@/#/$directory/.raftlog-$(cksum <pyproject.toml | tr -d ' ')-}")
-  if ! ls "${stamps[@]}" >/dev/null 2>&1; then
+  # A plain `pip install .` replaces the link to this tree by a copy, which misses later commits.
+  link=("$directory"/lib/python*/site-packages/__editable__.raftlog-*.pth)
+  if ! ls "${stamps[@]}" "${link[@]}" >/dev/null 2>&1; then
     if [[ ! -x "$directory/bin/pip" ]]; then  # Also after an interrupted start.
       python=$(find_python) || return
       # Ctrl-C ends this script here, without a traceback.
@@ -59,6 +65,6 @@ prepare_environment() {
 # Install the stream processors for the tests in a separate environment.
 prepare_streams_environment() {
   if ! (VENV_DIRECTORY="${VENV_DIRECTORY:-.venv}/streams" && prepare_environment streams); then
-    echo "the stream processors could not be installed: their tests are skipped" >&2
+    echo "NOT TESTED: the stream processors, because they could not be installed" >&2
   fi
 }

@@ -9,9 +9,11 @@ from __future__ import annotations
 import gc
 import inspect
 import logging
+import random
 import re
 import signal
 import threading
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -48,6 +50,19 @@ EXAMPLES_SOAK = 500
 # With the default of 700, the garbage collector slows all tests down.
 OBJECTS_PER_COLLECTION = 10_000
 LIMIT_S = 600 * PATIENCE  # For one test with its fixtures. The longest need a fifth of it.
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the options behind `scripts/test --more`."""
+    parser.addoption("--start-until", type=int, help="skip the tests left at this Unix time")
+    parser.addoption("--shuffle", help="order the files by this seed, if there are several workers")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    deadline_s = item.config.getoption("start_until", None)
+    if deadline_s and time.time() > deadline_s:
+        pytest.skip("the time is over; `scripts/test --all` runs every test")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -244,13 +259,17 @@ LONGEST = [
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Start with the longest files if there are several workers.
 
-    Mix the others, so that some tests compute while others wait.
+    Mix the others, so that some tests compute while others wait. --shuffle mixes all files.
     """
+    seed = config.getoption("shuffle", None)
 
     def place(item: pytest.Item) -> tuple[int, int]:
+        file = item.nodeid.partition("::")[0]
+        if seed:
+            return 0, random.Random(seed + file).getrandbits(32)
         name = item.path.name
         rank = LONGEST.index(name) if name in LONGEST else len(LONGEST)
-        return rank, crc32(item.nodeid.partition("::")[0].encode())
+        return rank, crc32(file.encode())
 
     if hasattr(config, "workerinput"):
         items.sort(key=place)
@@ -259,15 +278,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 class Scheduling(LoadFileScheduling):
     """Keep the tests of a file in one worker, because they may share a cluster.
 
-    Simulations and chaos runs share nothing.
+    Simulations, chaos runs and upgrades share nothing.
     """
 
     def _split_scope(self, nodeid: str) -> str:
-        return (
-            nodeid
-            if nodeid.startswith(("tests/simulation/", "tests/chaos/"))
-            else super()._split_scope(nodeid)
-        )
+        independent = ("tests/simulation/", "tests/chaos/", "tests/released/test_upgrade.py")
+        return nodeid if nodeid.startswith(independent) else super()._split_scope(nodeid)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling:

@@ -34,7 +34,7 @@ CLIENTS: dict[str, type[Client]] = {
 ROWS = [(group, feature) for group, checks in FEATURES.items() for feature in checks]
 # These features need a cluster that notices a dead node soon.
 KILLS = re.compile("kill -9|elect leaders|too few replicas")
-# `scripts/test` has these for each Python client, and all features that kill no node for
+# A short run has these for each Python client, and all features that kill no node for
 # confluent-kafka.
 BASICS = {"acks=all", "from the beginning", "commit and resume", "commit, with offsets", "create"}
 

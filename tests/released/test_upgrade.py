@@ -13,9 +13,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from releases import python_of
 
 from raftlog.testing import histories
+from tests.released.releases import python_of
 
 RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8")
 # A run takes about a minute, and its own waits end earlier with a better message.

@@ -6,7 +6,7 @@ nodes are killed while it works. Flights are sent while Quix Streams starts. Fau
 of them, also with Apache Kafka (`raftlog docs client-pitfalls`), so the test waits until it is
 ready.
 The programs need other versions of the Kafka clients, and so their own environment, which
-scripts/test creates.
+`scripts/test --all` creates.
 """
 
 from __future__ import annotations

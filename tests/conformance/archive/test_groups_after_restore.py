@@ -9,7 +9,6 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-import pytest
 from confluent_kafka import Consumer, ShareConsumer
 
 from raftlog import Admin
@@ -17,8 +16,6 @@ from raftlog.testing import Cluster
 from tests.conformance.archive.test_restore import QUICK, restore, send
 from tests.restored import in_kit
 from tests.waiting import WAIT_S, eventually
-
-pytestmark = pytest.mark.long
 
 
 def members(servers: str) -> tuple[Consumer, ShareConsumer]:
