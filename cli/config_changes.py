@@ -53,7 +53,7 @@ def change(
             on_error=failed.__setitem__,
         )
         if not failed and (topic := given[SET].get(TOPIC_NAME)):
-            _check_dead_letter_topic(brokers, topic)
+            _check_dead_letter_topic(brokers, topic, resources[0].fields["name"])
     for name in unknown:
         print_warning(f"raftlog: there is no config {name!r}; check its spelling")
     made = [
@@ -75,10 +75,10 @@ def change(
     )
 
 
-def _check_dead_letter_topic(brokers: Brokers, topic: str) -> None:
+def _check_dead_letter_topic(brokers: Brokers, topic: str, group: str) -> None:
     # The change has succeeded, even if this user may not see the topic or the brokers.
     with contextlib.suppress(ClientError):
-        if problem := dead_letter_problem(brokers, topic):
+        if problem := dead_letter_problem(brokers, topic, group=group):
             print_warning(f"raftlog: {problem.reason}; to fix it: {problem.command}")
 
 

@@ -25,7 +25,9 @@ class DeadLetterProblem(NamedTuple):
     command: str
 
 
-def dead_letter_problem(brokers: Brokers, topic: str) -> DeadLetterProblem | None:
+def dead_letter_problem(
+    brokers: Brokers, topic: str, *, group: str = "GROUP"
+) -> DeadLetterProblem | None:
     """Return why a topic can't take dead letters, or None if it can. Raises ClientError."""
 
     def problem(why: str, *words: str) -> DeadLetterProblem:
@@ -45,7 +47,7 @@ def dead_letter_problem(brokers: Brokers, topic: str) -> DeadLetterProblem | Non
     settings = config_values(brokers, broker, [PREFIX, AUTO_CREATE])
     prefix = settings.get(PREFIX, "")
     if not topic.startswith(prefix):
-        rename = ("configs", "set", "group", "GROUP", f"{TOPIC_NAME}={prefix}{topic}")
+        rename = ("configs", "set", "group", group, f"{TOPIC_NAME}={prefix}{topic}")
         return problem(f"its name must begin with {prefix!r}", *rename)
 
     try:

@@ -33,6 +33,7 @@ from .queries.names import kafka_names
 from .queries.offsets import OFFSET_MAX, OffsetChoice, choose_offsets
 from .queries.partitions import Choice, find_partitions, grouped
 from .queries.shares import alter_share_offsets, delete_share_offsets, share_offsets
+from .retry_topics import retry_prefix
 
 STATES: Final = (
     "PreparingRebalance",
@@ -195,7 +196,7 @@ class GroupAdmin(Connected):
             shift_by: Add this to the committed offset, or to the end if there is none.
             partitions: A topic, a pattern, a partition or a list of them, such as `"orders:0,2-4"`
                 or `("orders", 0)`. With it, the group may be new. The default is all partitions
-                with a committed offset.
+                with a committed offset, but a share group's retry topics only move forward.
             dry_run: Only return the changes, and commit nothing.
             on_error: Called with each partition that fails, and its error. Without it, the first
                 error is raised.
@@ -222,6 +223,13 @@ class GroupAdmin(Connected):
 
         keys = sorted(committed) if choices is None else find_partitions(self._brokers, choices)
         new = successes(choose_offsets(self._brokers, keys, choice, committed=committed), on_error)
+        if choices is None and found is not None and found.type == SHARE:
+            # Retry topics have copies of jobs, which a replay would run a second time.
+            new = {
+                key: offset
+                for key, offset in new.items()
+                if offset >= committed[key] or not key.topic.startswith(retry_prefix(group))
+            }
         done = new if dry_run else self._commit_offsets(group, found, new, on_error)
         changes = tuple(
             OffsetChange(key, old.get(key), offset) for key, offset in new.items() if key in done

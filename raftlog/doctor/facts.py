@@ -157,12 +157,15 @@ class Queue:
     now_ms: int
     topics: Collection[str] = ()
     configs: Mapping[str, str] = field(default_factory=dict)
+    wants_letters: bool = True  # False if the group has set an empty dead-letter topic.
     topic_problem: DeadLetterProblem | None = None
     letter_count: int = 0  # Dead letters that were neither retried nor dismissed.
     is_count_complete: bool = True
     # The jobs in each topic that no worker reads, and the age of the oldest.
     unattended: Counter[str] = field(default_factory=Counter)
     unattended_ms: int = 0
+    # The unfinished offsets that were deleted from those topics.
+    deleted: Counter[str] = field(default_factory=Counter)
 
 
 class OpenTransaction(NamedTuple):

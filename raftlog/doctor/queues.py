@@ -6,16 +6,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from raftlog.admin.configs import ConfigAdmin
+from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
-from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.groups import SHARE, describe_groups, list_groups
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
+from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.records.dead_letters.letters import OpenLetters
-from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX, retry_prefix
+from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.fetching.single_fetch import read_windows
 
 from .facts import Facts, Queue
@@ -33,24 +35,28 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
     if not names:
         return []
     offsets = share_offsets(brokers, names)
+    partitions = brokers.leaders()
     queues = []
     for name, group in sorted(describe_groups(brokers, names).items()):
         queue = Queue(group=name, now_ms=now_ms, topics={key.topic for key in offsets[name]})
         queues.append(queue)
         with _if_possible(facts, name):
-            queue.configs = config_values(brokers, Resource("group", name))
+            _read_configs(brokers, queue)
         if topic := queue.configs.get(TOPIC_NAME):
             with _if_possible(facts, name):
-                queue.topic_problem = dead_letter_problem(brokers, topic)
+                queue.topic_problem = dead_letter_problem(brokers, topic, group=name)
             with _if_possible(facts, name):
                 _count_letters(brokers, queue, topic)
 
         subscribed = {topic for member in group.members for topic in member.subscribed or ()}
+        # The group has no offset in a retry topic until a worker subscribes to it.
+        prefix = retry_prefix(name)
+        retries = {
+            key: ShareOffset(None, None) for key in partitions if key.topic.startswith(prefix)
+        }
         with _if_possible(facts, name):
-            for key, offset in offsets[name].items():
-                # A running group keeps the offsets of topics that it has stopped reading.
-                is_wanted = not group.members or key.topic.startswith(retry_prefix(name))
-                if is_wanted and key.topic not in subscribed and offset.lag != 0:
+            for key, offset in (retries | offsets[name]).items():
+                if key.topic not in subscribed and offset.lag != 0:
                     _add_unattended(brokers, facts, queue, key, offset)
     return queues
 
@@ -62,6 +68,13 @@ def _if_possible(facts: Facts, group: str) -> Iterator[None]:
         yield
     except ClientError as error:
         facts.unknown.setdefault("queues", f"group {group}: {error}")
+
+
+def _read_configs(brokers: Brokers, queue: Queue) -> None:
+    configs = connect(ConfigAdmin, brokers).describe_configs("group", queue.group)
+    queue.configs = {name: each.value or "" for name, each in configs.items()}
+    if TOPIC_NAME in configs and configs[TOPIC_NAME].source == "group":
+        queue.wants_letters = bool(configs[TOPIC_NAME].value)
 
 
 def _count_letters(brokers: Brokers, queue: Queue, topic: str) -> None:
@@ -76,10 +89,13 @@ def _add_unattended(
 ) -> None:
     if at.start is None and queue.configs.get("share.auto.offset.reset") != "earliest":
         return
-    start, end = bounds_of(brokers, [key], is_committed=False)[key]
-    start = max(start, at.start or 0)
+    log_start, end = bounds_of(brokers, [key], is_committed=False)[key]
+    start = log_start if at.start is None else at.start
     if at.lag is not None and not facts.is_raftlog:
         start = max(start, end - at.lag)  # Kafka's stored start can be a finished record.
+    if start < log_start:
+        queue.deleted[key.topic] += log_start - start
+        start = log_start
     # The lag also counts transaction markers, so only a record proves that there is a job.
     oldest = next(read_windows(brokers, {key: (start, end)}), None)
     if oldest is not None:

@@ -371,7 +371,10 @@ def _not_copied(
         yield f"this promotion did not include {count} of the source: {listed}"
     for group in list_groups(source):
         if group.type == SHARE:
-            yield f"the share group {group.name} is not copied; set its start on the target"
+            yield (
+                f"the share group {group.name} is not copied; set its start on the target, "
+                "or its workers repeat or skip jobs"
+            )
 
 
 def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
@@ -391,6 +394,8 @@ def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
     notes = (
         "a transaction may be here with its records in only some of its partitions",
         "groups may be some seconds behind, and then read records again",
+        "share groups are not copied: raftlog.work runs all jobs again, and dead letters are "
+        "open again; before you start workers, see `raftlog docs standby-site`",
         "new records take offsets that may mean other records on the source",
     )
     ends = {key: each.end for key, each in bounds.items()}

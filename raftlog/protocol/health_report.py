@@ -35,6 +35,9 @@ class QueueReport(msgspec.Struct, frozen=True, omit_defaults=True):
     lost: int = 0  # Given up without a dead letter: the group has no topic, or the write failed.
     lost_at_ms: int = 0  # The wall time of the last such loss.
     letter_error: str = ""  # Why the last dead letter was not written. Empty if it was.
+    stuck_error: str = ""  # Why dead letters have to wait now.
+    deleted: int = 0  # Offsets that were deleted from the log before the group had finished them.
+    deleted_at_ms: int = 0  # The wall time at which the last of them was noticed.
 
 
 class HealthReport(msgspec.Struct, frozen=True):
@@ -53,7 +56,14 @@ class HealthReport(msgspec.Struct, frozen=True):
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
         errors = {node_id: error[:ERROR_CHARACTERS_MAX] for node_id, error in leaders}
-        queues = sorted(self.queues, key=lambda each: (-each.lost_at_ms, -each.waiting))
+        queues = sorted(
+            self.queues,
+            key=lambda each: (
+                not each.stuck_error,
+                -max(each.lost_at_ms, each.deleted_at_ms),
+                -each.waiting,
+            ),
+        )
         sizes = accumulate(len(msgspec.json.encode(each)) + 1 for each in queues)
         short = msgspec.structs.replace(
             self,

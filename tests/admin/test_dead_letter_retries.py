@@ -8,6 +8,7 @@ import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,6 +19,7 @@ from raftlog import Admin, ClientError, Record
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import retry_topic
+from raftlog.records.dead_letters.originals import ORIGIN_HEADERS
 from raftlog.records.dead_letters.retrying import Retry
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -127,7 +129,7 @@ def test_letters_are_reported_until_they_are_retried_or_dismissed(queue: Queue) 
 
     eventually(lambda: len(list(queue.admin.consume(queue.letters))) == 6)
     dismissed = queue.run("--json", "groups", "dismiss-dead-letters", name, "--yes")
-    assert json.loads(dismissed) == {"group": name, "count": 2}
+    assert json.loads(dismissed) == {"group": name, "count": 2, "dry_run": False}
     assert queue.findings() == []
     assert queue.admin.retry_dead_letters(name).count == 0
     assert len(list(queue.admin.consume(name))) == 2
@@ -143,6 +145,87 @@ def test_groups_and_topics_share_a_dead_letter_topic(queue: Queue) -> None:
     assert queue.retried() == [0, 1, 2]
     assert queue.retried(f"retry.{queue.name}.deleted") == [5, 6]
     assert queue.retried(*queue.admin.retry_dead_letters(other).topics) == [3, 4]
+
+
+def test_forwarded_headers_do_not_give_a_job_the_identity_of_another(queue: Queue) -> None:
+    forwarded = dict(zip(ORIGIN_HEADERS, ["orders", "7", "9"], strict=True))
+    queue.admin.produce(queue.name, [Record(value, headers=forwarded) for value in "01"])
+    queue.write_letters(range(2))
+    queue.admin.retry_dead_letters(queue.name)
+    origins = [
+        [value for name, value in job.headers if name in ORIGIN_HEADERS]
+        for job in queue.admin.consume(queue.retries)
+    ]
+    assert sorted(origins) == [[queue.name.encode(), b"0", offset] for offset in (b"0", b"1")]
+
+
+def test_only_the_letters_that_were_shown_are_dismissed(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def confirm(question: str, *, yes: bool) -> None:
+        assert "22 dead letters" in question
+        queue.write_letters(range(22, 23))
+
+    monkeypatch.setattr("raftlog_cli.commands.groups.dead_letters.confirm", confirm)
+    queue.write_letters(range(22))
+    assert "and 2 more" in queue.run("groups", "dismiss-dead-letters", queue.name)
+    assert queue.run("groups", "dismiss-dead-letters", queue.name, "--dry-run").splitlines() == [
+        f"{queue.letters}-0 offset 11: 22",
+        f"would dismiss 1 dead letter of group {queue.name}",
+    ]
+    assert queue.admin.retry_dead_letters(queue.name).count == 1
+
+
+def test_a_reset_rewinds_a_retry_topic_only_if_it_is_named(queue: Queue) -> None:
+    def reset(**how: Any) -> dict[str, int | None]:
+        changes = queue.admin.reset_offsets(queue.name, **how).changes
+        return {change.partition.topic: change.new for change in changes}
+
+    queue.admin.produce(queue.name, ["job"])
+    queue.take(queue.name, 1, "reject")
+    eventually(lambda: queue.admin.retry_dead_letters(queue.name).count)
+    assert reset(to="latest") == {queue.name: 1, queue.retries: 1}
+    assert reset(to="earliest") == {queue.name: 0}
+    assert reset(to="earliest", partitions=queue.retries) == {queue.retries: 0}
+
+
+@pytest.mark.long
+def test_a_topic_without_a_worker_in_a_running_group(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.doctor.checks.queues.UNATTENDED_MS_MAX", 0)
+    name = queue.name
+    other = f"{name}-other"
+    queue.admin.create_topic(other, partitions=1)
+    queue.admin.produce(other, ["job"])
+    queue.admin.produce(name, ["bad"])
+    queue.take(name, 1, "reject")
+    queue.admin.produce(name, ["late"])
+    with closing(queue.admin.consume(other, share_group=name, follow=True)) as worker:
+        next(worker)
+        eventually(lambda: queue.admin.retry_dead_letters(name).count)
+        (finding,) = queue.findings()
+    assert f"has no worker for 2 jobs in {name}" in finding
+    assert queue.retries in finding
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("servers", ["raftlog"], indirect=True)
+def test_deleted_jobs_are_reported_even_if_the_group_wants_no_letters(queue: Queue) -> None:
+    name = queue.name
+    queue.admin.alter_configs("group", name, unset=TOPIC_NAME)
+    queue.admin.produce(name, ["bad"])
+    queue.take(name, 1, "reject")
+    assert queue.findings() == [f"group {name} has given up 1 job without a dead letter"]
+    queue.run("configs", "set", "group", name, f"{TOPIC_NAME}=")
+    assert queue.findings() == []
+
+    queue.admin.produce(name, ["a", "b", "c"])
+    queue.run("topics", "delete-records", name, "--offset", "0=4", "--yes")
+    assert queue.findings() == [f"group {name} has lost up to 3 jobs"]
+    queue.admin.produce(name, ["new"])
+    queue.take(name, 1, "accept")
+    assert queue.findings() == [f"group {name} has lost up to 3 jobs"]
 
 
 def test_an_interrupted_retry_continues(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -196,6 +196,7 @@ def test_a_forgotten_producer_is_noticed(pair, mirrored, monkeypatch, step, is_p
 def test_a_forced_promotion_says_what_may_be_missing(pair: Pair, mirrored: str) -> None:
     printed = run_here("mirror", "promote", mirrored, "--to", pair.target, "--force", "--yes")
     assert "lacks what the source had from offset 10 on" in "".join(printed)
+    assert "share groups are not copied" in "".join(printed)
     assert produce_one(pair.target, mirrored) == 10
 
 

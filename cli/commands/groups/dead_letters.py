@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from itertools import islice
+from typing import Annotated, Final
+
+import typer
 
 from raftlog.admin.connected import connect
+from raftlog.client.brokers import Brokers
 from raftlog.records.dead_letters.admin import DeadLetterAdmin
-from raftlog.text.display import counted
+from raftlog.text.display import counted, printable
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...options import GroupArgument, YesOption
 from ...terminal.output import confirm, print_error, print_json, print_text
 from .command import app
+
+LISTED_MAX: Final = 20
+VALUE_BYTES_MAX: Final = 60
 
 
 @command(app, "retry-dead-letters", "groups retry-dead-letters billing")
@@ -39,15 +47,37 @@ def retry(session: CommandSession, name: GroupArgument) -> int:
 
 
 @command(app, "dismiss-dead-letters")
-def dismiss(session: CommandSession, name: GroupArgument, yes: YesOption = False) -> None:
+def dismiss(
+    session: CommandSession,
+    name: GroupArgument,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", "-n", help="Only show the open letters.")
+    ] = False,
+    yes: YesOption = False,
+) -> None:
     """Give up the dead letters of a share group for good.
 
+    This dismisses all open letters, so retry them first. It lists the first 20 before it asks.
     They stay in their topic, but doctor and retry-dead-letters ignore them.
     """
-    confirm(f"Never retry the dead letters that group {name} has now?", yes=yes)
-    with connect(DeadLetterAdmin, session) as admin:
-        count = admin.dismiss_dead_letters(name)
+    # This import loads the protocol, which is slow.
+    from raftlog.records.dead_letters.letters import open_letters
+
+    with Brokers(session) as brokers:
+        letters = open_letters(brokers, name)  # Letters that arrive from now on stay open.
+        count = sum(1 for _ in letters)
+        subject = f"{counted(count, 'dead letter')} of group {name}"
+        if not session.as_json:
+            for letter in islice(letters, LISTED_MAX):
+                value = (letter.value or b"(no value)")[:VALUE_BYTES_MAX].decode(errors="replace")
+                place = f"{letter.topic}-{letter.partition} offset {letter.offset}"
+                print_text(f"{place}: {printable(value)}")
+            if count > LISTED_MAX:
+                print_text(f"and {count - LISTED_MAX} more")
+        if not dry_run:
+            confirm(f"Never retry {subject}?", yes=yes or not count)
+            letters.close_all()
     if session.as_json:
-        print_json({"group": name, "count": count})
+        print_json({"group": name, "count": count, "dry_run": dry_run})
     else:
-        print_text(f"dismissed {counted(count, 'dead letter')} of group {name}")
+        print_text(f"{'would dismiss' if dry_run else 'dismissed'} {subject}")

@@ -82,7 +82,8 @@ def reset_offsets(
     Stop the members of the group before you use --execute.
 
     Without --topic, this changes all partitions for which the group has committed an offset. A new
-    offset outside a partition's range becomes the partition's start or end.
+    offset outside a partition's range becomes the partition's start or end. The retry topics of a
+    share group move backwards only if you name them.
     """
     if execute and dry_run:
         raise InvalidArgument("--execute and --dry-run exclude each other")

@@ -85,6 +85,8 @@ class ShareCounts(Struct):
     lost: int = 0
     lost_at_ms: int = 0
     letter_error: str = ""
+    deleted: int = 0
+    deleted_at_ms: int = 0
 
     def add_lost(self, count: int, *, wall_ms: int) -> None:
         self.given_up += count
@@ -137,6 +139,7 @@ class SharePartitionLeader:
         random: Random,
         config: Callable[[], ShareConfig],
         counts: ShareCounts,
+        has_waited: bool,
         on_dead_letters: Callable[[SharePartitionLeader, Sequence[DeadLetters]], None],
     ) -> None:
         self.key = key
@@ -147,6 +150,7 @@ class SharePartitionLeader:
         self._random = random
         self.config = config
         self._on_dead_letters = on_dead_letters
+        self._has_waited = has_waited  # True if the back-offs of all stored records have ended.
         self._state_epoch = 0
         self.records: RecordsInFlight | None = None  # None until the state is loaded.
         self.error: ApiError | None = None  # Why it can't be used any more.
@@ -267,7 +271,8 @@ class SharePartitionLeader:
         records.log_ends_at(self.partition.log.log_end_offset)
         self._stored_start = stored.start_offset
         # Deadlines are not stored. Begin again, so that a failover shortens no wait.
-        self._unlocked([(records.start, records.end)])
+        if not self._has_waited:
+            self._unlocked([(records.start, records.end)])
 
         # Store where a new group begins, so that the next leader begins at the same offset.
         if stored.start_offset < 0:
@@ -374,7 +379,7 @@ class SharePartitionLeader:
         if records is None:
             return None
         if self.partition.log.earliest_offset > records.start:
-            records.log_starts_at(self.partition.log.earliest_offset)
+            self._skip_deleted(records, self.partition.log.earliest_offset)
         if records.end >= self.partition.high_watermark and not records.available_count:
             return None
         config = self.config()
@@ -385,6 +390,22 @@ class SharePartitionLeader:
             else self.partition.high_watermark
         )
         return offset if offset is not None and offset < end else None
+
+    def _skip_deleted(self, records: RecordsInFlight, log_start: Offset) -> None:
+        first = records.start
+        if count := records.log_starts_at(log_start):
+            self.counts.deleted += count
+            self.counts.deleted_at_ms = self._clock.wall_ms()
+            logger.warning(
+                "group %s has lost up to %d records of %s: "
+                "offsets %d to %d were deleted before it had finished them",
+                self.key.group_id,
+                count,
+                self.partition.name,
+                first,
+                log_start - 1,
+            )
+            self._store([])  # Or the next load would count them again.
 
     def bytes_for(self, record_count: int) -> int:
         """Return how many bytes to read for `record_count` records."""

@@ -36,10 +36,11 @@ from raftlog.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
-from raftlog.ids import GroupId
+from raftlog.ids import GroupId, LeaderEpoch
 from raftlog.protocol.health_report import QueueReport
 
 GROUPS_COUNTED_MAX: Final = 10_000  # Beyond this, the counters of the oldest group are evicted.
+WAITED_MAX: Final = 10_000  # Beyond this, the oldest share partition repeats its back-offs.
 # A session's first fetch of a partition waits this long for the share coordinator to confirm the
 # state. After that, records are delivered without the confirmation.
 VERIFY_WAIT_MS: Final = 1_000
@@ -91,6 +92,8 @@ class ShareGroups:
         self._config = config
         self._on_dead_letters = on_dead_letters
         self._partitions: dict[SharePartition, SharePartitionLeader] = {}
+        # The dropped share partitions whose released records have waited, and in which epoch.
+        self._waited: dict[SharePartition, LeaderEpoch] = {}
         self.sessions = ShareSessions()
         self.counts: dict[GroupId, ShareCounts] = {}
         self._connections: dict[ShareSession, tuple[Connection, Callable[[], None]]] = {}
@@ -111,7 +114,7 @@ class ShareGroups:
         return self._partitions.values()
 
     def reports(self) -> tuple[QueueReport, ...]:
-        """Return a report for each group that has waiting or given-up records here."""
+        """Return a report for each group that has waiting, given-up or deleted records here."""
         waiting: Counter[GroupId] = Counter()
         errors: dict[GroupId, str] = {}
         for key, partition in self._partitions.items():
@@ -126,10 +129,13 @@ class ShareGroups:
                 given_up=counts.given_up,
                 lost=counts.lost,
                 lost_at_ms=counts.lost_at_ms,
-                letter_error=errors.get(group, counts.letter_error),
+                letter_error=counts.letter_error,
+                stuck_error=errors.get(group, ""),
+                deleted=counts.deleted,
+                deleted_at_ms=counts.deleted_at_ms,
             )
             for group, counts in self.counts.items()
-            if waiting[group] or counts.given_up or group in errors
+            if waiting[group] or counts.given_up or counts.deleted or group in errors
         )
 
     def lock_ms(self, group: GroupId) -> int:
@@ -277,6 +283,7 @@ class ShareGroups:
             random=self._random,
             config=partial(self._config, key.group_id),
             counts=self.counts.setdefault(key.group_id, ShareCounts()),
+            has_waited=self._waited.pop(key, None) == partition.leader_epoch,
             on_dead_letters=self._on_dead_letters,
         )
         return opened
@@ -330,11 +337,19 @@ class ShareGroups:
                     # During the wait, the partition may have been replaced, or a member joined.
                     is_same = self._partitions.get(partition.key) is partition
                     if is_same and not is_needed and not self.sessions.has_members(group):
+                        self._remember_waits(partition)
                         self._drop(partition)
                 if self._unused_partitions(group):
                     await asyncio.sleep(FORGET_PAUSE_MS / 1000)
         finally:
             self._forgetting.discard(group)
+
+    def _remember_waits(self, idle: SharePartitionLeader) -> None:
+        """Note that its back-offs have ended, so that the next member does not wait again."""
+        if idle.is_current and idle.records is not None and idle.records.available_count:
+            self._waited[idle.key] = idle.partition.leader_epoch
+            if len(self._waited) > WAITED_MAX:
+                del self._waited[next(iter(self._waited))]
 
     def _unused_partitions(self, group: GroupId) -> list[SharePartitionLeader]:
         """Return the share partitions of a group if it has no members here, or else none."""

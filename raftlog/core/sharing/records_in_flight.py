@@ -510,10 +510,15 @@ class RecordsInFlight:
             deadlines_ms.append(self._backoffs[0][0])
         return min(deadlines_ms, default=None)
 
-    def log_starts_at(self, offset: Offset) -> None:
-        """Forget the records that were deleted from the log."""
+    def log_starts_at(self, offset: Offset) -> int:
+        """Forget the records that were deleted from the log. Return how many were unfinished.
+
+        Offsets that were never delivered count too, although some may have had no record.
+        """
+        before = self.unfinished_count + max(offset - self.end, 0)
         self._spans.forget_before(offset)
         self._advance()
+        return before - self.unfinished_count
 
     def log_ends_at(self, offset: Offset) -> None:
         """Forget the records beyond the end of the log, which an unclean election has lost.

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.retry_topics import retry_prefix
 from raftlog.protocol.health_report import QueueReport
 from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options
@@ -24,10 +25,20 @@ def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
             meaning = f"The jobs that group {queue.group} gives up can't be retried."
             yield _finding(queue, Level.PROBLEM, problem.reason, meaning, Fix(problem.command))
 
-        losses = [report for report in _reports(facts, queue) if report.lost]
+        reports = _reports(facts, queue)
+        if errors := [report.stuck_error for report in reports if report.stuck_error]:
+            yield _finding(
+                queue,
+                Level.WARNING,
+                f"group {queue.group} has dead letters that can't be written yet",
+                f"The broker keeps trying: {printable(errors[0])}. "
+                "If many letters wait, their partition delivers no new jobs.",
+                Fix(_groups("describe", queue), "shows what is left"),
+            )
+
+        losses = [report for report in reports if report.lost]
         last = max(losses, key=lambda report: report.lost_at_ms, default=None)
-        is_fixed = queue.configs.get(TOPIC_NAME) and not problem
-        if last is None or (is_fixed and queue.now_ms - last.lost_at_ms > LOSS_SHOWN_MS):
+        if last is None or not queue.wants_letters or not _is_recent(queue, last.lost_at_ms):
             continue
         jobs = counted(sum(report.lost for report in losses), "job")
         why = printable(last.letter_error) or "it had no dead-letter topic that worked"
@@ -36,7 +47,7 @@ def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
             Level.WARNING,
             f"group {queue.group} has given up {jobs} without a dead letter",
             f"The last was at {iso_time(last.lost_at_ms)}: {why}. They can't be retried.",
-            Fix("raftlog docs dead-letters", "shows how to set up a dead-letter topic"),
+            Fix("raftlog docs dead-letters", "shows how to set up dead letters, or to opt out"),
         )
 
 
@@ -54,12 +65,12 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
             "It has given up these jobs: they were rejected, or failed too often. "
             "The logs of its workers say why.",
             Fix(_groups("retry-dead-letters", queue), "when the cause is fixed: runs them again"),
-            Fix(_groups("dismiss-dead-letters", queue), "only if they can never succeed"),
+            Fix(_groups("dismiss-dead-letters", queue), "after a retry: gives up all that remain"),
         )
 
 
 def check_queues(facts: Facts) -> Iterator[Finding]:
-    """Report jobs that wait for a worker or for their next attempt, and too short a retention."""
+    """Report jobs that wait for a worker or their next attempt, and those that retention takes."""
     for queue in facts.queues or ():
         if queue.unattended_ms > UNATTENDED_MS_MAX:
             jobs = counted(queue.unattended.total(), "job")
@@ -71,7 +82,7 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
                 f"The oldest has waited for {duration_text(queue.unattended_ms / 1000)}. "
                 "Start a worker before retention deletes them.",
                 Fix(_groups("describe", queue), "shows what is left"),
-                Fix(_groups("delete", queue), "only if it will never run again"),
+                _retire(queue, min(queue.unattended)),
             )
         if waiting := sum(report.waiting for report in _reports(facts, queue)):
             yield _finding(
@@ -82,7 +93,36 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
                 "The logs of its workers say why they have failed.",
                 Fix(_groups("describe", queue), "shows what is left"),
             )
+        yield from _deleted_jobs(facts, queue)
         yield from _short_retentions(facts, queue)
+
+
+def _deleted_jobs(facts: Facts, queue: Queue) -> Iterator[Finding]:
+    """The offsets show the loss until a worker fetches. From then on, the broker reports it."""
+    recent = [each for each in _reports(facts, queue) if _is_recent(queue, each.deleted_at_ms)]
+    if count := queue.deleted.total() + sum(report.deleted for report in recent):
+        yield _finding(
+            queue,
+            Level.WARNING,
+            f"group {queue.group} has lost up to {counted(count, 'job')}",
+            "Retention or delete-records deleted them before they were finished. They have no "
+            "dead letters. The broker logs their offsets when a worker runs.",
+            Fix(_groups("describe", queue), "shows what is left"),
+            *(_retire(queue, topic) for topic in sorted(queue.deleted)),
+        )
+
+
+def _retire(queue: Queue, topic: str) -> Fix:
+    note = "only if no worker will read this topic again"
+    if topic.startswith(retry_prefix(queue.group)):
+        return Fix(shell_command("raftlog", "topics", "delete", topic), note)
+    options = with_options([queue.group], "--topic", topic)
+    command = shell_command("raftlog", "groups", "delete-offsets", *options)
+    return Fix(command, f"{note}; stop all workers first")
+
+
+def _is_recent(queue: Queue, loss_ms: int) -> bool:
+    return queue.now_ms - loss_ms <= LOSS_SHOWN_MS
 
 
 def _short_retentions(facts: Facts, queue: Queue) -> Iterator[Finding]:

@@ -3,17 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from raftlog.admin.arguments import one_name
 from raftlog.admin.connected import Connected
-from raftlog.admin.dead_letter_topics import TOPIC_NAME
-from raftlog.admin.queries.configs import Resource, config_values
-from raftlog.client.errors import NotFound
-from raftlog.codes import Code
-
-if TYPE_CHECKING:
-    from .letters import OpenLetters
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,9 +37,10 @@ class DeadLetterAdmin(Connected):
             NotFound: The group has no dead-letter topic.
             ClientError: The running workers would not get the jobs, or another retry is running.
         """
+        from .letters import open_letters  # It loads the protocol, which is slow.
         from .retrying import Retry
 
-        retry = Retry(self._brokers, self._open_letters(group))
+        retry = Retry(self._brokers, open_letters(self._brokers, group))
         retry.run()
         return Retried(count=retry.count, topics=tuple(sorted(retry.topics)), lost=retry.lost)
 
@@ -63,18 +55,9 @@ class DeadLetterAdmin(Connected):
         Raises:
             NotFound: The group has no dead-letter topic.
         """
-        letters = self._open_letters(group)
+        from .letters import open_letters
+
+        letters = open_letters(self._brokers, group)
         count = sum(1 for _ in letters)
         letters.close_all()
         return count
-
-    def _open_letters(self, group: str) -> OpenLetters:
-        from .letters import OpenLetters  # It loads the protocol, which is slow.
-
-        resource = Resource("group", one_name(group, "group"))
-        topic = config_values(self._brokers, resource, [TOPIC_NAME]).get(TOPIC_NAME)
-        if not topic:
-            raise NotFound(
-                Code.RESOURCE_NOT_FOUND, f"group {group} has no dead-letter topic ({TOPIC_NAME})"
-            )
-        return OpenLetters(self._brokers, group, topic)

@@ -15,16 +15,21 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from raftlog.admin.arguments import one_name
+from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import set_share_offsets, share_offsets
+from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 
 from ..fetching.single_fetch import read_windows
 from ..text.lines import Consumed
-from .names import HEADER, POSITION_GROUP_SUFFIX, POSITION_HEADER, retry_prefix
+from .names import HEADER, POSITION_GROUP_SUFFIX, POSITION_HEADER
 
 
 class Position(msgspec.Struct):
@@ -33,6 +38,17 @@ class Position(msgspec.Struct):
     topic_id: str
     offsets: dict[int, int]
     version: int = 1
+
+
+def open_letters(brokers: Brokers, group: str) -> OpenLetters:
+    """Return the open letters in a group's dead-letter topic. Raises ClientError."""
+    resource = Resource("group", one_name(group, "group"))
+    topic = config_values(brokers, resource, [TOPIC_NAME]).get(TOPIC_NAME)
+    if not topic:
+        raise NotFound(
+            Code.RESOURCE_NOT_FOUND, f"group {group} has no dead-letter topic ({TOPIC_NAME})"
+        )
+    return OpenLetters(brokers, group, topic)
 
 
 class OpenLetters:

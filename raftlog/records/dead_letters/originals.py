@@ -13,7 +13,7 @@ from raftlog.ids import TopicPartition
 
 from ..fetching.single_fetch import read_windows
 from ..text.lines import Consumed
-from .names import HEADER, POSITION_HEADER
+from .names import HEADER, POSITION_HEADER, retry_topic
 
 ORIGIN_HEADERS: Final = tuple(HEADER + name for name in ("topic", "partition", "offset"))
 WINDOW_OFFSETS: Final = 1000  # Originals that are this close are read together.
@@ -33,7 +33,7 @@ def origin_of(letter: Consumed) -> Origin | None:
     return Origin(TopicPartition(topic.decode(errors="replace"), int(partition)), int(offset))
 
 
-def with_jobs(brokers: Brokers, letters: Sequence[Consumed]) -> Iterator[Consumed]:
+def with_jobs(brokers: Brokers, group: str, letters: Sequence[Consumed]) -> Iterator[Consumed]:
     """Yield each letter with the topic, key, value and headers of its job. Raises ClientError.
 
     A letter is left out if it has no copy, and its original is gone.
@@ -47,7 +47,11 @@ def with_jobs(brokers: Brokers, letters: Sequence[Consumed]) -> Iterator[Consume
                 continue
             job = letter._replace(headers=[])
         headers = [header for header in job.headers if header[0] != POSITION_HEADER]
-        if origin_of(job) is None:  # A job that was retried before keeps its first origin.
+        # A job that this group has retried before keeps its first origin. In any other topic, such
+        # headers belong to another job: a handler has forwarded them.
+        was_retried = retry_topic(group, origin.key.topic) == origin.key.topic
+        if not was_retried or origin_of(job) is None:
+            headers = [header for header in headers if header[0] not in ORIGIN_HEADERS]
             headers += [header for header in letter.headers if header[0] in ORIGIN_HEADERS]
         yield letter._replace(topic=origin.key.topic, key=job.key, value=job.value, headers=headers)
 

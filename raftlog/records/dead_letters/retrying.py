@@ -51,7 +51,7 @@ class Retry:
         """Retry all letters. Raises ClientError."""
         remaining = iter(self._letters)
         while letters := list(islice(remaining, BATCH_JOBS_MAX)):
-            jobs = list(with_jobs(self._brokers, letters))
+            jobs = list(with_jobs(self._brokers, self._letters.group, letters))
             self.lost += len(letters) - len(jobs)
             for batch in _batches(jobs):
                 self._send(retry_topic(self._letters.group, batch[0].topic), batch)
@@ -88,14 +88,20 @@ class Retry:
         group = self._letters.group
         described = describe_group(brokers, group)
         members = described.members if described else ()
-        if members and not any(key.topic in (member.subscribed or ()) for member in members):
+        subscribed = {topic for member in members for topic in member.subscribed or ()}
+        # Jobs may wait for workers that are stopped, but not for running ones that ignore them.
+        has_workers = any(retry_topic(group, topic) == key.topic for topic in subscribed)
+        if has_workers and key.topic not in subscribed:
             raise ClientError(
-                f"no worker of group {group} would get the jobs: "
-                f"start one that subscribes to {key.topic}, as raftlog.work does"
+                f"no worker of group {group} would get the jobs: start one that subscribes to "
+                f"{key.topic}. With raftlog.work, allow it to read that topic, and restart it"
             )
+
         offset = share_offsets(brokers, [group], is_strict=True)[group].get(key)
         if offset is not None and offset.start is not None:
-            return
+            return  # The group has read this topic before, and continues there.
+
+        # Only an empty group accepts a start offset. A running one follows its config.
         if members and config_values(brokers, Resource("group", group))[OFFSET_RESET] == "latest":
             raise ClientError(
                 f"group {group} could skip the first jobs in {key.topic}: "

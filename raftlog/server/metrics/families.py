@@ -436,13 +436,13 @@ def _share_group_families(broker: BrokerRole) -> Generator[None, None, list[Any]
     )
     lost = CounterMetricFamily(
         "kafka_share_records_lost_total",
-        "Records given up here without a dead letter: the group has no topic that takes them.",
+        "Records given up here without a dead letter, or deleted before the group finished them.",
         labels=["group"],
     )
     for group_id, counts in list(broker.share_groups.counts.items())[:TOPICS_NAMED_MAX]:
         deliveries.add_metric([group_id], counts.deliveries)
         given_up.add_metric([group_id], counts.given_up)
-        lost.add_metric([group_id], counts.lost)
+        lost.add_metric([group_id], counts.lost + counts.deleted)
         timeouts.add_metric([group_id], counts.lock_timeouts)
         for kind, count in counts.acknowledgements.items():
             acknowledgements.add_metric([group_id, kind.name.lower()], count)

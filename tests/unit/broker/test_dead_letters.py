@@ -155,7 +155,7 @@ def test_letters_wait_for_as_long_as_their_topic_is_unavailable(
         with mock.patch.object(DeadLetterWriter, "_append", side_effect=outage) as append:
             await reject(world)
             await until(lambda: append.call_count > 20)
-            assert world.groups.reports() == (QueueReport("g", letter_error=str(outage)),)
+            assert world.groups.reports() == (QueueReport("g", stuck_error=str(outage)),)
         await until(lambda: world.groups.reports() == (QueueReport("g", given_up=1),))
         assert len(letters(world)) == 1
 

@@ -321,6 +321,48 @@ def test_deleted_records_and_topics(tmp_path: pathlib.Path) -> None:
     with_world(tmp_path, test)
 
 
+def test_deleted_unfinished_records_are_reported_once(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def test(world: World) -> None:
+        world.produce("a", "b")
+        member = world.member("m")
+        await member.fetch()
+        await member.acknowledge(1, 2)
+        world.produce("c", "d")
+        world.broker.manager.delete_records(T0, 4, timeout_ms=1000)
+        for name in "no":
+            assert await member.fetch(wait_ms=20) == []
+            await until(world.groups.reports)
+            member.connection.close()
+            await until(lambda: not world.groups.partitions())
+            member = world.member(name)
+        assert [report.deleted for report in world.groups.reports()] == [3]
+        assert caplog.text.count("up to 3 records of t-0: offsets 0 to 3") == 1
+
+    with_world(tmp_path, test)
+
+
+def test_a_backoff_that_has_ended_without_members_does_not_begin_again(
+    tmp_path: pathlib.Path,
+) -> None:
+    backoff = Backoff(600_000, 600_000)
+
+    async def test(world: World) -> None:
+        world.config = ShareConfig(
+            rules=Rules(lock_ms=30_000, deliveries_max=5, locks_max=2000, backoff=backoff)
+        )
+        world.produce("a")
+        for name in "mno":
+            member = world.member(name)
+            assert await member.fetch() == ["a"]
+            member.connection.close()
+            world.clock.skip(backoff.first_ms)
+            await until(lambda: not world.groups.partitions())
+
+    with_world(tmp_path, test)
+
+
 def test_the_share_partitions_of_a_group_without_members_are_forgotten(
     tmp_path: pathlib.Path,
 ) -> None:

@@ -602,7 +602,9 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                     now_ms=0,
                     topic_problem=DeadLetterProblem("no topic", "raftlog topics create dlq.a"),
                 ),
-                Queue(group="without", now_ms=10**9),
+                Queue(group="without", now_ms=1000),
+                Queue(group="long-ago", now_ms=10**9),
+                Queue(group="opted-out", now_ms=1000, wants_letters=False),
                 Queue(group="just-fixed", now_ms=1000, configs={TOPIC_NAME: "dlq.b"}),
                 Queue(group="fixed", now_ms=10**9, configs={TOPIC_NAME: "dlq.b"}),
             ],
@@ -610,14 +612,16 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 node: HealthReport(
                     queues=tuple(
                         QueueReport(group, lost=node)
-                        for group in ("without", "just-fixed", "fixed")
+                        for group in ("without", "long-ago", "opted-out", "just-fixed", "fixed")
                     )
                 )
                 for node in (1, 2)
-            },
+            }
+            | {3: HealthReport(queues=(QueueReport("a", stuck_error="too few replicas"),))},
         },
         [
             "no topic",
+            "group a has dead letters that can't be written yet",
             "group without has given up 3 jobs without a dead letter",
             "group just-fixed has given up 3 jobs without a dead letter",
         ],
@@ -641,6 +645,8 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
         {
             "queues": [
                 Queue(group="off", now_ms=0, unattended=Counter(jobs=7), unattended_ms=90_000),
+                Queue(group="gone", now_ms=0, deleted=Counter(["jobs", "retry.gone.jobs"])),
+                Queue(group="long-ago", now_ms=10**9),
                 Queue(group="deployed", now_ms=0, unattended=Counter(jobs=7), unattended_ms=9000),
                 Queue(
                     group="failing",
@@ -654,7 +660,11 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                     },
                 ),
             ],
-            "health": {1: HealthReport(queues=(QueueReport("failing", waiting=4),))},
+            "health": {
+                1: HealthReport(
+                    queues=(QueueReport("failing", waiting=4), QueueReport("long-ago", deleted=5))
+                )
+            },
             "topic_settings": {
                 topic: {"retention.ms": Setting(kept), "cleanup.policy": Setting("delete")}
                 for topic, kept in {"short": "60000", "long": "900000", "endless": "-1"}.items()
@@ -662,6 +672,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
         },
         [
             "group off has no worker for 7 jobs in jobs",
+            "group gone has lost up to 2 jobs",
             "group failing has 4 jobs waiting after a failure",
             "topic short keeps jobs for 1m 0s, but group failing retries them for 6m 56s",
         ],
