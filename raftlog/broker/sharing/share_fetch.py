@@ -145,7 +145,15 @@ async def _take(
             results[partition] = Delivered(acquired)
             count_left -= acquired.record_count
             bytes_left -= len(acquired.batches)
+            if fetch.is_strict and _is_nearly_given_up(partition, acquired):
+                break  # If it crashes the member, it must not use up other records' last attempts.
     return results
+
+
+def _is_nearly_given_up(partition: SharePartitionLeader, acquired: Acquired) -> bool:
+    """Return True if a record has come again, for one of its last two attempts."""
+    attempt = max(count for _, _, count in acquired.ranges)
+    return attempt > 1 and attempt >= partition.config().rules.deliveries_max - 1
 
 
 async def _take_from(

@@ -363,6 +363,20 @@ def test_a_backoff_that_has_ended_without_members_does_not_begin_again(
     with_world(tmp_path, test)
 
 
+def test_a_strict_fetch_has_the_last_attempts_of_one_partition(tmp_path: pathlib.Path) -> None:
+    async def test(world: World) -> None:
+        await world.member("keeps both loaded", 0, 1).fetch(wait_ms=0)
+        await until(lambda: all(each.records is not None for each in world.groups.partitions()))
+        world.produce("a")
+        world.produce("b", index=1)
+        for count in (2, 2, 2, 1, 1):
+            member = world.member("m", 0, 1)
+            assert len(await member.fetch(is_strict=True)) == count
+            member.connection.close()
+
+    with_world(tmp_path, test)
+
+
 def test_the_share_partitions_of_a_group_without_members_are_forgotten(
     tmp_path: pathlib.Path,
 ) -> None:
