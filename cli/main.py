@@ -91,6 +91,9 @@ MEANT: Final = {
     "schemas": "registry",
     "stop": "down",
     "import": "produce",
+    "export": "consume",
+    "manual": "docs",
+    "tutorial": "docs tutorial",
 }
 LIKENESS_MIN: Final = 0.7  # With typer's 0.6, unrelated commands are suggested.
 
@@ -173,7 +176,9 @@ class Group(TyperGroup):
             typer.echo(ctx.get_help())
             raise typer.Exit
         meant = MEANT.get(name)
-        if meant not in self.commands:
+        if name == "version":
+            meant = "raftlog --version"
+        elif meant is None or meant.split()[0] not in self.commands:
             meant = nearest(name, self.commands, likeness_min=LIKENESS_MIN)
         hint = "" if meant is None else f" Did you mean {meant!r}?"
         return ctx.fail(f"No such command {name!r}.{hint}")

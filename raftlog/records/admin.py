@@ -145,7 +145,7 @@ class RecordAdmin(Connected):
 
         if isinstance(records, RecordFile):
             with as_client_errors():
-                check_file(records, options, self._brokers, self._open_registry, warn)
+                check_file(records, options, self._brokers, self._open_registry)
         with _opened(records, warn) as (given, rejects):
             original = ""
             if registry is not None and isinstance(records, RecordFile):

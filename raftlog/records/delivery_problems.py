@@ -51,7 +51,7 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> Refusal:
         elif error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
             return Refusal(
                 f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} "
-                f"of topic {topic}"
+                f"of topic {topic}, alone or with its batch"
             )
         elif is_timeout(error):
             cause = why_silent(brokers, topic)

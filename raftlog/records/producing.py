@@ -108,7 +108,12 @@ class ProduceOptions:
         )
 
     def open_producer(
-        self, session: Session, *, warn: Callable[[str], None], lingers: bool = True
+        self,
+        session: Session,
+        *,
+        warn: Callable[[str], None],
+        lingers: bool = True,
+        batch_bytes_max: int = 0,
     ) -> Producer:
         """Return a producer. `warn` gets the client properties that it ignores."""
         return open_producer(
@@ -118,6 +123,7 @@ class ProduceOptions:
             delivery_timeout_s=self.delivery_timeout_s,
             transactional_id=self.transactional_id,
             lingers=lingers,
+            batch_bytes_max=batch_bytes_max,
             partitioner=self.partitioner,
             warn=warn,
         )

@@ -16,7 +16,7 @@ from raftlog.text.spelling import as_keyword
 
 from .producing import ProduceOptions, with_original_topic
 from .record import Content, Record
-from .sending.file_check import NOTHING_SENT, read_through
+from .sending.file_check import NOTHING_SENT, limits_of, read_through
 from .text import lines as text
 from .text.input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
 from .text.rejects import RefusedLines, Rejects
@@ -74,7 +74,10 @@ def reading(
         if file.rejects is not None:
             rejects = stack.enter_context(Rejects(Path(file.rejects), warn=note))
         lines = lines_from(source, file.encoding, spell=as_keyword)
-        yield layout.records(lines, note=note, rejects=rejects), rejects
+        yield (
+            layout.records(lines, note=note, rejects=rejects, is_checked=os.path.isfile(file.path)),
+            rejects,
+        )
 
 
 def check_file(
@@ -82,11 +85,10 @@ def check_file(
     options: ProduceOptions,
     brokers: Brokers,
     open_registry: Callable[[str], SchemaRegistry],
-    note: Callable[[str], None],
 ) -> None:
     """Raise ClientError if a regular file has a line that would stop `produce`.
 
-    `note` gets the schemas that are registered. Warnings are left to the second reading.
+    It registers no schema. Warnings are left to the second reading.
     """
     layout = _layout_of(file)
     if not os.path.isfile(file.path):
@@ -95,20 +97,24 @@ def check_file(
     with opened(Path(file.path)) as source:
         start = source.tell()
         lines = lines_from(source, file.encoding, spell=as_keyword)
-        records = layout.records(lines, note=lambda _: None, rejects=rejects)
+        records = layout.records(lines, note=lambda _: None, rejects=rejects, is_checked=True)
         if options.registry is not None:
             original, records = with_original_topic(records)
-            schemas = open_registry(options.registry)
+            schemas = open_registry(options.registry).dry_run()
             records = options.encode(
-                records, schemas, original=original, rejects=rejects, note=note, warn=lambda _: None
+                records,
+                schemas,
+                original=original,
+                rejects=rejects,
+                note=lambda _: None,
+                warn=lambda _: None,
             )
         try:
             needs = read_through(records)
             if rejects is None:
-                needs.check_settings(
-                    brokers, options.topic, compression=options.compression, spell=as_keyword
-                )
-                needs.check_partitions(brokers, options.topic, spell=as_keyword)
+                limits = limits_of(brokers, options.topic)
+                needs.check_settings(limits, compression=options.compression, spell=as_keyword)
+                needs.check_partitions(limits, spell=as_keyword)
         except ClientError as error:
             error.add_note(NOTHING_SENT)
             raise

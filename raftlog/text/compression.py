@@ -16,6 +16,10 @@ KINDS: Final = (GZIP, ZSTD, XZ, BZIP2, LZ4, ZIP)
 START_BYTES: Final = 512  # Longer than each signature.
 
 
+class Damaged(NotText):
+    """Compressed data is wrong, not only cut short. Earlier lines may be wrong too."""
+
+
 def lines_in(source: BinaryIO, name: str, *, encoding: str | None = None) -> Iterator[bytes]:
     """Return the lines of a stream that may be compressed, like `lines_of`.
 
@@ -57,7 +61,8 @@ def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) 
         zipfile.BadZipFile,
         cramjam.DecompressionError,
     ) as error:
-        raise NotText(f"{name} can't be decompressed: {error}") from None
+        problem = NotText if isinstance(error, EOFError) else Damaged
+        raise problem(f"{name} can't be decompressed: {error}") from None
 
 
 def _content(source: BinaryIO, kind: str, name: str) -> Any:

@@ -1,13 +1,14 @@
 """The numbers of a CSV file, with a decimal point or a decimal comma.
 
-Without an option, a number is accepted if it has only one meaning: `9,50`, `1.234,56`, `1,234.56`.
-`1,234` has two, and is refused. `1.234` has a decimal point, unless the file has decimal commas.
+A file has one decimal mark. Without an option, a number is accepted if it has only one meaning:
+`9,50`, `1.234,56`, `1,234.56`. `1,234` has two, and is refused. `1.234` needs a sign that its point
+is decimal: commas between the columns, or another number such as `9.50`.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NoReturn
 
 from .spelling import Spelling
 
@@ -34,30 +35,45 @@ PATTERNS: Final = {
 class DecimalMarks:
     """Reads the numbers of one file, and remembers how they were written."""
 
-    def __init__(self, mark: str | None, spell: Spelling) -> None:
-        """`mark` is COMMA or POINT if the user has named it."""
+    def __init__(
+        self, mark: str | None, spell: Spelling, *, separator: str = ",", is_checked: bool = False
+    ) -> None:
+        """`mark` is COMMA or POINT if the user has named it.
+
+        `is_checked` means that nothing is sent until the whole file is read without a `doubt`.
+        Then a later number can show what an earlier one means.
+        """
         self._mark = mark
         self._option = spell("decimal_mark")
+        self._separator = separator
+        self._is_checked = is_checked
         self._examples: dict[str, str] = {}  # By mark: the first number that certainly has it.
         self._assumed = ""  # The first number like 1.234, whose point was taken as decimal.
+        self._has_refused = False
+        self.conflict = ""  # The reason to stop the import, and not only to refuse a row.
 
-    def plain(self, text: str) -> str:
+    def plain(self, text: str, *, is_integer: bool = False) -> str:
         """Return a number with a decimal point and without grouping, and other text unchanged.
 
-        Raises ValueError if the number has two meanings, or not the named mark.
+        Raises ValueError if the number has two meanings, or not the mark of its file.
         """
-        plain = self._converted(text) if len(text) <= CHARS_MAX else text
-        if self.conflict:
-            raise ValueError(self.conflict)
-        return plain
+        try:
+            if self._mark is None and _TWO_MEANINGS.fullmatch(text):
+                self._assume_point(text, is_integer=is_integer)
+                return text
+            return self._converted(text) if len(text) <= CHARS_MAX else text
+        except ValueError:
+            self._has_refused = True
+            raise
+
+    def _assume_point(self, text: str, *, is_integer: bool) -> None:
+        if "," in text or is_integer:
+            raise ValueError(self._two_meanings(text))
+        if COMMA in self._examples or not (self._has_points or self._is_checked):
+            self._stop(self._two_meanings(text))
+        self._assumed = self._assumed or text
 
     def _converted(self, text: str) -> str:
-        if self._mark is None and _TWO_MEANINGS.fullmatch(text):
-            if "," in text:
-                raise ValueError(self._two_meanings(text))
-            self._assumed = self._assumed or text
-            return text
-
         for mark in (COMMA, POINT) if self._mark == COMMA else (POINT, COMMA):
             found = PATTERNS[mark].fullmatch(text)
             if found is None:
@@ -65,27 +81,39 @@ class DecimalMarks:
             if self._mark not in (None, mark):
                 raise ValueError(f"{text!r} does not fit {self._option} {self._mark}")
             if found["fraction"] or found["gap"] in (".", ","):
-                self._examples.setdefault(mark, text)
+                self._add_example(mark, text)
             digits = text.replace(found["gap"], "") if found["gap"] else text
             return digits.replace(",", ".")
         return text
 
-    @property
-    def conflict(self) -> str | None:
-        """The reason to stop, if the file has both a number like 1.234 and decimal commas."""
-        if self._assumed and COMMA in self._examples:
-            return f"next to {self._examples[COMMA]!r}, {self._two_meanings(self._assumed)}"
-        return None
+    def _add_example(self, mark: str, text: str) -> None:
+        self._examples.setdefault(mark, text)
+        if len(self._examples) > 1:
+            self._stop(
+                f"{self._examples[POINT]!r} and {self._examples[COMMA]!r} have different decimal "
+                f"marks: correct one, or name the valid mark with {self._option}"
+            )
+        if mark == COMMA and self._assumed:
+            self._stop(f"next to {text!r}, {self._two_meanings(self._assumed)}")
+
+    def _stop(self, reason: str) -> NoReturn:
+        self.conflict = reason
+        raise ValueError(reason)
 
     @property
-    def doubt(self) -> str | None:
-        """A warning, if each point in the numbers so far could also separate thousands."""
-        if self._assumed and POINT not in self._examples:
-            return (
-                f"{self._assumed!r} is read with a decimal point; if it means "
-                f"{self._assumed.replace('.', '')}, add {self._option} {COMMA}"
-            )
-        return None
+    def _has_points(self) -> bool:
+        # Most programs that write decimal commas separate the columns in another way.
+        return self._separator == "," or POINT in self._examples
+
+    @property
+    def doubt(self) -> str:
+        """The reason to refuse a whole file, if each of its points could separate thousands."""
+        return self._two_meanings(self._assumed) if self._assumed and not self._has_points else ""
+
+    @property
+    def misread(self) -> str:
+        """An accepted number like 1.234 that a later number has put in doubt, if any."""
+        return self._assumed if self._has_refused else ""
 
     def _two_meanings(self, text: str) -> str:
         with_comma = text.replace(".", "").replace(",", ".")

@@ -222,7 +222,8 @@ def _below_title(
         f"{place_of(title.line, title.last_line)} has one text, {title.fields[0]!r}, "
         f"and line {row.line} has {len(row.fields)} fields: "
         f"give the line that names the columns with {spell('header_line')}, "
-        f"or the names with {spell('columns')}"
+        f"or the names with {spell('columns')}; "
+        f"for a single column, give a {spell('delimiter')} that is in no cell"
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
@@ -18,7 +18,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.records.delivery_problems import Refusal
 from raftlog.records.producing import ProduceOptions
-from raftlog.records.sending.file_check import NOTHING_SENT
+from raftlog.records.sending.file_check import Limits, limits_of
 from raftlog.records.sending.partitioners import named_partitioner
 from raftlog.records.sending.placement import Placement
 from raftlog.records.sending.producers import (
@@ -34,7 +34,7 @@ from raftlog.records.text.input import (
     table_options,
 )
 from raftlog.records.text.lines import Headers, Record
-from raftlog.records.text.rejects import RefusedLines, Rejects
+from raftlog.records.text.rejects import Rejects
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS
 from raftlog.tables import DERIVE
@@ -253,7 +253,8 @@ def produce(
             "--skip",
             min=0,
             show_default=False,
-            help="Leave out the first N records of the input, to continue after an error.",
+            help="Leave out the first N records, to continue after an error. "
+            "The input must repeat the same records in the same order.",
         ),
     ] = 0,
     registry: RegistryOption = None,
@@ -363,33 +364,23 @@ def prepare(given: Input, rejects: Rejects | None) -> tuple[Producer, Iterator[R
     session = given.session
     options = given.options
     topic = options.topic
-    # The check passes over refused lines. They go to the rejects file in the second reading.
-    records = given.records(RefusedLines() if rejects and given.is_regular else rejects)
-    producer = options.open_producer(session, warn=print_error, lingers=not given.is_interactive)
-    exists = has_topic(producer, topic, timeout_s=session.timeout_s)
-    if not exists and not given.is_interactive:
-        # Read the first record now, so that invalid input creates no topic.
-        records = chain(list(islice(records, 1)), records)
+    batch_bytes_max = check_file(given).size_bytes_max if given.is_regular else 0
 
-    needs = None
-    if given.is_regular:
-        with before_sending(given):
-            needs = given.check(records)
-        records = given.records(rejects)
-
+    records = given.records(rejects)
+    producer = options.open_producer(
+        session, warn=print_error, lingers=not given.is_interactive, batch_bytes_max=batch_bytes_max
+    )
     is_topic_new = False
-    if not exists:
+    if not has_topic(producer, topic, timeout_s=session.timeout_s):
+        if not given.is_interactive:
+            # Read the first record now, so that an invalid pipe creates no topic.
+            with given.before_sending():
+                records = chain(list(islice(records, 1)), records)
         with Brokers(session) as brokers:
             if is_topic_new := ensure_topic(brokers, topic):
                 note(f"created topic {topic}, which did not exist")
-    adds_partitions = is_topic_new and given.layout.is_json_lines and given.layout.partition is None
-    if needs is not None and rejects is None:
-        with Brokers(session) as brokers, before_sending(given):
-            needs.check_settings(brokers, topic, compression=options.compression, spell=as_option)
-            if not adds_partitions and not given.has_partitions:
-                needs.check_partitions(brokers, topic, spell=as_option)
 
-    if adds_partitions:
+    if is_topic_new and given.layout.keeps_partitions:
         records = with_partitions(session, producer, topic, records, note=note)
     if given.has_partitions:
         named = named_partitioner(options.partitioner, session.properties)
@@ -398,22 +389,20 @@ def prepare(given: Input, rejects: Rejects | None) -> tuple[Producer, Iterator[R
     return producer, records
 
 
-@contextmanager
-def before_sending(given: Input) -> Iterator[None]:
-    """Add to an error that nothing was sent. With --json, also print the fields of `report`."""
-    try:
-        yield
-    except ClientError as error:
-        options = given.options
-        if given.session.as_json:
-            acknowledged = None if options.acks == 0 else 0
-            fields = {"sent": 0, "acknowledged": acknowledged, "failed": 0, "seconds": 0.0}
-            if options.transactional_id is not None:
-                fields["committed"] = 0
-            if options.has_rejects:
-                fields["refused"] = 0
-            print_json({**fields, "error": str(error)})
-        raise ClientError(f"{error}; {NOTHING_SENT}") from None
+def check_file(given: Input) -> Limits:
+    """Check a regular file, also against the limits of its topic, and return these."""
+    options = given.options
+    needs = given.check()
+    with Brokers(given.session) as brokers:
+        limits = limits_of(brokers, options.topic)
+    if options.has_rejects:
+        return limits
+    adds_partitions = not limits.exists and given.layout.keeps_partitions
+    with given.before_sending():
+        needs.check_settings(limits, compression=options.compression, spell=as_option)
+        if not adds_partitions and not given.has_partitions:
+            needs.check_partitions(limits, spell=as_option)
+    return limits
 
 
 def with_way_to_continue(problem: ClientError, given: Input, sender: Sender) -> ClientError:
@@ -421,12 +410,11 @@ def with_way_to_continue(problem: ClientError, given: Input, sender: Sender) -> 
     # Rows with partitions are read ahead, so the rejects file may have some of the rest.
     is_read_ahead = given.has_partitions and given.options.has_rejects
     done = sender.done_count
-    if not done or is_read_ahead or given.is_interactive or isinstance(problem, Interrupted):
+    if done is None or given.skip + done == 0 or is_read_ahead or given.is_interactive:
         return problem
-    return ClientError(
-        f"{problem}; to continue without repeating a record, "
-        f"give the whole input again with --skip {given.skip + done}"
-    )
+    if isinstance(problem, Interrupted) and not given.is_regular:
+        return problem  # Ctrl-C is the usual end of an endless pipe.
+    return type(problem)(f"{problem}; {given.way_to_continue(done)}")
 
 
 def refuse_parquet_directory(path: Path) -> None:

@@ -5,29 +5,31 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.schemas.declared_types import Declaration
-from raftlog.records.sending.file_check import Needs, is_regular, read_through
+from raftlog.records.sending.file_check import NOTHING_SENT, Needs, is_regular, read_through
 from raftlog.records.text.input import AS_BYTES, Layout, lines_from, table_kind
 from raftlog.records.text.lines import Record
 from raftlog.records.text.rejects import RefusedLines
 from raftlog.records.text.skipping import Skipping
 from raftlog.tables import DERIVE
+from raftlog.text.compression import Damaged
 
 from ...command import CommandSession
-from ...terminal.output import print_error, print_text, progress_bar
+from ...terminal.output import print_error, print_json, print_text, progress_bar
 from .registry_option import open_registry
 from .table_input import records_of_rows, registry_for_rows, table_rows
 from .typed_csv import typed_records
 
 WARNINGS_REMEMBERED_MAX: Final = 1000
+START_AGAIN: Final = "so start again with an empty topic"
 
 
 @dataclass(kw_only=True)
@@ -48,57 +50,138 @@ class Input:
     def __post_init__(self) -> None:
         self.is_interactive = self.is_stdin and sys.stdin.isatty()
         self.is_regular = is_regular(self.source)
-        # True if the rows of a table name their partitions. `records` finds that out.
+        # True if the rows of a table name their partitions. `check` finds that out.
         self.has_partitions = False
         # Standard input may begin in the middle of a file.
         self._start = self.source.tell() if self.is_regular else 0
         # The second reading must not repeat the warnings of the first.
         self._warn = lru_cache(WARNINGS_REMEMBERED_MAX)(print_error)
+        self._checked_bytes = 0
+        self._is_damaged = False
+        self._last: Record | None = None
 
-    def check(self, records: Iterator[Record]) -> Needs:
-        """Read the records of a regular file to their end. Raises ClientError."""
-        with progress_bar(total=os.fstat(self.source.fileno()).st_size) as move:
+    def check(self) -> Needs:
+        """Read a regular file to its end, and change nothing. Raises ClientError."""
+        # Refused lines go to the rejects file in the second reading.
+        rejects = RefusedLines() if self.options.has_rejects else None
+        records = self._after_skip(rejects, is_check=True)
+        self.session.reach()  # Do not read a large file for a cluster that is down.
+        self._checked_bytes = self._size_bytes()
+        with progress_bar(total=self._checked_bytes) as move, self.before_sending():
             return read_through(
                 records, lambda count: move(self.source.tell(), f"{count:,} checked")
             )
 
+    @contextmanager
+    def before_sending(self) -> Iterator[None]:
+        """Add to an error that nothing was sent. With --json, also print the counts."""
+        try:
+            yield
+        except ClientError as error:
+            options = self.options
+            if self.session.as_json:
+                acknowledged = None if options.acks == 0 else 0
+                fields = {"sent": 0, "acknowledged": acknowledged, "failed": 0, "seconds": 0.0}
+                if options.transactional_id is not None:
+                    fields["committed"] = 0
+                if options.has_rejects:
+                    fields["refused"] = 0
+                print_json({**fields, "error": str(error)})
+            kept = f"; keep --skip {self.skip} for the same input" if self.skip else ""
+            raise ClientError(f"{error}; {NOTHING_SENT}{kept}") from None
+
     def records(self, rejects: RefusedLines | None) -> Iterator[Record]:
-        """Return the records from the start. Raises ClientError, and so does the iterator."""
+        """Register the schemas, and return the records to send.
+
+        Raises ClientError, and so does the iterator.
+        """
+        return self._watched(self._after_skip(rejects, is_check=False))
+
+    def way_to_continue(self, done_count: int) -> str:
+        """Return the advice after a run that has dealt with this many records.
+
+        It names --skip only if these records are right, and can be the first ones again.
+        """
+        last = self._last
+        if self._is_damaged or self._has_shrunk():
+            return f"sent records may be damaged, {START_AGAIN}"
+        if last and last.row and last.row.marks and last.row.marks.misread:
+            return (
+                f"numbers such as {last.row.marks.misread!r} were sent with a decimal point, "
+                f"which may be wrong, {START_AGAIN}"
+            )
+        if last and last.source and not self.is_regular:
+            return f"a second reading of {last.source} may have another order, {START_AGAIN}"
+        rejects = "a new --rejects file and " if self.options.has_rejects else ""
+        return (
+            "if the input repeats the same records in the same order, "
+            f"continue with {rejects}--skip {self.skip + done_count}"
+        )
+
+    def _watched(self, records: Iterator[Record]) -> Iterator[Record]:
+        for record in records:
+            self._last = record
+            yield record
+
+    def _watched_lines(self, lines: Iterator[bytes]) -> Iterator[bytes]:
+        try:
+            # `yield from` would close the input together with this generator.
+            for line in lines:  # noqa: UP028
+                yield line
+        except Damaged:
+            self._is_damaged = True
+            raise
+        if self._has_shrunk():
+            raise ClientError("the file was truncated while it was read")
+
+    def _has_shrunk(self) -> bool:
+        return self.is_regular and self._size_bytes() < self._checked_bytes
+
+    def _size_bytes(self) -> int:
+        return os.fstat(self.source.fileno()).st_size
+
+    def _after_skip(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
         if self.is_regular:
             self.source.seek(self._start)
         if not self.skip:
-            return self._all_records(rejects)
+            return self._all_records(rejects, is_check=is_check)
         skipping = Skipping(self.skip, rejects)
-        return skipping.rest_of(self._all_records(None if rejects is None else skipping))
+        return skipping.rest_of(self._all_records(skipping, is_check=is_check))
 
-    def _all_records(self, rejects: RefusedLines | None) -> Iterator[Record]:
+    def _all_records(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
         kind = table_kind(self.source) if self.is_regular and self.encoding != AS_BYTES else None
         if kind is not None:
-            return self._records_of_table(kind, rejects)
+            return self._records_of_table(kind, rejects, is_check=is_check)
         if str(self.schema) == DERIVE:
             raise InvalidArgument(
                 f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; "
                 "`raftlog sql --output` makes one of CSV or JSON"
             )
-        return self._records_of_text(rejects)
+        return self._records_of_text(rejects, is_check=is_check)
 
-    def _records_of_table(self, kind: str, rejects: RefusedLines | None) -> Iterator[Record]:
+    def _records_of_table(
+        self, kind: str, rejects: RefusedLines | None, *, is_check: bool
+    ) -> Iterator[Record]:
         topic = self.options.topic
         rows, own_schema = table_rows(self.source, kind, self.layout, self.encoding, self._warn)
         self.has_partitions = rows.has_partitions
         registry = registry_for_rows(
             self.session, self.stack, topic, self.options.registry, self.schema, warn=self._warn
         )
+        if registry is not None and is_check:
+            registry = registry.dry_run()
         schema = own_schema if str(self.schema) == DERIVE and own_schema else self.schema
         refuse = None if rejects is None else rejects.add
         return records_of_rows(rows, registry, topic, schema, refuse)
 
-    def _records_of_text(self, rejects: RefusedLines | None) -> Iterator[Record]:
+    def _records_of_text(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
         lines: Iterator[bytes] = self.source
         if not self.is_interactive:
             name = "the input" if self.is_stdin else None
-            lines = lines_from(self.source, self.encoding, name=name)
-        records = self.layout.records(lines, note=self._warn, rejects=rejects)
+            lines = self._watched_lines(lines_from(self.source, self.encoding, name=name))
+        records = self.layout.records(
+            lines, note=self._warn, rejects=rejects, is_checked=self.is_regular
+        )
         if self.declared:
             return typed_records(
                 self.session,
@@ -116,7 +199,12 @@ class Input:
         if self.layout.is_json_lines and not self.is_interactive:
             original, records = with_original_topic(records)
         return self.options.encode(
-            records, schemas, original=original, rejects=rejects, note=note, warn=self._warn
+            records,
+            schemas.dry_run() if is_check else schemas,
+            original=original,
+            rejects=rejects,
+            note=(lambda _: None) if is_check else note,
+            warn=self._warn,
         )
 
 

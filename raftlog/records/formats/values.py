@@ -100,13 +100,13 @@ def structure_of(value: Any, wanted: type, kind: str) -> Any:
     return found
 
 
-def decimal_of(value: Any, kind: str) -> Decimal:
+def decimal_of(value: Any, kind: str, *, is_integer: bool = False) -> Decimal:
     """Return a number, which may be given as text. `kind` is the name of the type."""
     if isinstance(value, (str, Raw)) or type(value) in (int, float):
         text = exact_json.text_of(value).strip()
         if type(value) is Cell and value.marks is not None:
             try:
-                text = value.marks.plain(text)
+                text = value.marks.plain(text.replace("\N{MINUS SIGN}", "-"), is_integer=is_integer)
             except ValueError as error:
                 raise UnclearNumber(str(error)) from None
         if len(text) <= NUMBER_CHARS_MAX and NUMBER.fullmatch(text):
@@ -114,9 +114,9 @@ def decimal_of(value: Any, kind: str) -> Decimal:
     raise is_not(value, kind)
 
 
-def exact_of(value: Any, kind: str) -> Decimal:
+def exact_of(value: Any, kind: str, *, is_integer: bool = False) -> Decimal:
     """Return a number for a type that keeps each digit."""
-    found = decimal_of(value, kind)
+    found = decimal_of(value, kind, is_integer=is_integer)
     if (
         type(value) is Cell
         and found
@@ -134,7 +134,7 @@ def integer_of(value: Any, allowed: range, kind: str) -> int:
     """Return an integer. `12.0` is accepted, because spreadsheets and pandas write integers so."""
     found = value
     if type(value) is not int:
-        exact = exact_of(value, kind)
+        exact = exact_of(value, kind, is_integer=True)
         if exact != exact.to_integral_value():
             raise Mismatch(f"{quoted(value)} is not of type {kind}: it has a fraction")
         # A huge number is not converted, but replaced by one that is just out of range.

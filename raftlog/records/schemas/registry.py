@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
@@ -83,6 +84,10 @@ class SchemaRegistry:
         # Tables and decoders outlive the call that opens a registry. So the connections are closed
         # when the last of them is freed, unless `close` is called earlier.
         self.close = weakref.finalize(self, self._client.__exit__)
+
+    def dry_run(self) -> SchemaRegistry:
+        """Return a registry that encodes like this one, but registers nothing."""
+        return _DryRun(self)
 
     def decoder(
         self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None
@@ -273,9 +278,7 @@ class SchemaRegistry:
         """Give a topic the newest schema of another one, unless it has one. Raises ClientError."""
         found = None if self._latest(topic, part) is not None else self._latest(original, part)
         if found is not None:
-            self._ask(
-                partial(self._client.register_schema, subject_of(topic, part), _stored(found))
-            )
+            self._register(subject_of(topic, part), _stored(found))
             note(f"registered the schema of {original}-{part} as {topic}-{part}")
 
     def _protobuf_versions(self, original: str, topic: str, part: Part) -> list[Format]:
@@ -350,10 +353,12 @@ class SchemaRegistry:
         """Add a schema to a subject, unless it is there. Raises ClientError."""
         schema = given if isinstance(given, Schema) else schema_in(given, argument)
         found = checked_format(schema)  # Finds mistakes before the schema is registered.
-        number: int = self._ask(
-            lambda: self._client.register_schema(subject, Stored(schema.text, schema.kind))
-        )
-        self.codec.add(IdInSubject(number, subject), schema, found)
+        schema_id = self._register(subject, Stored(schema.text, schema.kind))
+        self.codec.add(schema_id, schema, found)
+        return schema_id
+
+    def _register(self, subject: str, schema: Stored) -> SchemaId:
+        number: int = self._ask(lambda: self._client.register_schema(subject, schema))
         return IdInSubject(number, subject)
 
     def _with_references(self, stored: Stored) -> Schema:
@@ -430,6 +435,36 @@ class SchemaRegistry:
                 f"the schema registry at {self._url} can't be reached: {error}"
             ) from None
         raise kind(f"schema registry {self._url}: {reason}")
+
+
+class _Unregistered(IdInSubject):
+    """Stands for the id of a schema in a dry run."""
+
+    def __str__(self) -> str:
+        return f"for {self.subject}"
+
+
+class _DryRun(SchemaRegistry):
+    """Keeps new schemas in memory. Its records have no valid ids, and must not be sent."""
+
+    def __init__(self, registry: SchemaRegistry) -> None:
+        self._registry = registry
+        self._url = registry._url
+        self._client = registry._client
+        self.close = registry.close
+        self.codec = Codec(self._schema)
+        self._added: dict[str, Any] = {}  # By subject: the result of `_latest`.
+
+    def versions(self, topic: str, part: Part) -> list[SchemaId]:
+        added = self.newest(topic, part) if subject_of(topic, part) in self._added else []
+        return added + self._registry.versions(topic, part)
+
+    def _latest(self, topic: str, part: Part) -> Any:
+        return self._added.get(subject_of(topic, part)) or super()._latest(topic, part)
+
+    def _register(self, subject: str, schema: Stored) -> SchemaId:
+        self._added[subject] = SimpleNamespace(subject=subject, schema_id=0, schema=schema)
+        return _Unregistered(0, subject)
 
 
 def schema_in(file: Path, argument: str) -> Schema:

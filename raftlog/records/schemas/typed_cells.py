@@ -60,7 +60,8 @@ class TypedCells:
             if missing := self._columns.keys() - cells.keys():
                 raise ClientError(
                     f"a type is declared for {min(missing)!r}, "
-                    f"but the columns are {', '.join(cells)}"
+                    f"but the columns are {', '.join(cells)}; "
+                    "if a later line names them, add --header-line"
                 )
             try:
                 value = exact_json.dumps(self._fields(cells))

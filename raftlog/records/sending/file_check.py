@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import BinaryIO, Final
 
-from raftlog.admin.queries.configs import TOPIC, Resource, describe_configs
+from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
@@ -24,6 +24,13 @@ NOTHING_SENT: Final = "nothing was sent"
 REFRESH_EVERY: Final = 1000
 # The header of a batch, and the shortest framing of a record in it.
 OVERHEAD_BYTES_MIN: Final = 61 + 7
+PARTITIONS: Final = "num.partitions"
+# The settings of a broker that a new topic inherits, and their names here.
+INHERITED: Final = {
+    "log.cleanup.policy": COMPACTED,
+    "message.max.bytes": SIZE_MAX,
+    PARTITIONS: PARTITIONS,
+}
 
 
 def is_regular(source: BinaryIO) -> bool:
@@ -32,6 +39,38 @@ def is_regular(source: BinaryIO) -> bool:
         return stat.S_ISREG(os.fstat(source.fileno()).st_mode) and source.seekable()
     except OSError:
         return False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Limits:
+    """What a topic accepts. A number is 0 if it is not known."""
+
+    topic: str
+    exists: bool
+    is_compacted: bool
+    size_bytes_max: int
+    partition_count: int
+
+
+def limits_of(brokers: Brokers, topic: str) -> Limits:
+    """Return the limits of a topic, or those that it would be created with. Raises ClientError."""
+    (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    exists = described.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION
+    settings = {}
+    with suppress(ClientError):  # A user who may write need not be allowed to read them.
+        if exists:
+            configs = describe_configs(brokers, Resource(TOPIC, topic), [COMPACTED, SIZE_MAX])
+        else:
+            broker = Resource(BROKER, str(brokers.node_ids()[0]))
+            configs = describe_configs(brokers, broker, list(INHERITED))
+        settings = {INHERITED.get(each.name, each.name): each.value for each in configs}
+    return Limits(
+        topic=topic,
+        exists=exists,
+        is_compacted="compact" in (settings.get(COMPACTED) or ""),
+        size_bytes_max=int(settings.get(SIZE_MAX) or 0),
+        partition_count=len(described.partitions) or int(settings.get(PARTITIONS) or 0),
+    )
 
 
 @dataclass
@@ -44,33 +83,27 @@ class Needs:
     partition_place: str = ""
     keyless_place: str = ""
 
-    def check_settings(
-        self, brokers: Brokers, topic: str, *, compression: str, spell: Spelling
-    ) -> None:
+    def check_settings(self, limits: Limits, *, compression: str, spell: Spelling) -> None:
         """Raise Refused if the topic is certain to refuse a record, for its size or its key."""
-        settings = {}
-        with suppress(ClientError):  # A user who may write need not be allowed to read them.
-            configs = describe_configs(brokers, Resource(TOPIC, topic), [COMPACTED, SIZE_MAX])
-            settings = {config.name: config.value for config in configs}
-        if self.keyless_place and "compact" in (settings.get(COMPACTED) or ""):
+        topic = limits.topic
+        if self.keyless_place and limits.is_compacted:
             raise Refused(
                 Code.INVALID_RECORD,
                 f"{self.keyless_place}: topic {topic} is compacted, so each record needs a key; "
                 f"see {spell('key')}, {spell('key_separator')} and {spell('key_field')}",
             )
-        limit = settings.get(SIZE_MAX)
-        if limit and compression == "none" and self.size_bytes > int(limit):
+        limit = limits.size_bytes_max
+        if limit and compression == "none" and self.size_bytes > limit:
             raise Refused(
                 Code.MESSAGE_TOO_LARGE,
-                f"{self.size_place}: the record is larger than {SIZE_MAX}={limit} of topic {topic}",
+                f"{self.size_place}: the record is larger than {SIZE_MAX}={limit} of topic "
+                f"{topic}; raise that setting, or use {spell('compression')} or {spell('rejects')}",
             )
 
-    def check_partitions(self, brokers: Brokers, topic: str, *, spell: Spelling) -> None:
+    def check_partitions(self, limits: Limits, *, spell: Spelling) -> None:
         """Raise Refused if a record names a partition that the topic lacks."""
-        if self.partition == ANY_PARTITION:
-            return
-        (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
-        count = len(described.partitions)
+        topic = limits.topic
+        count = limits.partition_count
         if 0 < count <= self.partition:
             raise Refused(
                 Code.UNKNOWN_TOPIC_OR_PARTITION,

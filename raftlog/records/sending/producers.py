@@ -20,6 +20,7 @@ RECORD_BYTES_MAX: Final = 100_000_000  # The limit that matters is the topic's m
 # Records that are not acknowledged yet. The largest record must fit.
 QUEUE_KIB_MAX: Final = 128 * 1024
 LINGER_MS: Final = 5
+BATCH_BYTES_DEFAULT: Final = 1_000_000  # librdkafka's batch.size.
 
 
 def open_producer(
@@ -30,13 +31,14 @@ def open_producer(
     delivery_timeout_s: float = DELIVERY_TIMEOUT_S_DEFAULT,
     transactional_id: str | None = None,
     lingers: bool = True,
+    batch_bytes_max: int = 0,
     partitioner: str | None = None,
     warn: Callable[[str], object] = lambda text: None,
 ) -> Producer:
     """Return a producer, which is idempotent if it waits for all replicas.
 
     The producer creates no topics. `warn` gets the client properties that it ignores. Raises
-    ClientError.
+    ClientError. `batch_bytes_max` is the topic's max.message.bytes, or 0 if that is not known.
     """
     timeout_ms = int(delivery_timeout_s * 1000)
     settings: dict[str, Any] = {
@@ -50,6 +52,8 @@ def open_producer(
         "allow.auto.create.topics": False,
         "partitioner": choose_partitioner(partitioner, session.properties),
     }
+    if 0 < batch_bytes_max < BATCH_BYTES_DEFAULT:
+        settings["batch.size"] = batch_bytes_max
     if transactional_id is not None:
         settings |= {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
     warn_for_producer(session.properties, settings, warn)

@@ -111,7 +111,7 @@ class Sender:
         try:
             self._enqueue_all(records, rate=rate, poll_every=poll_every, refresh=refresh)
         except (ClientError, OSError) as error:
-            problem = ClientError(f"{error}; {self.outcome}")
+            problem = ClientError(str(error))
         except KeyboardInterrupt:
             problem = Interrupted("interrupted")
             wait_until_s = time.monotonic() + INTERRUPTED_S_MAX
@@ -131,6 +131,8 @@ class Sender:
             record = self._to_resend.popleft()
             self._rejects.add(record.line, "a record of a refused batch was not sent again")
         refresh()
+        if problem is not None and not isinstance(problem, Interrupted):
+            problem = ClientError(f"{problem}; {self.outcome}")
         return self._end(problem)
 
     def _enqueue_all(
@@ -211,6 +213,8 @@ class Sender:
     @property
     def outcome(self) -> str:
         """Text for an error message: what happened to the records before the error."""
+        if self.failed:
+            return f"{self.failed:,} of the records before it failed, and nothing after it was sent"
         return (
             "the records before it were sent, nothing after it" if self.sent else "nothing was sent"
         )
@@ -224,6 +228,8 @@ class Sender:
         if self._rejects is None:
             return self.acknowledged if self.acknowledged == self.sent else None
         if self.first_error is not None and ends_sending(self.first_error):
+            return None
+        if self.sent > self.acknowledged + self.failed:
             return None
         return self.acknowledged + self._rejects.count
 

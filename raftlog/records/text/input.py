@@ -64,12 +64,23 @@ class Layout:
         if self.key_separator == b"":
             raise InvalidArgument(f"{spell('key_separator')} must not be empty")
 
+    @property
+    def keeps_partitions(self) -> bool:
+        """True if each line may name its partition."""
+        return self.is_json_lines and self.partition is None
+
     def records(
-        self, lines: Iterable[bytes], *, note: Callable[[str], None], rejects: RefusedLines | None
+        self,
+        lines: Iterable[bytes],
+        *,
+        note: Callable[[str], None],
+        rejects: RefusedLines | None,
+        is_checked: bool = False,
     ) -> Iterator[Record]:
         """Return the records of the lines.
 
         `note` gets warnings. The iterator raises ClientError, unless `rejects` takes the line.
+        `is_checked` means that all lines are read once before any is sent.
         """
         refuse = None if rejects is None else rejects.add
         key = self.key
@@ -90,6 +101,7 @@ class Layout:
                 options=self.table,
                 note=note,
                 rejects=rejects,
+                is_checked=is_checked,
             )
         else:
             records = records_of_lines(

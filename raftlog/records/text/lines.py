@@ -250,28 +250,38 @@ def records_of_csv(
     options: Options = TABLE,
     note: Callable[[str], None] = lambda text: None,
     rejects: RefusedLines | None = None,
+    is_checked: bool = False,
 ) -> Iterator[Record]:
     """Yield a record for each row. Its value is a JSON object with the row's texts by column.
 
     `note` gets what the user should know about the table. Raises ClientError, which names the line,
-    unless `rejects` takes it.
+    unless `rejects` takes it. For `is_checked`, see `DecimalMarks`.
     """
+
+    def line_of(row: Sequence[str]) -> bytes:
+        # The separator stays, because the meaning of `1.250` depends on it.
+        return csv_line(row, table.separator)
+
     refuse = (
-        None if rejects is None else lambda row, problem: rejects.add(csv_line(row), str(problem))
+        None if rejects is None else lambda row, problem: rejects.add(line_of(row), str(problem))
     )
     try:
-        table = Table(lines, options, note=note, fix=_encoding_fix(options.spell), refuse=refuse)
+        table: Table = Table(
+            lines, options, note=note, fix=_encoding_fix(options.spell), refuse=refuse
+        )
         if rejects is not None:
-            rejects.begin(table.names)
+            rejects.begin(line_of(table.names))
         if key_column is not None and key_column not in table.names and table.names:
             raise ClientError(
                 f"there is no column {key_column!r}; the columns are {', '.join(table.names)}"
             )
-        marks = DecimalMarks(options.decimal_mark, options.spell)
+        marks = DecimalMarks(
+            options.decimal_mark, options.spell, separator=table.separator, is_checked=is_checked
+        )
         for fields in table:
             row_key = key if key_column is None else fields[key_column].encode()
             line = (
-                b"" if rejects is None else csv_line([fields.get(name, "") for name in table.names])
+                b"" if rejects is None else line_of([fields.get(name, "") for name in table.names])
             )
             yield Record(
                 row_key,
@@ -284,9 +294,8 @@ def records_of_csv(
             # The row was refused, but that is not enough: earlier rows may have been misread.
             if marks.conflict:
                 raise ClientError(f"line {table.line}: {marks.conflict}")
-        # Programs that write decimal commas separate the columns in another way.
-        if marks.doubt and table.separator != ",":
-            note(marks.doubt)
+        if marks.doubt:
+            raise ClientError(marks.doubt)
     except (NotText, TableProblem) as error:
         raise ClientError(str(error)) from None
 

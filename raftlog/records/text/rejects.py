@@ -17,8 +17,8 @@ PROBLEMS_REPORTED_MAX: Final = 20
 class RefusedLines:
     """Takes the lines that can't be sent, so that reading continues. This class drops them."""
 
-    def begin(self, names: Sequence[str]) -> None:
-        """Take the names of the columns of a CSV."""
+    def begin(self, header: bytes) -> None:
+        """Take the line that names the columns of a CSV."""
 
     def add(self, line: bytes, problem: str) -> None:
         """Take a line, and the reason why it is refused."""
@@ -51,9 +51,9 @@ class Rejects(RefusedLines):
         if not self.count:
             self.path.unlink(missing_ok=True)
 
-    def begin(self, names: Sequence[str]) -> None:
+    def begin(self, header: bytes) -> None:
         """Write the line that names the columns of a CSV."""
-        self._file.write(csv_line(names))
+        self._file.write(header)
 
     def add(self, line: bytes, problem: str) -> None:
         """Keep a line. The first problems go to `warn`."""
@@ -66,7 +66,7 @@ class Rejects(RefusedLines):
         return f"{counted(self.count, 'line')} refused, see {self.path}"
 
 
-def csv_line(row: Sequence[str]) -> bytes:
+def csv_line(row: Sequence[str], separator: str = ",") -> bytes:
     text = io.StringIO()
-    csv.writer(text).writerow(row)
+    csv.writer(text, delimiter=separator).writerow(row)
     return text.getvalue().encode()

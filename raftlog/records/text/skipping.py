@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from raftlog.client.errors import ClientError
 from raftlog.text.display import counted
@@ -20,14 +20,17 @@ class Skipping(RefusedLines):
     def __init__(self, count: int, rejects: RefusedLines | None) -> None:
         self._count = count
         self._left = count
-        self._rejects = rejects or RefusedLines()
+        self._rejects = rejects
 
-    def begin(self, names: Sequence[str]) -> None:
-        self._rejects.begin(names)
+    def begin(self, header: bytes) -> None:
+        if self._rejects is not None:
+            self._rejects.begin(header)
 
     def add(self, line: bytes, problem: str) -> None:
         if self._left:
             self._left -= 1
+        elif self._rejects is None:
+            raise ClientError(problem)
         else:
             self._rejects.add(line, problem)
 

@@ -294,7 +294,7 @@ def test_input_of_the_wrong_format_creates_no_topic(cluster: Cluster) -> None:
     ).stderr
     assert refused == (
         "raftlog: line 1 is not a valid record: unknown field 'item'; without --json-lines, "
-        "the whole line is the value\n"
+        "the whole line is the value; nothing was sent\n"
     )
     assert "by-mistake" not in output(cluster, "topics", "list")
 

@@ -12,6 +12,7 @@ from unittest import mock
 
 import pytest
 from command_line import CommandLine, options_for, output, refusal, unique
+from raftlog_cli.commands.records.produce_input import Input
 
 import raftlog
 from raftlog.client.errors import ClientError
@@ -147,7 +148,124 @@ def test_a_point_is_not_guessed_next_to_decimal_commas(
     ]
 
 
-def test_a_doubtful_point_gets_one_warning(cli: CommandLine, topic: str) -> None:
-    command = (*options_for(cli.cluster), "produce", topic, "--csv", "--types", "n=double")
-    assert run_here(*command, stdin="id;n\na;1.250\n")[1].count("--decimal-mark") == 1
-    assert "--decimal-mark" not in run_here(*command, stdin="id;n\na;1.250\nb;0.5\n")[1]
+@pytest.mark.parametrize(
+    ("text", "kind"),
+    [
+        ("id;n\na;1.200\nb;950\n", "double"),
+        ("id,n\na,1.000\n", "long"),
+        ('id,n\na,9.50\nb,"1,2345"\n', "double"),
+    ],
+)
+def test_a_doubtful_number_stops_a_file(cli: CommandLine, topic: str, text: str, kind: str) -> None:
+    command = ("produce", topic, "--csv", "--types", f"n={kind}")
+    assert "--decimal-mark" in refusal(cli.cluster, *command, stdin=text)
+    assert rows_of(cli, topic) == []
+
+
+def test_commas_or_another_number_show_a_decimal_point(cli: CommandLine, topic: str) -> None:
+    command = (topic, "--csv", "--types", "n=double")
+    piped(cli, b"id,n\na,1.250\n", *command)
+    for text in ("id,n\na,1.250\n", "id;n\na;1.250\nb;0.5\n"):
+        output(cli.cluster, "produce", *command, stdin=text)
+    assert [row["n"] for row in rows_of(cli, topic)] == [1.25, 1.25, 1.25, 0.5]
+
+
+def test_a_pipe_stops_before_a_doubtful_number(cli: CommandLine, topic: str) -> None:
+    text = b"id;n\na;950\nb;1.200\nc;9,50\n"
+    command = (topic, "--csv", "--types", "n=double")
+    assert piped(cli, text, *command, status=1).endswith("same order, continue with --skip 1\n")
+    assert piped(cli, text, *command, "--skip", "1", status=1).endswith("--skip 1\n")
+    piped(cli, text, *command, "--skip", "1", "--decimal-mark", "comma")
+    assert [row["n"] for row in rows_of(cli, topic)] == [950, 1200, 9.5]
+
+
+def test_rejects_keep_their_separator(cli: CommandLine, topic: str, tmp_path: Path) -> None:
+    file = tmp_path / "rejects"
+    text = "day;n\n31.01.26;1.250\n"
+    piped(
+        cli, text.encode(), topic, "--csv", "--types", "day=date", "--rejects", str(file), status=1
+    )
+    assert file.read_text() == text
+
+
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        (b'id,n\na,1.250\nb,"9,50"\n', ("--csv", "--types", "n=double")),
+        (b'{"topic": "far", "value": "1"}\n{"valu": 2}\n', ("-J",)),
+        (gzip.compress((b"x" * 999 + b"\n") * 400)[:-8] + bytes(8), ()),
+    ],
+    ids=["misread", "unordered", "damaged"],
+)
+def test_skip_is_not_advised(
+    cli: CommandLine, topic: str, text: bytes, options: tuple[str, ...]
+) -> None:
+    assert piped(cli, text, topic, *options, status=1).endswith("with an empty topic\n")
+
+
+def test_skip_passes_an_invalid_line(cli: CommandLine, topic: str) -> None:
+    piped(cli, COUNTS.encode(), topic, "--csv", "--skip", "16")
+    assert days_of(cli, topic) == [16, 17, 18, 19]
+
+
+def test_a_check_registers_no_schema(cli: CommandLine, topic: str, tmp_path: Path) -> None:
+    file = tmp_path / "rooms.csv"
+    file.write_text("room\n101\n12B\n")
+    schema = tmp_path / "room.avsc"
+    schema.write_text('{"type":"record","name":"R","fields":[{"name":"room","type":"int"}]}')
+    command = ("produce", topic, "--csv", "-f", str(file), "--registry", "local", "--schema")
+    assert "line 3" in refusal(cli.cluster, *command, str(schema))
+    with raftlog.Admin(cli.cluster.bootstrap_servers, timeout_s=60) as admin:
+        with pytest.raises(ClientError, match="line 3"):
+            admin.produce(
+                topic, raftlog.RecordFile(file, format="csv"), registry="local", schema=schema
+            )
+        schema.write_text(schema.read_text().replace("int", "string"))
+        output(cli.cluster, *command, str(schema))
+    text = output(cli.cluster, "consume", topic, "--registry", "local")
+    assert [json.loads(line)["room"] for line in text.splitlines()] == ["101", "12B"]
+
+
+def test_a_file_beyond_the_defaults_creates_no_topic(cli: CommandLine) -> None:
+    name = unique("never")
+    assert "--compression" in refusal(cli.cluster, "produce", name, stdin="x" * 2**21)
+    assert "no such partition" in refusal(cli.cluster, "produce", name, "-p", "99", stdin="x")
+    assert name not in cli("topics", "list")
+
+
+def test_the_batches_of_a_file_fit_its_topic(cli: CommandLine, topic: str) -> None:
+    cli("configs", "set", "topic", topic, "max.message.bytes=1000")
+    output(cli.cluster, "produce", topic, stdin="".join(f"{n}\n" for n in range(2000)))
+    assert rows_of(cli, topic) == list(range(2000))
+
+
+def test_an_interrupted_file_continues(cli: CommandLine, topic: str) -> None:
+    records = Input.records
+
+    def interrupted(*arguments: Any) -> Any:
+        yield next(records(*arguments))
+        raise KeyboardInterrupt
+
+    command = (*options_for(cli.cluster), "produce", topic)
+    with (
+        mock.patch.object(Input, "records", interrupted),
+        mock.patch("raftlog.records.sending.sender.INTERRUPTED_S_MAX", 60),
+    ):
+        assert run_here(*command, stdin="1\n2\n", status=130)[1].endswith("--skip 1\n")
+    run_here(*command, "--skip", "1", stdin="1\n2\n")
+    assert rows_of(cli, topic) == [1, 2]
+
+
+def test_a_file_that_shrinks_is_reported(cli: CommandLine, topic: str, tmp_path: Path) -> None:
+    file = tmp_path / "lines"
+    file.write_text("1\n2\n")
+    records = Input.records
+
+    def truncated(*arguments: Any) -> Any:
+        file.write_text("1\n")
+        return records(*arguments)
+
+    with mock.patch.object(Input, "records", truncated):
+        error = piped(cli, b"", topic, "--file", str(file), status=1)
+    assert "truncated" in error
+    assert "--skip" not in error

@@ -439,7 +439,17 @@ def test_a_csv_into_a_schema_and_out_again(cli: CommandLine, registry: str, tmp_
     )[-1]
     assert error.startswith("line 5, column amount: 'much' is not of type double (schema ")
     corrected = "id,amount\n1.0,2.5\n\n2,\n"
-    output(cli.cluster, "produce", topic, "--csv", "--registry", registry, stdin=corrected)
+    output(
+        cli.cluster,
+        "produce",
+        topic,
+        "--csv",
+        "--registry",
+        registry,
+        "--schema",
+        schema,
+        stdin=corrected,
+    )
     rows = list(
         csv.DictReader(
             cli("consume", topic, "--registry", registry, "--format", "csv").splitlines()

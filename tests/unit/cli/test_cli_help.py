@@ -27,7 +27,14 @@ def test_help_as_a_command(line: str, command: str) -> None:
 
 @pytest.mark.parametrize(
     ("line", "meant"),
-    [("schemas", "registry"), ("help prodcue", "produce"), ("topics ls", "list")],
+    [
+        ("schemas", "registry"),
+        ("help prodcue", "produce"),
+        ("topics ls", "list"),
+        ("help tutorial", "docs tutorial"),
+        ("export", "consume"),
+        ("version", "raftlog --version"),
+    ],
 )
 def test_an_unknown_command_gets_one_suggestion(line: str, meant: str) -> None:
     assert f"Did you mean {meant!r}?" in run_here(*line.split(), status=2)[1]

@@ -317,7 +317,7 @@ def test_the_first_day_in_local_time() -> None:
 def test_decimal_marks(schema: Schema) -> None:
     for cell in ("1234,5", "1.234,50", "1,234.50", "1\u202f234,5", "1'234.5", "1,2345E+03"):
         assert stored(schema, cell) == 1234.5
-    assert stored(schema, "-0,125") == -0.125
+    assert stored(schema, "-0,125") == stored(schema, "\u22120,125") == -0.125
     assert stored(schema, "1.250") == stored(schema, "1,250", "comma") == 1.25
     assert stored(schema, "1.250", "comma") == stored(schema, "1,250", "point") == 1250
     for cell, mark in (("1,250", None), ("9.50", "comma"), ("9,50", "point")):
