@@ -1,8 +1,8 @@
 """The numbers of a CSV file, with a decimal point or a decimal comma.
 
 A file has one decimal mark. Without an option, a number is accepted if it has only one meaning:
-`9,50`, `1.234,56`, `1,234.56`. `1,234` has two, and is refused. `1.234` needs a sign that its point
-is decimal: commas between the columns, or another number such as `9.50`.
+`9,50`, `1.234,56`, `1,234.56`. `1,234` has two, and is refused. `1.234` has a decimal point. Between
+semicolons, another number such as `9.50` must show that.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from .spelling import Spelling
 
 COMMA: Final = "comma"
 POINT: Final = "point"
+SEMICOLON: Final = ";"  # Separates the columns in spreadsheets that write decimal commas.
 CHARS_MAX: Final = 4000
 _SPACES: Final = " \u00a0\u202f'\u2019"  # These group digits, whatever the decimal mark is.
 _TWO_MEANINGS: Final = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
@@ -67,7 +68,7 @@ class DecimalMarks:
             raise
 
     def _assume_point(self, text: str, *, is_integer: bool) -> None:
-        if "," in text or is_integer:
+        if "," in text or (is_integer and self._separator == SEMICOLON):
             raise ValueError(self._two_meanings(text))
         if COMMA in self._examples or not (self._has_points or self._is_checked):
             self._stop(self._two_meanings(text))
@@ -102,8 +103,7 @@ class DecimalMarks:
 
     @property
     def _has_points(self) -> bool:
-        # Most programs that write decimal commas separate the columns in another way.
-        return self._separator == "," or POINT in self._examples
+        return self._separator != SEMICOLON or POINT in self._examples
 
     @property
     def doubt(self) -> str:

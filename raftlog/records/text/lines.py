@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text import exact_json
-from raftlog.text.decimal_marks import DecimalMarks
+from raftlog.text.decimal_marks import SEMICOLON, DecimalMarks
 from raftlog.text.decoding import NotText, encode_argument, reason_of
 from raftlog.text.display import iso_time, printable
 from raftlog.text.json_documents import documents_in, numbered_lines
@@ -259,8 +259,8 @@ def records_of_csv(
     """
 
     def line_of(row: Sequence[str]) -> bytes:
-        # The separator stays, because the meaning of `1.250` depends on it.
-        return csv_line(row, table.separator)
+        # Semicolons stay, because the meaning of `1.250` depends on them.
+        return csv_line(row, SEMICOLON if table.separator == SEMICOLON else ",")
 
     refuse = (
         None if rejects is None else lambda row, problem: rejects.add(line_of(row), str(problem))

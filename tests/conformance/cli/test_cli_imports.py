@@ -152,7 +152,7 @@ def test_a_point_is_not_guessed_next_to_decimal_commas(
     ("text", "kind"),
     [
         ("id;n\na;1.200\nb;950\n", "double"),
-        ("id,n\na,1.000\n", "long"),
+        ("id;n\na;1.000\n", "long"),
         ('id,n\na,9.50\nb,"1,2345"\n', "double"),
     ],
 )
@@ -165,7 +165,7 @@ def test_a_doubtful_number_stops_a_file(cli: CommandLine, topic: str, text: str,
 def test_commas_or_another_number_show_a_decimal_point(cli: CommandLine, topic: str) -> None:
     command = (topic, "--csv", "--types", "n=double")
     piped(cli, b"id,n\na,1.250\n", *command)
-    for text in ("id,n\na,1.250\n", "id;n\na;1.250\nb;0.5\n"):
+    for text in ("id\tn\na\t1.250\n", "id;n\na;1.250\nb;0.5\n"):
         output(cli.cluster, "produce", *command, stdin=text)
     assert [row["n"] for row in rows_of(cli, topic)] == [1.25, 1.25, 1.25, 0.5]
 
