@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from typing import Any, Self, TypeVar
 
+from raftlog.system.descriptors import after_fork
 from raftlog.system.signals import STOP_SIGNALS
 
 T = TypeVar("T")
@@ -56,6 +57,15 @@ class Interrupts:
         if kind is None:
             self.check()
 
+    @staticmethod
+    def leave_to_parent() -> None:
+        """Restore the handlers in a forked child. Nothing there would act on a counted signal."""
+        for number in STOP_SIGNALS:
+            while isinstance(
+                owner := getattr(signal.getsignal(number), "__self__", None), Interrupts
+            ):
+                signal.signal(number, owner._previous_handlers[number])
+
     def _received(self, *_: object) -> None:
         self.count += 1
         if self._is_impatient and self.count > 1:
@@ -90,3 +100,6 @@ class Interrupts:
             finally:
                 self._is_awaiting = False
             yield item
+
+
+after_fork(Interrupts.leave_to_parent)

@@ -65,15 +65,22 @@ class KeptProducers:
         """Close the idle producers now, and the borrowed ones when their calls end."""
         with self._lock:
             self._idle.clear()
-            self._idle = []
+            self._idle = []  # Running calls return their producers to the old list, and drop it.
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Wait until fewer than PRODUCERS_MAX recent calls are running. Do this before `borrow`."""
+        """Wait up to TURN_S_MAX until fewer than PRODUCERS_MAX recent calls are running.
+
+        Do this before `borrow`.
+        """
+        deadline_s = time.monotonic() + TURN_S_MAX
         with self._lock:
             ends_s = self._turn_ends_s
-            while len(ends_s) >= PRODUCERS_MAX and ends_s[-PRODUCERS_MAX] > time.monotonic():
-                self._lock.wait(ends_s[-PRODUCERS_MAX] - time.monotonic())
+            while len(ends_s) >= PRODUCERS_MAX:
+                wait_s = min(ends_s[-PRODUCERS_MAX], deadline_s) - time.monotonic()
+                if wait_s <= 0:
+                    break
+                self._lock.wait(wait_s)
             end_s = time.monotonic() + TURN_S_MAX
             ends_s.append(end_s)
         try:

@@ -26,6 +26,7 @@ PROGRAM_PERMISSIONS: Final = (
     (ResourceType.TOPIC, Operation.READ),
     (ResourceType.TOPIC, Operation.WRITE),
     (ResourceType.GROUP, Operation.READ),
+    (ResourceType.GROUP, Operation.ALTER_CONFIGS),  # For `raftlog.work`. It implies describing.
     (ResourceType.TRANSACTIONAL_ID, Operation.WRITE),
 )
 

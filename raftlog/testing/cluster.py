@@ -262,7 +262,7 @@ class Cluster:
         self.run(self._faults.requests.recorder.clear)
 
     def snapshot(self, *topics: str) -> Snapshot:
-        """Copy topics with their records, configs and committed offsets.
+        """Copy topics with their records, configs and committed offsets, but no share groups.
 
         Args:
             topics: Names, or patterns like `audit-*`. By default, all topics.

@@ -6,7 +6,7 @@ The guide "Build an application" explains it: `raftlog docs application`.
     web.py             the web service, which publishes orders and clicks
     billing.py         the workers, which send a bill for each order
     invoices.py        writes an invoice for each order, in transactions
-    settings.py        addresses and logging
+    settings.py        addresses, the login and logging
     demo_payments.py   a payment service for trying the shop
     test_shop.py       tests with a real cluster
 """

@@ -44,8 +44,8 @@ def bill(record: raftlog.Record) -> None:
 
 
 def run(stop: threading.Event | None = None) -> None:
-    servers = settings.bootstrap_servers()
-    raftlog.work(ORDERS, bill, group="billing", threads=8, bootstrap_servers=servers, stop=stop)
+    config = settings.client_config()
+    raftlog.work(ORDERS, bill, group="billing", threads=8, client_config=config, stop=stop)
 
 
 if __name__ == "__main__":

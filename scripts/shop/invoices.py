@@ -67,7 +67,7 @@ def next_orders(consumer: Consumer) -> list[Message]:
 
 def follow_orders(stop: threading.Event) -> None:
     """Write invoices from the last committed position on. Raises KafkaException."""
-    cluster = {"bootstrap.servers": settings.bootstrap_servers()}
+    cluster = settings.client_config()
     producer = Producer({**cluster, "transactional.id": "invoices"})
     # This ends the transaction that an earlier producer has left open.
     producer.init_transactions(START_TIMEOUT_S)

@@ -19,6 +19,7 @@ ORDER = {"id": "A-1", "customer": "anna", "cents": 1200}
 @pytest.fixture
 def cluster(monkeypatch):
     with Cluster(nodes=1) as cluster:
+        monkeypatch.delenv("RAFTLOG_CLIENT_CONFIG", raising=False)
         monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
         yield cluster
 

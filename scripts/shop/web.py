@@ -19,7 +19,9 @@ log = logging.getLogger("shop.web")
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, raftlog.Admin]]:
     settings.start_logging()
-    with raftlog.Admin(settings.bootstrap_servers(), timeout_s=PUBLISH_TIMEOUT_S) as admin:
+    config = settings.client_config()
+    servers = config["bootstrap.servers"]
+    with raftlog.Admin(servers, client_config=config, timeout_s=PUBLISH_TIMEOUT_S) as admin:
         admin.create_topics(TOPICS, if_not_exists=True)
         yield {"admin": admin}
 

@@ -7,10 +7,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
 from raftlog import Admin, ClientError, Record, Unreachable
+from raftlog.records.kept_producers import PRODUCERS_MAX, KeptProducers
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S
 
@@ -78,6 +80,21 @@ def test_a_long_call_holds_up_no_other(
     cluster.create_topic("nested")
     admin.produce("nested", (str(admin.produce("nested", [each]).count) for each in "a"))
     assert [each.value for each in cluster.records("nested")] == [b"a", b"1"]
+
+
+def test_a_call_stops_waiting_for_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    producers = KeptProducers()
+
+    def call() -> None:
+        with producers.turn():
+            pass
+
+    with ThreadPoolExecutor(1) as thread, ExitStack() as others:
+        monkeypatch.setattr("raftlog.records.kept_producers.TURN_S_MAX", 2 * WAIT_S)
+        for _ in range(PRODUCERS_MAX):
+            others.enter_context(producers.turn())
+        monkeypatch.setattr("raftlog.records.kept_producers.TURN_S_MAX", 0.01)
+        thread.submit(call).result(WAIT_S)
 
 
 def test_a_changed_topic_is_noticed(cluster: Cluster, admin: Admin) -> None:

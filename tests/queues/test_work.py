@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 import sys
 import threading
 import time
@@ -13,6 +14,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from confluent_kafka import Producer
 
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Reject
@@ -23,6 +25,15 @@ from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
 from tests.waiting import WAIT_S, eventually
 
 NUMBERS = count()
+CRASHING = """
+import os, sys, time, raftlog
+def handle(job):
+    time.sleep(0.2)
+    if job.value == b"bad":
+        os._exit(9)
+    time.sleep(0.2)
+raftlog.work(sys.argv[2], handle, group=sys.argv[2], threads=8, bootstrap_servers=sys.argv[1])
+"""
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +78,72 @@ def test_without_set_up_earlier_jobs_are_done_or_dead_letters(
     (line,) = (each.message for each in caplog.records if each.name == "raftlog.work")
     assert f"{name}-0@1 is rejected" in line
     assert "no such customer" in line
+    assert name in cluster.snapshot(name).content.topics
+
+
+def test_the_job_of_an_aborted_transaction_does_not_run(servers: str, name: str) -> None:
+    producer = Producer({"bootstrap.servers": servers, "transactional.id": name})
+    producer.init_transactions(WAIT_S)
+    producer.list_topics(name, WAIT_S)
+    for value, end in (("no", producer.abort_transaction), ("yes", producer.commit_transaction)):
+        producer.begin_transaction()
+        producer.produce(name, value)
+        producer.flush(WAIT_S)
+        end(WAIT_S)
+    jobs: list[Any] = []
+    with working(servers, name, jobs.append):
+        eventually(lambda: jobs)
+    assert [job.value for job in jobs] == [b"yes"]
+
+
+@pytest.mark.long
+def test_a_job_that_kills_its_worker_is_the_only_dead_letter(
+    cluster: Cluster, servers: str, admin: Admin, name: str
+) -> None:
+    admin.alter_configs("group", name, configs={"share.delivery.count.limit": 4, **QUICK_RETRIES})
+    admin.produce(name, ["a", "b", "bad", "c", "d", "e"])
+    for _ in range(4):
+        command = [sys.executable, "-c", CRASHING, servers, name]
+        assert subprocess.run(command, check=False, timeout=WAIT_S).returncode == 9
+    with working(servers, name, id):
+        cluster.wait_until_consumed(name, timeout=WAIT_S)
+    assert [each.value for each in cluster.records(f"dlq.{name}", count=1)] == [b"bad"]
+
+
+def test_jobs_that_have_only_raised_run_their_last_attempts_together(
+    servers: str, admin: Admin, name: str
+) -> None:
+    admin.alter_configs("group", name, configs={"share.delivery.count.limit": 3, **QUICK_RETRIES})
+    admin.produce(name, ["a", "b"])
+    together = threading.Barrier(2, timeout=WAIT_S)
+    runs = []
+
+    def handle(job: Any) -> None:
+        runs.append(together.wait())
+        raise ConnectionError
+
+    with working(servers, name, handle, threads=2):
+        eventually(lambda: len(runs) == 6)
+
+
+def test_a_returned_awaitable_runs_and_its_exit_fails_only_its_job(
+    cluster: Cluster, servers: str, admin: Admin, name: str
+) -> None:
+    admin.alter_configs("group", name, configs=QUICK_RETRIES)
+    admin.produce(name, ["a", "b"])
+    runs = []
+
+    async def step(job: Any) -> None:
+        runs.append(job.value)
+        if len(runs) == 1:
+            sys.exit()
+
+    async def handle(job: Any) -> object:
+        return asyncio.gather(step(job))
+
+    with working(servers, name, handle):
+        cluster.wait_until_consumed(name, timeout=WAIT_S)
+    assert sorted(runs) == [b"a", b"a", b"b"]
 
 
 @pytest.mark.long
@@ -106,6 +183,7 @@ def test_the_settings_of_a_group_stay_and_its_letters_can_be_retried(
     runs: Counter[tuple[str, int]] = Counter()
 
     async def handle(job: Any) -> None:
+        assert not job.headers
         runs[job.topic, job.offset] += 1
         if job.value == b"bad" and runs[job.topic, job.offset] <= 3:
             sys.exit()
@@ -240,7 +318,7 @@ def test_a_restart_of_the_cluster_repeats_no_job_of_this_worker(threads: int) ->
 
 
 @pytest.mark.long
-def test_a_missing_right_is_explained(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_missing_right_is_explained_and_skips_no_job(caplog: pytest.LogCaptureFixture) -> None:
     def login(user: str, mechanism: str, password: str = "pw") -> dict[str, str]:
         return {
             "security.protocol": "SASL_PLAINTEXT",
@@ -255,37 +333,39 @@ def test_a_missing_right_is_explained(caplog: pytest.LogCaptureFixture) -> None:
         root.produce("jobs", ["job"])
         stop = threading.Event()
         config = {"bootstrap.servers": servers, **login("anna", "SCRAM-SHA-512", password)}
-        raftlog.work("jobs", lambda _: stop.set(), group="billing", stop=stop, client_config=config)
+
+        def handle(job: Any) -> None:
+            offsets.append(job.offset)
+            stop.set()
+
+        raftlog.work("jobs", handle, group="billing", stop=stop, client_config=config)
         return "\n".join(each.message for each in caplog.records if each.name == "raftlog.work")
 
+    offsets: list[int] = []
     with Cluster(1, SECURE) as cluster:
         servers = cluster.bootstrap_servers
         with Admin(servers, client_config=login("root", "PLAIN"), timeout_s=30) as root:
             root.set_password("anna", password="pw")
             root.create_topic("jobs")
-            root.alter_configs("group", "billing", configs={"share.auto.offset.reset": "earliest"})
             with pytest.raises(ClientError, match=r"(?i)login|authentication"):
                 work("wrong")
             with pytest.raises(NotAuthorized, match="topic jobs"):
                 work()
             root.create_acls("anna", operations="describe", topics="jobs")
-            with pytest.raises(NotAuthorized, match="group billing"):
+            for right in ("read", "describe-configs", "alter-configs"):
+                with pytest.raises(NotAuthorized, match="alter-configs --group billing"):
+                    work()
+                root.create_acls("anna", operations=right, groups="billing")
+            with pytest.raises(NotAuthorized, match=r"create describe --topic dlq\.billing"):
                 work()
-            root.create_acls("anna", operations="read", groups="billing")
+            root.create_acls("anna", operations=["create", "describe"], topics="dlq.billing")
             with pytest.raises(NotAuthorized, match="jobs"):
                 work()
             root.create_acls("anna", operations="read", topics="jobs")
-            log = work()
-            assert "may not read its settings" in log
-            assert "gets no retried dead letters" in log
-            root.create_acls("anna", operations="describe-configs", groups="billing")
-            log = work()
-            assert "raftlog configs set group billing share.delivery.count.limit=10" in log
-            assert "can't create topic dlq.billing" in log
-            root.create_acls("anna", operations="alter-configs", groups="billing")
+            assert "gets no retried dead letters" in work()
             root.create_acls("anna", operations="read", topics="retry.billing.*")
-            root.create_acls("anna", operations=["create", "describe"], topics="dlq.billing")
             assert work() == ""
+    assert offsets == [0, 1]
 
 
 def test_a_topic_that_takes_no_letters_is_named(

@@ -10,7 +10,7 @@ from shop.events import Order
 
 import raftlog
 
-with raftlog.Admin(settings.bootstrap_servers(), timeout_s=120) as admin:
+with raftlog.Admin(settings.client_config()["bootstrap.servers"], timeout_s=120) as admin:
     admin.create_topic(
         "dlq.billing", configs={"errors.deadletterqueue.group.enable": "true"}, if_not_exists=True
     )
@@ -26,7 +26,7 @@ with raftlog.Admin(settings.bootstrap_servers(), timeout_s=120) as admin:
 
 with ShareConsumer(
     {
-        "bootstrap.servers": settings.bootstrap_servers(),
+        **settings.client_config(),
         "group.id": "billing",
         "share.acknowledgement.mode": "explicit",
     }

@@ -45,8 +45,9 @@ def work(
     letter after the last attempt. If it raises `Reject`, the job is a dead letter at once. After a
     crash or a failover, a job may run twice.
 
-    Unless the group has its own settings, it starts at the first record, tries a job ten times in
-    about seven minutes, and writes dead letters to the topic `dlq.GROUP`, which this call creates.
+    Unless the group has its own settings, it starts at the first record, leaves out aborted
+    transactions, tries a job ten times in about seven minutes, and writes dead letters to the topic
+    `dlq.GROUP`, which this call creates.
 
     The call waits for a cluster that is down, and for a topic that does not exist. It returns after
     SIGTERM, Ctrl-C or `stop`, when the running jobs have ended. Its logger is `raftlog.work`.
@@ -65,7 +66,7 @@ def work(
 
     Raises:
         InvalidArgument: An argument is not valid.
-        NotAuthorized: The user may not read the topic or the group.
+        NotAuthorized: The user may not read the topic or the group, or may not set up the group.
         ClientError: The login fails, the cluster has no share groups, or the group is of another
             type.
     """

@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, MAGIC, MAGIC_POSITION
-from raftlog.records.dead_letters.names import HEADER
+from raftlog.records.dead_letters.names import HEADER, POSITION_HEADER
 from raftlog.records.share_groups.acquired import (
     GAP,
     OFFSET_BYTES,
@@ -74,12 +74,15 @@ class FetchedJobs:
 
 
 def _as_original(record: Consumed) -> Consumed:
-    """Give a retried job its first topic, partition and offset, by which handlers may know it."""
+    """Give a retried job its first topic, partition and offset, and only its own headers."""
     headers = {name: value or b"" for name, value in record.headers}
     with suppress(KeyError, ValueError):
         return record._replace(
             topic=headers[f"{HEADER}topic"].decode(),
             partition=int(headers[f"{HEADER}partition"]),
             offset=int(headers[f"{HEADER}offset"]),
+            headers=[
+                each for each in record.headers if not each[0].startswith((HEADER, POSITION_HEADER))
+            ],
         )
     return record

@@ -1,7 +1,8 @@
 """Gives a worker's group the settings and the dead-letter topic that it lacks.
 
-A setting of the group itself is never changed. What can't be done is logged with its consequence,
-and the worker starts anyway. All steps can be repeated, also by several workers at once.
+A setting of the group itself is never changed. Without the rights for this, the worker does not
+start, because skipped jobs would not come back. What the cluster lacks is logged with its
+consequence. All steps can be repeated, also by several workers at once.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from raftlog.text.shell import shell_command
 from . import logger
 
 START: Final = "share.auto.offset.reset"
+ISOLATION: Final = "share.isolation.level"
 LIMIT: Final = "share.delivery.count.limit"
 BACKOFF: Final = "share.release.backoff."
 LETTER_COPIES: Final = "errors.deadletterqueue.copy.record.enable"
@@ -56,7 +58,7 @@ class Queue:
     attempts_max: float = math.inf  # Infinite if it is not known.
     has_backoff: bool = False  # True if the group's settings decide when a job comes again.
 
-    def hold_s(self, attempt: int) -> float:
+    def delay_s(self, attempt: int) -> float:
         """Return how long the worker itself must delay the release of a failed job."""
         return 0 if self.has_backoff else min(FIRST_WAIT_MS << attempt - 1, WAIT_MS_MAX) / 1000
 
@@ -72,21 +74,26 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         level = self._share_level()
         retry_topics = self._check_topics(group, topics)
         try:
-            configs = self.describe_configs("group", group)
-        except NotAuthorized:
-            logger.warning(
-                "group %s: this user may not read its settings, so the worker sets none. Unless "
-                "they are set already, a new group skips the jobs from before its start, a job has "
-                "5 attempts, and %s. To allow it: %s",
-                group,
-                NO_LETTERS,
-                _allow("describe-configs", "alter-configs", "--group", group),
-            )
-            return Queue(group, topics, retry_topics)
+            return self._set_up(group, topics, retry_topics, level)
+        except NotAuthorized as error:
+            if error.code == Code.GROUP_AUTHORIZATION_FAILED:
+                allow = _allow("read", "describe-configs", "alter-configs", "--group", group)
+                raise NotAuthorized(
+                    error.code,
+                    f"this user may not set up group {group}, so jobs could be skipped. {allow}",
+                ) from None
+            raise
 
+    def _set_up(
+        self, group: str, topics: Sequence[str], retry_topics: Sequence[str], level: int
+    ) -> Queue:
+        configs = self.describe_configs("group", group)
+        # All that the group has set, before this call or by it.
         own = {name: each.value for name, each in configs.items() if each.source == "group"}
         skips = "a new group skips the jobs from before its start"
         own |= self._set(group, configs, {START: "earliest"}, skips)
+        aborted = "the jobs of aborted transactions run too"
+        own |= self._set(group, configs, {ISOLATION: "read_committed"}, aborted)
         own |= self._set(group, configs, {LIMIT: str(ATTEMPTS)}, "jobs are given up sooner")
         backoff = {f"{BACKOFF}mode": "exponential"}
         if not any(name.startswith(BACKOFF) for name in own):
@@ -127,7 +134,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 if found.error_code == Code.TOPIC_AUTHORIZATION_FAILED:
                     retries.remove(found.name)
                     allow = _allow("read", "--topic", found.name)
-                    logger.warning("this user gets no retried dead letters. To allow it: %s", allow)
+                    logger.warning("this worker gets no retried dead letters. %s", allow)
             elif found.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
                 logger.warning("topic %s does not exist yet, waiting for it", found.name)
             else:
@@ -148,7 +155,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         try:
             self.alter_configs("group", group, configs=new)
         except Refused as error:
-            if is_retriable(error, PASSING_CODES):
+            if isinstance(error, NotAuthorized) or is_retriable(error, PASSING_CODES):
                 raise
             command = shell_command("raftlog", "configs", "set", "group", names=[group, *pairs])
             logger.warning("%s, because `%s` was refused: %s", otherwise, command, error)
@@ -163,6 +170,13 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 topic, partitions=1, configs={ENABLE: True}, if_not_exists=True
             ):
                 logger.info("created the dead-letter topic %s", topic)
+        except NotAuthorized as error:
+            allow = _allow("create", "describe", "--topic", topic)
+            raise NotAuthorized(
+                error.code,
+                f"this user can't find or create topic {topic}, so failed jobs could be lost. "
+                f"{allow}",
+            ) from None
         except Refused as error:
             if is_retriable(error, PASSING_CODES):
                 raise
@@ -192,4 +206,5 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
 
 
 def _allow(*words: str) -> str:
-    return shell_command("raftlog", "acls", "allow", "USER", *words)
+    command = shell_command("raftlog", "acls", "allow", "USER", *words)
+    return f"Run `{command}` with the login's name for USER, and start the worker again"

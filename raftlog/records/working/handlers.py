@@ -7,7 +7,8 @@ import inspect
 import threading
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
@@ -105,27 +106,37 @@ class Handlers:
 
     def _serve(self) -> None:
         while (job := self._starting.get()) is not None:
-            assert job.record is not None
-            self._ended.append((job, self._call(record_of(job.record))))
+            self._ended.append((job, self._call(job)))
             self._on_end()
 
-    def _call(self, record: ConsumedRecord) -> BaseException | None:
+    def _call(self, job: Job) -> BaseException | None:
+        assert job.record is not None
         try:
-            result = self._handler(record)
+            result = self._handler(record_of(job.record))
             if result is not None and inspect.isawaitable(result):
-                return asyncio.run_coroutine_threadsafe(self._await(result), self._loop).result()
+                awaited = self._await(job, result)
+                return asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
         except BaseException as error:
             return error
         return None
 
-    async def _await(self, result: Awaitable[object]) -> BaseException | None:
+    async def _await(self, job: Job, result: object) -> BaseException | None:
+        left_s = self._deadlines_s.get(job, 0) - time.monotonic()
+        if left_s <= 0 and inspect.iscoroutine(result):
+            result.close()
+            return TimeoutError("it did not start, because another job blocked the event loop")
         try:
-            async with asyncio.timeout(self._time_limit_s):
-                await result
-        except BaseException as error:  # SystemExit would end the event loop.
+            async with asyncio.timeout(left_s):
+                while inspect.isawaitable(result):  # A coroutine may return another one.
+                    result = await result
+        except BaseException as error:
             return error
         return None
 
     def _run_loop(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._closing.wait())
+        with asyncio.Runner(loop_factory=lambda: self._loop):
+            closed = self._loop.create_task(self._closing.wait())
+            while not closed.done():
+                # These leave the loop if a job's own task raises them. The job gets them too.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    self._loop.run_until_complete(closed)

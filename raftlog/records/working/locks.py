@@ -33,12 +33,12 @@ UNSTORED_CODES: Final = frozenset(
 
 @dataclass(slots=True, eq=False)
 class Job:
-    """An acquired offset. `kind` is its acknowledgement, which is RENEWED while it runs."""
+    """An acquired offset. `kind` is what to tell the broker: RENEWED until the job has ended."""
 
     record: Consumed | None  # None for a gap, and in a batch that can't be read.
     attempt: int
     kind: int = RENEWED
-    held_until_s: float = 0.0  # The lock is renewed until then, although the job has ended.
+    delayed_until_s: float = 0.0  # The job has ended, but its lock is renewed until then.
 
     def __str__(self) -> str:
         record = self.record
@@ -51,7 +51,7 @@ class Lock:
 
     job: Job
     address: Address
-    renewed_s: float
+    renewed_s: float  # When it was taken or renewed. Infinite if it must never be renewed.
     sent: int | None = None  # The acknowledgement in the open request.
     resend_s: float = 0.0
     # One lost lock fails all acknowledgements of its partition, so a doubtful one is sent alone.
@@ -91,7 +91,7 @@ class Locks:
         alone = set()
         for place, offset in sorted(locks, key=lambda key: (not locks[key].is_doubtful, key[1])):
             lock = locks[place, offset]
-            kind = lock.job.kind if now_s >= lock.job.held_until_s else RENEWED
+            kind = lock.job.kind if now_s >= lock.job.delayed_until_s else RENEWED
             is_early = kind == RENEWED and now_s - lock.renewed_s < renewal_s
             if is_early or now_s < lock.resend_s or place in alone:
                 continue

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final
@@ -35,6 +36,7 @@ TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up
 IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. It delays a stop.
 VISIT_S: Final = 0.2  # With several leaders, each is asked at least this often.
 GATHER_S: Final = 0.005  # The next request waits this long for the jobs of the last fetch to end.
+FAILED_MAX: Final = 10_000  # The most failed attempts to remember.
 
 
 class Worker:
@@ -63,8 +65,10 @@ class Worker:
         )
         self._locks = Locks()
         self._fetched_jobs = FetchedJobs(queue.retry_topics)
+        self._failed: deque[str] = deque(maxlen=FAILED_MAX)
+        self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
         self._newest: list[Job] = []  # The jobs of the last fetch.
-        self._gathered_s = 0.0
+        self._gather_until_s = 0.0
         self._fetching: set[Address] = set()
         self._fetched_s: dict[Address, float] = {}
         self._with_jobs: set[Address] = set()  # The brokers whose last fetch has brought jobs.
@@ -86,15 +90,15 @@ class Worker:
     def _finish(self) -> None:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""
         logger.info("stopping after %s", counted(len(self._handlers.running), "running job"))
-        busy_s = time.monotonic()
+        last_busy_s = time.monotonic()
         while self._handlers.running or self._locks.held or self._sessions.asking:
             if self._handlers.running:
-                busy_s = time.monotonic()
-            elif time.monotonic() - busy_s > self._timeout_s + IDLE_WAIT_S:
+                last_busy_s = time.monotonic()
+            elif time.monotonic() - last_busy_s > self._timeout_s + IDLE_WAIT_S:
                 logger.warning("a broker does not answer, so the last jobs may run again")
                 return
             for lock in self._locks.held.values():
-                lock.job.held_until_s = 0.0
+                lock.job.delayed_until_s = 0.0
             self._sessions.member.keep_alive()
             try:
                 self._step({})
@@ -103,13 +107,14 @@ class Worker:
 
     def _step(self, plan: Plan) -> None:
         for job, error in self._handlers.take_ended():
+            self._suspects.discard(job)
             self._decide(job, error)
-        wait_s = self._gathered_s - time.monotonic()
+        wait_s = self._gather_until_s - time.monotonic()
         if wait_s <= 0 or self._handlers.running.isdisjoint(self._newest):
             self._send(plan)
             wait_s = TICK_S
         if (answer := self._sessions.receive(wait_s)) is not None:
-            self._accept(answer)
+            self._take_answer(answer)
 
     def _decide(self, job: Job, error: BaseException | None) -> None:
         """Choose the acknowledgement of a job that has ended."""
@@ -123,7 +128,8 @@ class Worker:
             logger.error("job %s is given up after %d attempts", job, job.attempt, exc_info=error)
         else:
             job.kind = RELEASED
-            job.held_until_s = time.monotonic() + self._queue.hold_s(job.attempt)
+            job.delayed_until_s = time.monotonic() + self._queue.delay_s(job.attempt)
+            self._failed.append(str(job))
             trace = error if job.attempt == 1 else None
             logger.warning(
                 "job %s failed in attempt %d: %r", job, job.attempt, error, exc_info=trace
@@ -158,11 +164,16 @@ class Worker:
         """Return the broker to fetch from, and how long the fetch may wait there.
 
         One fetch is open at a time, because two could bring more jobs than there are threads.
+        It goes to the first of these:
+
+        1. The broker that was asked longest ago, if a visit is due.
+        2. A broker whose last fetch has brought jobs.
+        3. The preferred broker, where it waits until the next visit is due.
         """
         sessions = self._sessions
         slow = set(filter(sessions.is_slow, sessions.asking))
         leaders = [each for each in plan if each is not None and each not in slow]
-        if not leaders or not self._handlers.free_count or self._fetching - slow:
+        if not leaders or not self._handlers.free_count or self._suspects or self._fetching - slow:
             return None, 0
         preferred = next((each for each in leaders if each == self._preferred), leaders[0])
         others = {each: self._fetched_s.get(each, 0) for each in leaders if each != preferred}
@@ -172,12 +183,12 @@ class Worker:
         wait_s = others[oldest] + VISIT_S - now_s
         is_preferred_older = self._fetched_s.get(preferred, 0) < others[oldest]
         if wait_s <= 0:
-            return preferred if is_preferred_older else oldest, 0
+            return (preferred if is_preferred_older else oldest), 0
         if with_jobs := self._with_jobs.intersection(others):
-            return preferred if preferred in self._with_jobs else min(with_jobs), 0
+            return (preferred if preferred in self._with_jobs else min(with_jobs)), 0
         return preferred, wait_s
 
-    def _accept(self, answer: Answer) -> None:
+    def _take_answer(self, answer: Answer) -> None:
         address = answer.request.address
         now_s = time.monotonic()
         is_fetch = answer.request.api_key == ApiKey.SHARE_FETCH
@@ -208,7 +219,16 @@ class Worker:
                     if is_new and job.record is not None:
                         self._handlers.start(job)
                         self._newest.append(job)
-        self._gathered_s = time.monotonic() + GATHER_S
+        self._suspects.update(filter(self._is_suspect, self._newest))
+        self._gather_until_s = time.monotonic() + GATHER_S
+
+    def _is_suspect(self, job: Job) -> bool:
+        """Return True in the last two attempts of a job that may have killed other workers.
+
+        Another crash must not use up the attempts of its neighbours, which may be one attempt
+        ahead. A job that this worker has seen fail is harmless.
+        """
+        return job.attempt >= max(2, self._queue.attempts_max - 1) and str(job) not in self._failed
 
     def _fetch_failed(self, place: SharePlace, item: Any) -> None:
         error = self._sessions.fetch_failed(place, item)

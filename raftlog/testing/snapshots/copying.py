@@ -161,20 +161,17 @@ class _Source:
     async def offsets(self, topics: frozenset[TopicName]) -> Mapping[str, Sequence[TopicOffset]]:
         """Return what each group has committed on `topics`.
 
-        Each broker lists the groups that it coordinates.
+        Each broker lists the groups that it coordinates. Share groups commit no offsets.
         """
-        groups = {}
+        groups: dict[str, Sequence[TopicOffset]] = {}
         for broker in list(self._brokers.addresses):
             listed = await self._brokers.ask(
                 ApiKey.LIST_GROUPS, {"states_filter": []}, node_id=broker
             )
             self._brokers.check(listed.error_code, about="the groups can't be read")
-            found = await asyncio.gather(
-                *(self._committed(broker, group.group_id, topics) for group in listed.groups)
-            )
-            for group, offsets in zip(listed.groups, found, strict=True):
-                if offsets:
-                    groups[group.group_id] = offsets
+            names = [each.group_id for each in listed.groups if each.protocol_type != "share"]
+            found = await asyncio.gather(*(self._committed(broker, name, topics) for name in names))
+            groups |= {name: each for name, each in zip(names, found, strict=True) if each}
         return groups
 
     async def _committed(

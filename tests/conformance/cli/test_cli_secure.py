@@ -41,6 +41,8 @@ from raftlog.local.ports import free_ports
 from raftlog.registry.embedded import stopping_registries
 from raftlog.server.run import DENIALS_FILE
 from tests.in_process import run_here
+from tests.queues.workers import working
+from tests.waiting import eventually
 
 TIMEOUT_S = 120.0
 CLI = [sys.executable, "-m", "raftlog_cli"]
@@ -279,6 +281,9 @@ def test_a_secure_cluster(tmp_path: Path) -> None:
         assert as_process(admin, "consume", "orders") == "tea\n"
         with Admin(ready["bootstrap_servers"], client_config=settings, timeout_s=60) as library:
             assert [record.value for record in library.consume("orders")] == [b"tea"]
+            jobs: list[object] = []
+            with working(ready["bootstrap_servers"], "orders", jobs.append, client_config=settings):
+                eventually(lambda: jobs)
         cli(security / "admin.conf", "users", "set", "anna", "--out", str(anna))
         assert "orders" not in cli(anna, "topics", "list"), "a new user has no rights"
         as_process(admin, "users", "set", "x²😀", stdin="ﬁ 😀\n")

@@ -132,3 +132,19 @@ def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:
         timeout=WAIT_S,
     )
     assert (done.returncode, done.stdout) == (130, "")
+
+
+FORKING = """
+import os, signal
+from raftlog.client.interrupts import Interrupts
+with Interrupts(), Interrupts():
+    if not os.fork():
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    assert os.wait()[1] == signal.SIGTERM
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
+def test_a_forked_child_can_be_terminated() -> None:
+    subprocess.run([sys.executable, "-c", FORKING], check=True, timeout=WAIT_S)
