@@ -97,11 +97,14 @@ def test_the_job_of_an_aborted_transaction_does_not_run(servers: str, name: str)
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("partitions", [1, 6])
 def test_a_job_that_kills_its_worker_is_the_only_dead_letter(
-    cluster: Cluster, servers: str, admin: Admin, name: str
+    cluster: Cluster, servers: str, admin: Admin, partitions: int
 ) -> None:
+    cluster.create_topic(name := f"crashes-{partitions}", partitions=partitions)
     admin.alter_configs("group", name, configs={"share.delivery.count.limit": 4, **QUICK_RETRIES})
-    admin.produce(name, ["a", "b", "bad", "c", "d", "e"])
+    jobs = enumerate(["a", "b", "bad", "c", "d", "e"])
+    admin.produce(name, [raftlog.Record(job, partition=at % partitions) for at, job in jobs])
     for _ in range(4):
         command = [sys.executable, "-c", CRASHING, servers, name]
         assert subprocess.run(command, check=False, timeout=WAIT_S).returncode == 9

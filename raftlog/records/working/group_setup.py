@@ -109,7 +109,9 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
 
         self._await_settings(group, own)
         with suppress(NotAuthorized):
-            if letter_topic and (problem := dead_letter_problem(self._brokers, letter_topic)):
+            if letter_topic and (
+                problem := dead_letter_problem(self._brokers, letter_topic, group=group)
+            ):
                 logger.warning("%s. So %s. Fix: %s", problem.reason, NO_LETTERS, problem.command)
         limit = own.get(LIMIT) or (configs[LIMIT].value if LIMIT in configs else None)
         return Queue(group, topics, retry_topics, float(limit or math.inf), f"{BACKOFF}mode" in own)
