@@ -19,6 +19,7 @@ from confluent_kafka import Producer
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Reject
 from raftlog.codes import ApiKey
+from raftlog.records.working import worker
 from raftlog.testing import Cluster
 from tests.admin.test_access import SETTINGS as SECURE
 from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
@@ -147,6 +148,35 @@ def test_a_returned_awaitable_runs_and_its_exit_fails_only_its_job(
     with working(servers, name, handle):
         cluster.wait_until_consumed(name, timeout=WAIT_S)
     assert sorted(runs) == [b"a", b"a", b"b"]
+
+
+def test_an_awaitable_value_is_not_awaited(cluster, servers, admin, name) -> None:
+    awaited = []
+
+    class Model:
+        def __await__(self):
+            awaited.append(self)
+            return iter(())
+
+    async def handle(job: Any) -> object:
+        return Model()
+
+    admin.produce(name, ["a"])
+    with working(servers, name, handle):
+        cluster.wait_until_consumed(name, timeout=WAIT_S)
+    assert awaited == []
+
+
+def test_a_slow_suspect_holds_up_no_other_job(servers, admin, name, monkeypatch) -> None:
+    monkeypatch.setattr(worker, "ALONE_S_MAX", 0.1)
+    monkeypatch.setattr(worker.Worker, "_is_suspect", lambda self, job: True)
+    both = threading.Barrier(2, timeout=WAIT_S)
+    met = []
+    with working(servers, name, lambda job: met.append(both.wait()), threads=2):
+        admin.produce(name, ["slow"])
+        eventually(lambda: both.n_waiting)
+        admin.produce(name, ["next"])
+        eventually(lambda: len(met) == 2)
 
 
 @pytest.mark.long

@@ -42,8 +42,12 @@ class OpenedBatches:
     ) -> bool:
         """Open the first batch of a checked read if it is large. Return True if it was opened."""
         batches = in_memory(fetched.records)
-        if not is_worth_opening(parse_header(batches), offset=offset, count_max=count_max):
+        header = parse_header(batches)
+        if not is_worth_opening(header, offset=offset, count_max=count_max):
             return False
+        aborting = (producer_id for producer_id, first in fetched.aborted if first <= offset)
+        if header.producer_id in aborting:
+            return False  # An aborted batch is skipped as a whole.
         self._kept = {each: kept for each, kept in self._kept.items() if _is_useful(each, kept)}
         former = self._kept.get(partition)
         if former is None and len(self._kept) >= BATCHES_MAX:

@@ -106,7 +106,8 @@ def _deleted_jobs(facts: Facts, queue: Queue) -> Iterator[Finding]:
             Level.WARNING,
             f"group {queue.group} has lost up to {counted(count, 'job')}",
             "Retention or delete-records deleted them before they were finished. They have no "
-            "dead letters. The broker logs their offsets when a worker runs.",
+            "dead letters. The broker logs their offsets when a worker runs, and counts them "
+            "since its start.",
             Fix(_groups("describe", queue), "shows what is left"),
             *(_retire(queue, topic) for topic in sorted(queue.deleted)),
         )

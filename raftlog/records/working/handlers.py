@@ -7,7 +7,7 @@ import inspect
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
@@ -120,15 +120,18 @@ class Handlers:
             return error
         return None
 
-    async def _await(self, job: Job, result: object) -> BaseException | None:
+    async def _await(self, job: Job, result: Awaitable[object]) -> BaseException | None:
         left_s = self._deadlines_s.get(job, 0) - time.monotonic()
         if left_s <= 0 and inspect.iscoroutine(result):
             result.close()
             return TimeoutError("it did not start, because another job blocked the event loop")
         try:
             async with asyncio.timeout(left_s):
-                while inspect.isawaitable(result):  # A coroutine may return another one.
-                    result = await result
+                outcome = await result
+                # It may return work that has not run. Other awaitables are only values: the model
+                # of an ORM can return itself for ever.
+                while inspect.iscoroutine(outcome) or asyncio.isfuture(outcome):
+                    outcome = await outcome
         except BaseException as error:
             return error
         return None

@@ -36,6 +36,7 @@ TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up
 IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. It delays a stop.
 VISIT_S: Final = 0.2  # With several leaders, each is asked at least this often.
 GATHER_S: Final = 0.005  # The next request waits this long for the jobs of the last fetch to end.
+ALONE_S_MAX: Final = 30.0  # A suspect job that has not crashed by then holds up no others.
 FAILED_MAX: Final = 10_000  # The most failed attempts to remember.
 
 
@@ -67,6 +68,7 @@ class Worker:
         self._fetched_jobs = FetchedJobs(queue.retry_topics)
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
         self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
+        self._alone_until_s = 0.0
         self._newest: list[Job] = []  # The jobs of the last fetch.
         self._gather_until_s = 0.0
         self._fetching: set[Address] = set()
@@ -109,6 +111,8 @@ class Worker:
         for job, error in self._handlers.take_ended():
             self._suspects.discard(job)
             self._decide(job, error)
+        if time.monotonic() > self._alone_until_s:
+            self._suspects.clear()
         wait_s = self._gather_until_s - time.monotonic()
         if wait_s <= 0 or self._handlers.running.isdisjoint(self._newest):
             self._send(plan)
@@ -219,7 +223,9 @@ class Worker:
                     if is_new and job.record is not None:
                         self._handlers.start(job)
                         self._newest.append(job)
-        self._suspects.update(filter(self._is_suspect, self._newest))
+        if suspects := set(filter(self._is_suspect, self._newest)):
+            self._suspects |= suspects
+            self._alone_until_s = now_s + ALONE_S_MAX
         self._gather_until_s = time.monotonic() + GATHER_S
 
     def _is_suspect(self, job: Job) -> bool:

@@ -127,7 +127,7 @@ def malformed_events(world: World) -> None:
         world.customers.import_malformed([b'{"id": "cut', b"\xff\xfe", b'{"cents": "ten"}', None])
         world.wait_for_bills(world.customers.order(20))
         world.expect_finding(GIVEN_UP, saying="has 4 dead letters")
-        world.health.follow_advice(GIVEN_UP, when="can never succeed", confirms=True)
+        world.health.follow_advice(GIVEN_UP, when="gives up all", confirms=True)
 
 
 def dead_letters_are_retried(world: World) -> None:

@@ -10,8 +10,10 @@ import pytest
 from replica_harness import T0, batch
 from share_harness import KEY, PLACE, REJECT, RELEASE, World, with_world
 
+from raftlog.broker.replication.partitions.reads import Fetched
 from raftlog.broker.sharing import config
 from raftlog.broker.sharing.config import ShareConfig, ShareConfigs
+from raftlog.broker.sharing.opened_batches import OpenedBatches
 from raftlog.broker.sharing.share_fetch import ShareFetch
 from raftlog.config.group import check_group_config
 from raftlog.core.coordinators.share.batches import StateBatch
@@ -26,6 +28,7 @@ from raftlog.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
+from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.health_report import HealthReport, QueueReport
 from tests.waiting import until
 
@@ -70,6 +73,19 @@ def test_a_large_batch_is_read_once_for_members_that_take_few_records(tmp_path):
         assert await member.fetch(count_max=1, is_strict=True) == [values[400]]
         await member.acknowledge(5, 6, RELEASE)
         assert values[5] in await member.fetch(count_max=1, is_strict=True)
+
+    with_world(tmp_path, test)
+
+
+def test_an_aborted_batch_is_not_opened(tmp_path):
+    records = [Record(0, 0, None, bytes(100))] * 300
+    fetched = Fetched(0, records=encode_batch(records, producer_id=7, transactional=True))
+
+    async def test(world: World) -> None:
+        await world.member("m").fetch(wait_ms=0)
+        (leader,) = world.groups.partitions()
+        assert not OpenedBatches().keep(leader, fetched._replace(aborted=[(7, 0)]), 0, 1)
+        assert OpenedBatches().keep(leader, fetched._replace(aborted=[(7, 301)]), 0, 1)
 
     with_world(tmp_path, test)
 
