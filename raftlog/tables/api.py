@@ -115,6 +115,8 @@ def read(
         table: TopicTable
         if latest == "rows":
             table = LatestRows(client, found, cut, events, registry=registry, wanted=wanted)
+            for place, usual in table.usual_types.items():
+                events.warn(f"{found.name}: {usual.warning_for_copy(place, wanted.option)}")
         else:
             table = client.open(
                 found, events, registry=registry, sample=sample_size, within=offsets, wanted=wanted

@@ -8,7 +8,9 @@ from typing import Final
 
 import pyarrow as pa
 
-from raftlog.records.schemas.declared_types import Place
+from raftlog.records.formats.problems import quoted
+from raftlog.records.schemas.declared_types import Place, text_of_place
+from raftlog.text.exact_json import text_of
 
 from .decoding import Decoder, Reasons
 from .formats.misfits import Misfit
@@ -17,6 +19,12 @@ from .formats.types import JSON, MIXED, Type, is_number
 from .usual_types import UsualType
 
 DECODERS_MAX: Final = 8
+LEFT_OUT: Final = "which is null where the query needs the type of the other values"
+
+
+def left_out(field: str, value: object) -> str:
+    """Return the reason for a value that only some uses of its column leave out."""
+    return f"has {quoted(text_of(value))} in {field}, {LEFT_OUT}"
 
 
 class GuessedColumns:
@@ -36,14 +44,16 @@ class GuessedColumns:
     ) -> None:
         """`usual` has the type of most values, for the fields that `kind` has as text or JSON."""
         self._decoder_for = lru_cache(DECODERS_MAX)(decoder_for)
-        self._kind = kind
+        self._whole_kind = self._kind = kind
         self._usual = usual
         leaves = {place: each for place, each in simple_types(kind) if place in guessed}
         self._texts = {place for place, each in leaves.items() if each == pa.string()}
         # These fields get another type if the sample has one more value.
-        self._narrow = {at for at, each in leaves.items() if is_number(each) or each == pa.bool_()}
-        self._narrow |= set(usual)
-        self.may_change = bool(self._narrow)
+        self._widenable = {
+            at for at, each in leaves.items() if is_number(each) or each == pa.bool_()
+        }
+        self._widenable |= set(usual)
+        self.may_change = bool(self._widenable)
         self._seen: set[tuple[Place, Type, object]] = set()
         self.has_fields = self._decoder_for(kind).has_fields
         self.usual_types = {
@@ -63,12 +73,12 @@ class GuessedColumns:
         return self._with_usual(at for at, usual in self.usual_types.items() if usual.is_computed)
 
     def narrow(self) -> None:
-        """Give the fields of JSON their usual types. Their other values then do not fit."""
-        self._kind = self._with_usual(at for at, usual in self.usual_types.items() if usual.is_json)
-        self.usual_types = {at: each for at, each in self.usual_types.items() if not each.is_json}
+        """Give the fields of the form `number` their usual types, which hold no other values."""
+        usual_types = self.usual_types.items()
+        self._kind = self._with_usual(at for at, usual in usual_types if usual.form == "number")
 
     def _with_usual(self, places: Iterable[Place]) -> Type:
-        kind = self._kind
+        kind = self._whole_kind
         for place in places:
             kind = with_type_at(kind, place, self._usual[place])
         return kind
@@ -79,7 +89,8 @@ class GuessedColumns:
         columns, reasons = self._decoder_for(checked).decode(raw)
         self._note_surprises(raw, reasons)
 
-        # A record reports only its first misfit, so each round may find more of them.
+        # A record reports only its first misfit, so each round may find more of them. The rounds
+        # only fill the columns: the reasons are those of the types that the query computes with.
         shown = self._kind
         left = reasons
         while True:
@@ -87,15 +98,23 @@ class GuessedColumns:
                 if place in self._texts:
                     shown = with_type_at(shown, place, MIXED)
             if shown == checked:
-                return columns, reasons
+                return columns, {row: self._reworded(each) for row, each in reasons.items()}
             checked = shown
             columns, left = self._decoder_for(shown).decode(raw)
             self._note_surprises(raw, left)
 
+    def _reworded(self, reason: str) -> str:
+        """Drop the advice to declare text, which a query can't compute with."""
+        if not isinstance(reason, Misfit) or reason.place not in self._usual:
+            return reason
+        if is_number(reason.needed) or not self.usual_types[reason.place].is_json:
+            return reason
+        return left_out(text_of_place(reason.place), reason.value)
+
     def _note_surprises(self, raw: pa.RecordBatch, reasons: Reasons) -> None:
         rows = []
         for row, reason in reasons.items():
-            if not isinstance(reason, Misfit) or reason.place not in self._narrow:
+            if not isinstance(reason, Misfit) or reason.place not in self._widenable:
                 continue
             surprise = (reason.place, reason.needed, type(reason.value))
             if surprise not in self._seen:

@@ -13,7 +13,7 @@ import os
 import re
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
 from functools import cache
@@ -43,8 +43,7 @@ from .formats.misfits import declaration_of
 from .late_values import LateValues, ReadAgain
 from .query_thread import QueryThread
 from .scan import count_of
-from .sql_conversions import Untraceable
-from .sql_csv import CsvView, csv_views, with_bignums_as_text
+from .sql_csv import FileView, csv_views, with_bignums_as_text
 from .sql_overflow import (
     HELD_BYTES_MAX,
     OVERFLOW,
@@ -55,10 +54,12 @@ from .sql_overflow import (
     spooled,
     warning_of,
 )
-from .sql_scopes import columns_of
+from .sql_parquet import parquet_views
+from .sql_scopes import Column, Untraceable, columns_of
 from .sql_tracing import with_conversions
 from .sql_uses import ColumnUses, TableUses, name_in_query
 from .table import Cut, Misfits, TopicTable, progress_of
+from .usual_types import fall_back, respelled
 
 OFFLINE: Final = {
     "autoinstall_known_extensions": False,
@@ -94,7 +95,7 @@ class Request(NamedTuple):
     confined_bytes: int | None
     latest_rows: Sequence[str]
     late: LateValues
-    can_discard_rows: bool
+    is_saved: bool
 
 
 @contextmanager
@@ -127,7 +128,7 @@ def query(
         is_one_of_several: The options are for several queries, so this one need not read the
             topics in `latest`.
         confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.
-        late: Given by a caller that can discard rows. The rows may then raise ReadAgain.
+        late: Given by a caller that saves the rows to a file. They may then raise ReadAgain.
 
     Raises:
         ClientError: The query has failed. The rows can raise this too.
@@ -143,7 +144,7 @@ def query(
         confined_bytes,
         latest_rows,
         late or LateValues(),
-        can_discard_rows=late is not None,
+        is_saved=late is not None,
     )
     if _reads_pipe(request):
         request.late.forbid_restarts()
@@ -262,7 +263,7 @@ def _attempt(
         elif scans.operands:
             holds_many = bool(spill) and scans.operands.may_widen
             batches = held(batches, size_bytes_max=HELD_BYTES_MAX if holds_many else 0)
-        if not request.can_discard_rows:
+        if not request.is_saved:
             if scans.is_guessing:
                 batches = held(batches, size_bytes_max=HELD_BYTES_MAX if spill else 0)
             request.late.forbid_restarts()
@@ -330,13 +331,16 @@ def _prepare(
                 scans.is_guessing |= table.guessed is not None and table.guessed.may_change
         opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
 
-    text = _converted(database, text, opened, views, may_bind=not _reads_pipe(request))
+    text = _converted(database, text, opened, views, tables.uses, may_bind=not _reads_pipe(request))
     for view in views:
-        view.report(scans.warn)
+        view.report(scans.warn, is_saved=request.is_saved)
         _add_operands(database, view, tables.uses, widened, scans.operands)
     for name, dataset in zip(names, opened, strict=True):
         scans.operands.choose(name, dataset.table.computed_schema, tables.uses, widened)
         _warn_of_text(dataset.table, tables.uses.of_table(name), wanted[name], scans.warn)
+        for place, usual in dataset.table.usual_types.items():
+            if usual.is_in_result and request.is_saved:
+                scans.warn(f"{name}: {usual.warning_for_copy(place, wanted[name].option)}")
     return text
 
 
@@ -344,33 +348,58 @@ def _converted(
     database: Any,
     text: str,
     topics: Sequence[TopicDataset],
-    views: Sequence[CsvView],
+    views: Sequence[FileView],
+    uses: ColumnUses,
     *,
     may_bind: bool,
 ) -> str:
-    """Register the topics, and return the query with conversions to the usual types of columns."""
+    """Register the tables, and return the query with conversions to the usual types of columns.
 
-    def convert() -> str:
-        columns = {f"{view.schema}.{view.alias}".lower(): view.columns for view in views}
-        for dataset in topics:
-            table = dataset.table
-            database.register(table.topic.name, dataset)
-            columns[table.topic.name.lower()] = columns_of(table.schema.names, table.usual_types)
+    Each round that fails gives more fields one type in the whole query.
+    """
+    by_table = {view.file: view.usual_types for view in views}
+    by_table |= {each.table.topic.name: each.table.usual_types for each in topics}
+    fields = []
+    for name, usual_types in by_table.items():
+        for place, usual in usual_types.items():
+            usual.is_compared = name_in_query(place) in uses.of_table(name).compared
+            fields.append(usual)
+
+    failures = []
+    while True:
+        for usual in fields:
+            usual.forget_uses()
+        columns = _register(database, topics, views)
         try:
-            return with_conversions(database, text, columns)
+            converted = with_conversions(database, text, columns, may_bind=may_bind)
+            if may_bind and fields:
+                database.sql(converted)
         except RecursionError:
             raise InvalidArgument("the query is nested too deeply") from None
-
-    if any(usual.is_json for each in topics for usual in each.table.usual_types.values()):
-        with suppress(Untraceable, duckdb.BinderException):
-            converted = convert()
-            if may_bind:
-                database.sql(converted)
+        except Untraceable as problem:
+            for usual in problem.sources:
+                usual.stop_tracing()
+        except (duckdb.BinderException, duckdb.ParserException) as error:
+            failures.append(error)
+            if not fall_back(fields):
+                raise failures[0] from None
+        else:
             return converted
-        # The query needs whole columns of numbers, as SUMMARIZE does. It warns of other values.
-        for dataset in topics:
-            dataset.table = dataset.table.narrowed()
-    return convert()
+
+
+def _register(
+    database: Any, topics: Sequence[TopicDataset], views: Sequence[FileView]
+) -> dict[str, list[Column]]:
+    """Register the tables, and return their columns by their names in lower case."""
+    columns = {}
+    for view in views:
+        view.create(database)
+        columns[f"{view.schema}.{view.alias}".lower()] = columns_of(view.names, view.usual_types)
+    for dataset in topics:
+        table = dataset.table = dataset.table.narrowed()
+        database.register(table.topic.name, dataset)
+        columns[table.topic.name.lower()] = columns_of(table.schema.names, table.usual_types)
+    return columns
 
 
 def _warn_of_text(
@@ -378,8 +407,8 @@ def _warn_of_text(
 ) -> None:
     """Warn of numbers in text that the query seems to compare without a conversion."""
     for place, usual in table.usual_types.items():
-        is_converted = usual.is_computed or usual.is_sorted or usual.name == "boolean"
-        if len(place) == 1 and not is_converted and uses.may_compare(name_in_query(place)):
+        is_converted = usual.is_computed or usual.is_sorted or usual.is_json
+        if usual.form == "text" or (not is_converted and uses.may_compare(name_in_query(place))):
             fix = wanted.option(declaration_of(place, pa.float64()))
             warn(
                 f"{table.topic.name}: {text_of_place(place)} is text, "
@@ -479,8 +508,8 @@ def _views_of_files(
     topics: Sequence[str],
     folder: Path,
     warn: Callable[[str], None],
-) -> list[CsvView]:
-    """Return a view for each local CSV file of the query.
+) -> list[FileView]:
+    """Return a view for each local CSV file of the query, and for Parquet with mixed numbers.
 
     Copies of the files are written to `folder`. Raises ClientError.
     """
@@ -491,11 +520,12 @@ def _views_of_files(
         for token in tokens
         if not token.is_string and not token.text[0].isdecimal()
     }
-    return csv_views(database, files, words, tables.uses, folder, warn)
+    views = csv_views(database, files, words, tables.uses, folder, warn)
+    return [*views, *parquet_views(database, files)]
 
 
 def _add_operands(
-    database: Any, view: CsvView, uses: ColumnUses, widened: Sequence[Operand], operands: Operands
+    database: Any, view: FileView, uses: ColumnUses, widened: Sequence[Operand], operands: Operands
 ) -> None:
     """Find the columns of a file that may overflow, and their largest values."""
     file = view.file
@@ -636,6 +666,11 @@ class Scans(Events):
                 f"{reason}\nIf only few records have this field, the sample may have missed it: "
                 "raise --sample."
             )
+        if self.is_guessing and reason.startswith("Binder Error: No function matches"):
+            return (
+                f"{reason.rstrip()}\nIf a column of numbers has text that the sample has missed, "
+                "raise --sample, or give --types COLUMN=string."
+            )
         return reason
 
     def start(
@@ -694,9 +729,21 @@ class Scans(Events):
                 self._progress(progress_of(table.topic, self._completed, self._total))
                 if not len(batch):
                     continue
-                found = batch if condition is None else batch.filter(condition)
-                if len(found):
-                    yield found.select(columns)
+                # Arrow fails if a filter leaves no row of a batch with nested JSON. A table works.
+                found = pa.Table.from_batches([_with_one_spelling(batch, table, columns)])
+                if condition is not None:
+                    found = found.filter(condition)
+                yield from filter(len, found.select(columns).to_batches())
+
+
+def _with_one_spelling(
+    batch: pa.RecordBatch, table: TopicTable, columns: Sequence[str]
+) -> pa.RecordBatch:
+    for place, usual in table.usual_types.items():
+        if usual.has_spellings and place[0] in columns:
+            index = batch.schema.get_field_index(place[0])
+            batch = batch.set_column(index, place[0], respelled(batch[index], place[1:], usual))
+    return batch
 
 
 def _needs_values(columns: Sequence[str], condition: pc.Expression | None) -> bool:

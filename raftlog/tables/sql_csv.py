@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.formats.problems import quoted
 from raftlog.records.formats.values import NULL_WORDS
+from raftlog.records.schemas.declared_types import Place
 from raftlog.records.text.input import lines_from, opened
 from raftlog.text.decoding import NotText
 from raftlog.text.display import counted
@@ -24,7 +25,6 @@ from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 
 from .columns import distinct
-from .sql_scopes import Column, columns_of
 from .sql_text import quoted_name, quoted_string
 from .sql_uses import ColumnUses
 from .usual_types import UsualType
@@ -61,7 +61,7 @@ class TextColumn(NamedTuple):
     refusal: str | None = None
 
 
-class CsvView(NamedTuple):
+class FileView(NamedTuple):
     """The view that stands for a file in a query."""
 
     file: str
@@ -69,14 +69,27 @@ class CsvView(NamedTuple):
     alias: str
     names: list[str]
     texts: dict[str, TextColumn]
+    query: str  # It selects the rows, with all their values.
 
     def __str__(self) -> str:
         return f"{self.schema}.{quoted_name(self.alias)}"
 
     @property
-    def columns(self) -> list[Column]:
-        texts = self.texts.items()
-        return columns_of(self.names, {(name,): text.usual for name, text in texts if text.usual})
+    def usual_types(self) -> dict[Place, UsualType]:
+        return {(name,): text.usual for name, text in self.texts.items() if text.usual}
+
+    def create(self, database: Any) -> None:
+        """Create or replace the view. Its columns have the forms of their usual types."""
+        casts = [
+            f"{usual.as_usual} as _0".replace("_0", quoted_name(name))
+            for (name,), usual in self.usual_types.items()
+            if usual.form == "number"
+        ]
+        query = (
+            f"select * replace ({', '.join(casts)}) from ({self.query})" if casts else self.query
+        )
+        database.execute(f"create schema if not exists {self.schema}").fetchall()
+        database.execute(f"create or replace view {self} as {query}").fetchall()
 
     @property
     def computed(self) -> dict[str, UsualType]:
@@ -84,15 +97,20 @@ class CsvView(NamedTuple):
         found = ((name, text.usual) for name, text in self.texts.items())
         return {name: usual for name, usual in found if usual and usual.is_computed}
 
-    def report(self, warn: Callable[[str], None]) -> None:
+    def report(self, warn: Callable[[str], None], *, is_saved: bool) -> None:
         """Say how the converted query treats the columns of text. Raises InvalidArgument."""
         for column, (usual, warnings, refusal) in self.texts.items():
+            if is_saved and usual and usual.is_in_result and refusal is None:
+                warn(
+                    f"{self.file}: {column} is saved as {'JSON' if usual.is_json else 'text'}; "
+                    f"try_cast({quoted_name(column)} as double) makes numbers"
+                )
             if column in self.computed:
                 if refusal is not None:
                     raise InvalidArgument(refusal)
                 for warning in warnings:
                     warn(warning)
-            elif usual is None or refusal is not None or not usual.is_sorted:
+            elif usual is None or refusal is not None or not (usual.is_sorted or usual.is_json):
                 fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
                 warn(
                     f"{self.file}: {column} has cells that are not plain numbers, "
@@ -107,7 +125,7 @@ def csv_views(
     uses: ColumnUses,
     folder: Path,
     warn: Callable[[str], None],
-) -> list[CsvView]:
+) -> list[FileView]:
     """Create a view for each name that is a CSV file.
 
     `words` are the words of the query, in lower case. The copies of the files are written to
@@ -144,9 +162,7 @@ def csv_views(
                 if kind == "VARCHAR" and column in copy.number_columns
                 if has_unnamed or column.lower() in words
             }
-            views.append(view := CsvView(name, schema, alias, rows.columns, texts))
-            database.execute(f"create schema {schema}").fetchall()
-            database.execute(f"create view {view} as {copy.query}").fetchall()
+            views.append(FileView(name, schema, alias, rows.columns, texts, copy.query))
             _warn_of_bignums(rows, name, uses, warn)
     return views
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
@@ -16,6 +17,13 @@ from .usual_types import UsualType
 Usual: TypeAlias = Mapping[Place, tuple[UsualType, ...]]
 
 
+class Untraceable(Exception):
+    """These fields reach a place where they can't be converted, or can't be followed."""
+
+    def __init__(self, *found: Usual) -> None:
+        self.sources = sources_of(found)
+
+
 class Column(NamedTuple):
     """A column of a table or of a query's result."""
 
@@ -25,6 +33,7 @@ class Column(NamedTuple):
     node: Node | None = None  # Its table in FROM, or its expression in SELECT.
     written: str = ""  # The text of that expression before any edit, in lower case.
     is_hidden: bool = False  # USING has merged it with a column of the left table.
+    is_ambiguous: bool = False  # Its USING has become ON, so its name needs the table.
 
 
 UNKNOWN_COLUMNS: Final = Column("*")  # Any number of columns, such as those of a Parquet file.
@@ -40,22 +49,60 @@ class Scope(NamedTuple):
         return self._replace(levels=(*levels, *self.levels))
 
     def find(self, names: Sequence[str]) -> Usual:
-        """Return the usual types of a name such as `orders.customer.id`."""
+        """Return the usual types of a name such as `orders.customer.id`. Raises Untraceable."""
         first, *rest = (name.lower() for name in names)
-        for columns in self.levels:
-            of_table = [column for column in columns if rest and column.table == first]
-            if of_table and (column := named(of_table, rest[0])):
+        for depth, columns in enumerate(self.levels):
+            of_table = [column for column in columns if column.table == first]
+            if rest and (column := named(of_table, rest[0])):
                 return inside(column.usual, *rest[1:])
             if column := named(columns, first):
                 return inside(column.usual, *rest)
-            if of_table or (not rest and named(columns, UNKNOWN_COLUMNS.name)):
+            # A subquery calls the second of two equal names `x_1`.
+            stem = re.sub(r"[_:][0-9]+$", "", names[-1].lower())
+            stop_tracing([each for each in columns if each.name.lower() == stem][1:])
+            if of_table:
+                return {} if rest else of_struct((each.name, each.usual) for each in of_table)
+            if not rest and has_unknown(columns):
+                if outer := self._replace(levels=self.levels[depth + 1 :]).find(names):
+                    raise Untraceable(outer)
                 break
-        return {}
+        return self.find(rest) if rest and first in ("main", "temp") else {}
+
+    @property
+    def columns(self) -> list[Column]:
+        return [column for level in self.levels for column in level]
+
+
+def is_mixed(usual: Usual) -> bool:
+    """True if the value itself has a usual type, and not only its fields or items."""
+    return () in usual
+
+
+def sources_of(found: Iterable[Usual]) -> list[UsualType]:
+    return [source for usual in found for sources in usual.values() for source in sources]
+
+
+def stop_tracing(columns: Iterable[Column]) -> None:
+    """Raise Untraceable if one of these columns has a usual type."""
+    if found := [column.usual for column in columns if column.usual]:
+        raise Untraceable(*found)
+
+
+def has_unknown(columns: Sequence[Column]) -> bool:
+    return named(columns, UNKNOWN_COLUMNS.name) is not None
 
 
 def columns_of(names: Sequence[str], usual_types: Mapping[Place, UsualType]) -> list[Column]:
-    usual = {tuple(map(str.lower, place)): (each,) for place, each in usual_types.items()}
+    usual = {
+        tuple(map(str.lower, place)): (each,)
+        for place, each in usual_types.items()
+        if each.form == "traced"
+    }
     return [Column(name, inside(usual, name.lower())) for name in names]
+
+
+def of_struct(fields: Iterable[tuple[str, Usual]]) -> Usual:
+    return {at: each for name, usual in fields for at, each in below(name.lower(), usual).items()}
 
 
 def named(columns: Sequence[Column], name: str) -> Column | None:
@@ -73,6 +120,9 @@ def below(step: str, usual: Usual) -> Usual:
 
 
 def renamed(columns: Sequence[Column], names: Sequence[str]) -> list[Column]:
-    """Give the first columns other names, as `t(a, b)` does."""
+    """Give the first columns other names, as `t(a, b)` does. Raises Untraceable."""
+    if has_unknown(columns[: len(names)]):
+        stop_tracing(columns)
+        return [*map(Column, names), UNKNOWN_COLUMNS]
     first = [column._replace(name=name) for column, name in zip(columns, names, strict=False)]
     return [*first, *map(Column, names[len(first) :]), *columns[len(first) :]]

@@ -1,7 +1,7 @@
 """Follows columns with a usual type through the joins, subqueries and unions of a query.
 
 A column such as `101, 102, "12B"` has a type that keeps all its values, whatever the query is. So
-selecting and grouping need no care. Only an expression that needs a number gets a conversion.
+selecting and grouping need no care. A part that this module does not know raises Untraceable.
 """
 
 from __future__ import annotations
@@ -9,23 +9,37 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from itertools import takewhile
+from pathlib import PurePath
 from typing import Any, Final
 
-from .sql_conversions import Conversions, Untraceable, has_json, has_picking_call
-from .sql_scopes import UNKNOWN_COLUMNS, Column, Scope, Usual, named, renamed
+import duckdb
+
+from .sql_conversions import Conversions, combined, has_json, has_picking_call
+from .sql_scopes import (
+    UNKNOWN_COLUMNS,
+    Column,
+    Scope,
+    Untraceable,
+    Usual,
+    has_unknown,
+    inside,
+    is_mixed,
+    named,
+    renamed,
+    sources_of,
+    stop_tracing,
+)
 from .sql_text import quoted_name
 from .sql_tree import Trees, expressions_in, overwrite
-from .sql_uses import Node, constant_of, operands_of
-from .usual_types import UsualType
+from .sql_uses import Node, constant_of, function_of, operands_of
 
-# The JSON of a join key. The text `101` and the double 101.0 must match the number 101.
-KEY_AS_JSON: Final = r"""
-    case when typeof({0}) = 'VARCHAR' then coalesce(try_cast({0} as json), to_json({0}))
-    else regexp_replace(to_json({0})::varchar, '\.0+$', '')::json end
-"""
+# Only in these joins is the key of USING that of the left table.
+LEFT_JOINS: Final = ("INNER", "LEFT", "SEMI", "ANTI")
 
 
-def with_conversions(database: Any, text: str, tables: Mapping[str, Sequence[Column]]) -> str:
+def with_conversions(
+    database: Any, text: str, tables: Mapping[str, Sequence[Column]], *, may_bind: bool
+) -> str:
     """Return the query with its conversions, and note them in the usual types of the columns.
 
     The names of the tables are in lower case. Raises Untraceable.
@@ -34,14 +48,18 @@ def with_conversions(database: Any, text: str, tables: Mapping[str, Sequence[Col
         return text
     trees = Trees(database)
     query = trees.query(text)
-    Tracer(database, trees).query(query, Scope(tables))
+    result = Tracer(database, trees, may_bind=may_bind).query(query, Scope(tables))
+    for source in sources_of(column.usual for column in result):
+        source.is_in_result = True
     return trees.text_of_query(query) if trees.edit_count else text
 
 
 class Tracer:
     """Edits the parts of a query in place. The methods return the columns of their part."""
 
-    def __init__(self, database: Any, trees: Trees) -> None:
+    def __init__(self, database: Any, trees: Trees, *, may_bind: bool) -> None:
+        self._database = database
+        self._may_bind = may_bind  # True if DuckDB can be asked for the types of a part.
         self._trees = trees
         self._conversions = Conversions(database, trees, self.query)
 
@@ -53,6 +71,7 @@ class Tracer:
             overwrite(node, outer)
         for entry in node["cte_map"]["map"]:
             common = entry["value"]
+            self._may_bind &= entry["key"].lower() not in scope.tables
             columns = self.query(common.get("query_node") or common["query"]["node"], scope)
             own = {entry["key"].lower(): renamed(columns, common["aliases"])}
             scope = scope._replace(tables={**scope.tables, **own})
@@ -66,14 +85,54 @@ class Tracer:
         if "cte_name" in node:  # It is recursive.
             own = {node["cte_name"].lower(): renamed(columns, node["aliases"])}
             scope = scope._replace(tables={**scope.tables, **own})
-        for part in others:
-            more = self.query(part, scope)
-            if node.get("setop_type") == "UNION_BY_NAME":
-                columns += [each for each in more if not named(columns, each.name)]
-                more = [named(more, each.name) or each for each in columns]
-            for index, (column, other) in enumerate(zip(columns, more, strict=False)):
-                columns[index] = column._replace(usual=_united(column.usual, other.usual))
-        return columns
+        results = [columns, *(self.query(part, scope) for part in others)]
+        every = [column for result in results for column in result]
+        kind = node.get("setop_type")
+        if has_unknown(every):
+            stop_tracing(every)
+        if kind in ("EXCEPT", "INTERSECT"):  # Equal numbers in text may differ in spelling.
+            stop_tracing(each for each in every if not has_json(each.usual))
+        if kind == "UNION_BY_NAME":
+            columns = [each for each in every if named(every, each.name) is each]
+            alike = [[named(result, each.name) or each for result in results] for each in columns]
+        else:
+            alike = list(map(list, zip(*results, strict=False)))
+
+        united = []
+        for index, same in enumerate(alike):
+            usual = _united(same)
+            if usual and not all(each.usual for each in same):
+                if kind == "UNION_BY_NAME" or not is_mixed(usual) or not has_json(usual):
+                    raise Untraceable(usual)
+                usual = self._with_ordinary([first, *others], same, index)
+            united.append(same[0]._replace(usual=usual))
+        return united
+
+    def _with_ordinary(self, parts: list[Node], columns: list[Column], index: int) -> Usual:
+        """Keep the values of a column that some parts of a UNION have as text or as integers."""
+        usual = _united(columns)
+        own = combined(usual[()])
+        if not self._may_bind:
+            raise Untraceable(usual)
+        try:
+            bound = [self._database.sql(self._trees.text_of_query(part)) for part in parts]
+        except duckdb.Error:  # A part needs the query around it.
+            raise Untraceable(usual) from None
+        pairs = zip(bound, columns, strict=True)
+        kinds = {str(rows.types[index]).lower() for rows, column in pairs if not column.usual}
+        is_text = "varchar" in kinds
+        holds_all = own.name != "boolean" and kinds <= {own.name, "integer", "bigint", '"null"'}
+        if not is_text and not holds_all:
+            raise Untraceable(usual)
+        template = own.as_text if is_text else f"to_json(_0::{own.name})"
+        for part, rows, column in zip(parts, bound, columns, strict=True):
+            if bool(column.usual) == is_text:
+                items = (f"#{at} as {quoted_name(name)}" for at, name in enumerate(rows.columns, 1))
+                outer = self._trees.query(f"select {', '.join(items)} from (select 1)")
+                outer["from_table"]["subquery"]["node"] = dict(part)
+                self._trees.wrap(outer["select_list"][index], template)
+                overwrite(part, outer)
+        return {} if is_text else usual
 
     def _select(self, node: Node, scope: Scope) -> list[Column]:
         available = self._table(node["from_table"], scope)
@@ -93,7 +152,10 @@ class Tracer:
         for modifier in node["modifiers"]:
             if "orders" in modifier:
                 orders = modifier["orders"]
-                orders[:] = [key for each in orders for key in self._keys(each, selected, scope)]
+                orders[:] = _by_position(orders, selected, self._trees)
+                keys = [key for each in orders for key in self._keys(each, selected, scope)]
+                # The spelling of equal numbers decides last.
+                orders[:] = [*keys, *(each for each in orders if each not in keys)]
             else:
                 for expression in expressions_in(modifier):
                     self._conversions.visit(expression, scope)
@@ -108,21 +170,28 @@ class Tracer:
     def _item(self, item: Node, scope: Scope) -> Column:
         written = deepcopy(item)
         usual = self._conversions.visit(item, scope)
-        if item != written and not item["alias"]:
+        if item != written and not item["alias"] and item["class"] != "COLUMN_REF":
             item["alias"] = self._trees.text_of(written)
         name = item["alias"] or item.get("column_names", [""])[-1]
         text = self._trees.text_of(written).lower() if usual else ""
-        return Column(name, usual, node=item, written=text)
+        return Column(name or text, usual, node=item, written=text)
 
     def _star(self, star: Node, available: list[Column], scope: Scope) -> list[Column]:
         table = star["relation_name"].lower()
         if not table:
             columns = [each for each in available if not each.is_hidden]
+            for key in (each for each in available if each.is_hidden and each.is_ambiguous):
+                without = self._trees.expression(f"* exclude ({_full_name(key)})")
+                star.setdefault("qualified_exclude_list", []).extend(
+                    without["qualified_exclude_list"]
+                )
         elif not (columns := [each for each in available if each.table == table]):  # A struct.
-            usual = scope.find([table]).items()
-            fields = [Column(at[0], {at[1:]: each}, table) for at, each in usual if at]
+            usual = scope.find([table])
+            fields = [Column(at[0], inside(usual, at[0]), table) for at in usual if at]
             columns = [UNKNOWN_COLUMNS, *fields]
         if star.get("expr"):  # COLUMNS chooses some of them, so their positions are unknown.
+            if star["alias"] or star["expr"]["class"] == "STAR":  # So are their names.
+                stop_tracing(columns)
             columns = [UNKNOWN_COLUMNS, *columns]
 
         excluded = [*star["exclude_list"], *star.get("qualified_exclude_list", ())]
@@ -136,8 +205,7 @@ class Tracer:
             if expression := replaced.get(column.name.lower()):
                 own = Column(own.name, self._conversions.visit(expression, scope), node=expression)
             elif column.usual and column.name:
-                parts = map(quoted_name, filter(None, (column.table, column.name)))
-                own = own._replace(node=self._trees.expression(".".join(parts)))
+                own = own._replace(node=self._trees.expression(_full_name(column)))
             found.append(own)
         return found
 
@@ -145,15 +213,13 @@ class Tracer:
         """Return the keys that replace one key of ORDER BY."""
         key = order["expression"]
         placed = list(takewhile(lambda column: column.name != UNKNOWN_COLUMNS.name, selected))
-        if key["class"] == "STAR" and not key.get("expr") and len(placed) == len(selected):
-            positions = (self._trees.expression(str(index + 1)) for index in range(len(placed)))
-            orders = (order | {"expression": position} for position in positions)
-            return [found for each in orders for found in self._keys(each, selected, scope)]
-
         column = None
         position = int(constant_of(key, "INTEGER") or key.get("index") or 0)
         if 0 < position <= len(placed):
             column = placed[position - 1]
+        elif position or key["class"] == "STAR":
+            stop_tracing(selected)
+            return [order]
         elif len(key.get("column_names", ())) == 1:
             column = named(selected, key["column_names"][0])
         if column is None:
@@ -161,9 +227,9 @@ class Tracer:
             column = next((each for each in selected if each.written == written), None)
         if column is None:
             column = Column("", self._conversions.visit(key, scope))
-        elif key["class"] != "COLUMN_REF":
+        elif key["class"] != "COLUMN_REF" and not position:
             self._conversions.visit(key, scope)
-        return [*self._conversions.sort_keys(order, column.node or key, column.usual), order]
+        return self._conversions.sort_keys(order, column.node or key, column.usual)
 
     def _table(self, node: Node, scope: Scope) -> list[Column]:
         kind = node["type"]
@@ -172,24 +238,30 @@ class Tracer:
         columns: Sequence[Column] = [] if kind == "EMPTY" else [UNKNOWN_COLUMNS]
         if kind == "BASE_TABLE":
             name = ".".join(filter(None, (node["schema_name"], node["table_name"])))
-            columns = scope.tables.get(name.lower(), columns)
+            columns = scope.tables.get(
+                name.lower().removeprefix("main.").removeprefix("temp."), columns
+            )
         elif kind == "SUBQUERY":
             columns = self.query(node["subquery"]["node"], scope)
         elif kind == "SHOW_REF" and node.get("query"):
             shown = self.query(node["query"], scope)
-            if node["show_type"] == "SUMMARY" and any(has_json(each.usual) for each in shown):
-                raise Untraceable
+            if node["show_type"] == "SUMMARY":
+                stop_tracing(shown)
         elif kind == "PIVOT":
-            columns = [UNKNOWN_COLUMNS, *self._table(node["source"], scope)]
-            for aggregate in node["aggregates"]:
-                self._conversions.visit(aggregate, scope.within(columns))
+            stop_tracing(self._table(node["source"], scope))
         elif kind == "TABLE_FUNCTION":
             call = node["function"]
             if usual := self._conversions.visit(call, scope):
                 columns = [Column(call["function_name"], usual)]
-            elif call["function_name"].lower() == "query_table":
-                names = (constant_of(each, "STRING") or "" for each in operands_of(call))
-                columns = scope.tables.get(next(names, "").lower(), columns)
+            elif function_of(call) in ("query", "query_table"):
+                names = [constant_of(each, "STRING") or "" for each in operands_of(call)]
+                if len(names) == 1 and names[0].lower() in scope.tables:
+                    columns = scope.tables[names[0].lower()]
+                else:
+                    stop_tracing(each for table in scope.tables.values() for each in table)
+        else:
+            for expression in expressions_in(node):
+                self._conversions.compute(expression, scope)
         alias = (node["alias"] or node.get("table_name", "")).lower()
         columns = renamed(columns, node.get("column_name_alias", ()))
         return [Column(column.name, column.usual, alias, node) for column in columns]
@@ -197,34 +269,68 @@ class Tracer:
     def _join(self, node: Node, scope: Scope) -> list[Column]:
         left = self._table(node["left"], scope)
         right = self._table(node["right"], scope.within(left))
-        if node["condition"]:
-            self._conversions.compute(node["condition"], scope.within([*left, *right]))
         shared = node["using_columns"]
         if node["ref_type"] == "NATURAL":
+            if has_unknown([*left, *right]):
+                stop_tracing([*left, *right])
             shared = [column.name for column in left if named(right, column.name)]
+        pairs = [[named(side, name) or Column(name) for side in (left, right)] for name in shared]
+        keys = [key for pair in pairs for key in pair]
+        if node["ref_type"] == "ASOF":
+            stop_tracing(keys)
+        if any(_kinds_of(one) != _kinds_of(other) for one, other in pairs) or not all(
+            has_json(key.usual) for key in keys if key.usual
+        ):
+            if node["join_type"] not in LEFT_JOINS:
+                stop_tracing(keys)
+            tests = [
+                f"{self._key(name, left, keys)} = {self._key(name, right, keys)}" for name in shared
+            ]
+            condition = self._trees.expression(" and ".join(tests))
+            node.update(condition=condition, using_columns=[], ref_type="REGULAR")
+        if node["condition"]:
+            self._conversions.compute(node["condition"], scope.within([*left, *right]))
         for name in shared:
-            self._match_key(name, left, right)
-            self._match_key(name, right, left)
             if key := named(right, name):
                 right[right.index(key)] = key._replace(is_hidden=True)
         return left if node["join_type"] in ("SEMI", "ANTI") else [*left, *right]
 
-    def _match_key(self, name: str, own: list[Column], others: list[Column]) -> None:
-        """If a key of USING is JSON in one table, make it JSON in the other one too."""
-        key = named(own, name)
-        other = named(others, name) or named(others, UNKNOWN_COLUMNS.name)
-        if not (key and other and other.node) or () not in key.usual:
-            return
-        if not has_json(key.usual) or has_json(other.usual):
-            return
-        column = quoted_name(name)
-        query = f"from (select * replace ({KEY_AS_JSON.format(column)} as {column}) from other)"
-        table = self._trees.query(query)["from_table"] | {"alias": other.table}
-        table["subquery"]["node"]["from_table"] = dict(other.node)
-        overwrite(other.node, table)
+    def _key(self, name: str, columns: list[Column], keys: list[Column]) -> str:
+        """Return the full name of one side's key, so that USING can be written as ON."""
+        if not named(columns, name) and len(columns) == 1 and has_unknown(columns):
+            columns.append(columns[0]._replace(name=name))
+        key = named(columns, name)
+        if key is None or key.node is None:
+            raise Untraceable(*(each.usual for each in keys))
         self._trees.edit_count += 1
-        if other.name != UNKNOWN_COLUMNS.name:
-            others[others.index(other)] = other._replace(usual=key.usual)
+        table = key.table
+        if not key.node["alias"] and (not table or has_unknown(columns)):
+            # DuckDB names a file without its suffixes.
+            table = PurePath(table).name.partition(".")[0] or f"raftlog_{self._trees.edit_count}"
+            key.node["alias"] = table
+        for index, each in enumerate(columns):
+            if each.node is key.node:
+                columns[index] = each._replace(
+                    table=table, is_ambiguous=each.is_ambiguous or each is key
+                )
+        return _full_name(key._replace(table=table))
+
+
+def _full_name(column: Column) -> str:
+    return ".".join(map(quoted_name, filter(None, (column.table, column.name))))
+
+
+def _by_position(orders: list[Node], selected: list[Column], trees: Trees) -> list[Node]:
+    """Write ORDER BY ALL with positions, if they are known."""
+    key = orders[0]["expression"]
+    if len(orders) > 1 or key["class"] != "STAR" or key.get("expr") or has_unknown(selected):
+        return orders
+    positions = (trees.expression(str(index + 1)) for index in range(len(selected)))
+    return [orders[0] | {"expression": position} for position in positions]
+
+
+def _kinds_of(column: Column) -> object:
+    return {place: (each[0].name, each[0].is_json) for place, each in column.usual.items()}
 
 
 def _means(name: str | Node, column: Column) -> bool:
@@ -233,12 +339,10 @@ def _means(name: str | Node, column: Column) -> bool:
     return own.lower() == column.name.lower() and table.lower() in ("", column.table)
 
 
-def _united(first: Usual, second: Usual) -> Usual:
-    """Return the usual types of a column in a UNION. An ordinary column may add any number."""
-    united = {}
-    for place in {*first, *second}:
-        sources = (*first.get(place, ()), *second.get(place, ()))
-        if (place not in first or place not in second) and sources[0].name != "boolean":
-            sources += (UsualType("double"),)
-        united[place] = sources
-    return united
+def _united(columns: Sequence[Column]) -> Usual:
+    """Return the usual types of a column in a UNION. Raises Untraceable if they differ."""
+    mixed = [column for column in columns if column.usual]
+    if any(_kinds_of(column) != _kinds_of(mixed[0]) for column in mixed):
+        stop_tracing(mixed)
+    places = mixed[0].usual if mixed else ()
+    return {at: tuple(each for column in mixed for each in column.usual[at]) for at in places}

@@ -34,7 +34,7 @@ from .columns import (
 )
 from .decoding import Decoder, Reasons
 from .formats.types import VALUE, item_width_max
-from .guessed import GuessedColumns
+from .guessed import LEFT_OUT, GuessedColumns
 from .late_values import ReadAgain
 from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
 from .split_keys import SplitKeys
@@ -121,8 +121,8 @@ class TopicTable:
         return schema
 
     def narrowed(self) -> TopicTable:
-        """Return a table that has the usual types in place of JSON. It replaces this one."""
-        if self.guessed is None:
+        """Return a table whose fields have the forms of their usual types. It replaces this one."""
+        if self.guessed is None or not self.usual_types:
             return self
         self.guessed.narrow()
         table = TopicTable(self._session, self.topic, keys=self._keys, values=self.guessed)
@@ -282,10 +282,9 @@ class Misfits:
 
     def __str__(self) -> str:
         records = "1 record does" if self.count == 1 else f"{self.count:,} records do"
-        return (
-            f"{self._topic}: {records} not fit the columns; see {self._columns}. "
-            f"The first is in {self._first}"
-        )
+        # Another query would not have this error.
+        hint = "" if LEFT_OUT in self._first else f"; see {self._columns}"
+        return f"{self._topic}: {records} not fit the columns{hint}. The first is in {self._first}"
 
 
 def progress_of(topic: Topic, completed: int, total: int) -> Progress:

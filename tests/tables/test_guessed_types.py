@@ -28,6 +28,15 @@ QUERIES = {
     "select sum(r) from (select room r from rooms)": [130],
 }
 MORE_QUERIES = {
+    "select room from rooms union all select 'total'": [*map(str, ROOMS), "total"],
+    "select format('{}', room) from rooms": list(map(str, ROOMS)),
+    "select room from rooms where room <> n": ROOMS,
+    "select room from rooms where room not in (select n from rooms) order by n": ROOMS,
+    "select room, list_sort(items) from rooms": ROOMS,
+    "select room ->> '$', room -> '$', count(*) over () from rooms": list(map(str, ROOMS)),
+    "from rooms left join (select 9 room) using (room) order by room": SORTED,
+    "select count(*) from versions a join versions b using (value)": [4],
+    "select split_part(value, '.', 2) from versions order by value": ["1", "10", "", ""],
     "select * from rooms order by 1": SORTED,
     "from rooms order by #1": SORTED,
     "select distinct room from rooms order by all": SORTED,
@@ -49,7 +58,7 @@ MORE_QUERIES = {
     "select room, sum(room) over (order by room range 5 preceding) from rooms order by n": ROOMS,
     "select rank() over (order by room) from rooms order by n": [3, 1, 4, 2],
     "select list(room order by room) from rooms": [SORTED],
-    "select string_agg(distinct room, ' ' order by room) from rooms where n > 1": ["12B 20"],
+    "select string_agg(room, ' ' order by room) from rooms where n > 1": ["20 12B"],
     "select percentile_cont(0.5) within group (order by room) from rooms": [20],
     "select room // 100 from rooms group by room // 100 order by room // 100": [0, 1, None],
     "select room from rooms group by room having room > 10 order by 1": [20, 101],
@@ -117,7 +126,24 @@ def test_only_arithmetic_warns_and_columns_keep_their_names() -> None:
     assert sql("from rooms order by room")[1] == ""
     printed, warning = run_here("sql", "select room, room + 1 from rooms where n = 2", "--json")
     assert json.loads(printed) == {"room": "12B", "(room + 1)": None}
-    assert "offset 2" in warning
+    assert "offset 2: the value has '12B' in room, which is null where" in warning
+    assert "_error" not in warning
+
+
+@pytest.mark.usefixtures("hotel")
+def test_an_export_warns_and_still_has_numbers(tmp_path: Path) -> None:
+    path = tmp_path / "a.parquet"
+    assert (
+        "--types room=long" in run_here("sql", "select room from rooms", "--output", str(path))[1]
+    )
+    assert sql(f"select a.room from '{path}' order by room") == (SORTED, "")
+    found, warning = sql(f"select max(room) + sum(room) from '{path}'")
+    assert (found, "room is null in 1 row" in warning) == ([231], True)
+
+
+def test_like_names_the_fix_for_text_after_the_sample(topic_with: TopicWith) -> None:
+    query = f"from {topic_with(*objects('x', 1, 2, '12B', 4, 5))} where x like '12%'"
+    assert "--types COLUMN=string" in run_here("sql", query, "--sample", "2", status=2)[1]
 
 
 @pytest.mark.usefixtures("hotel")
@@ -193,5 +219,8 @@ def test_latest_rows_keep_all_values(lake: Lake, topic_with: TopicWith) -> None:
     for query in ("sum(n)", "sum(columns('^n$'))"):
         found, warning = sql(f"select {query} from {topic}", "--latest-rows", topic)
         assert (found, "offset 2" in warning) == ([130], True)
-    lake.sink(topic, "--upsert")
+    assert "--types n=long" in lake.notes(topic, "--upsert")
+    refusal = lake.refusal(topic, "--upsert", "--types", "n=long")
+    assert "can't hold '12B'" in refusal
+    assert "Traceback" not in refusal
     assert lake.column() == list(map(str, ROOMS))

@@ -207,10 +207,8 @@ def test_one_odd_value_leaves_numbers_as_numbers(odd: str, topic_with: TopicWith
     topic = topic_with(*objects("x", 9, 100.5), f'{{"x": {odd}}}')
     found, warning = sql(f"select max(x) from {topic}")
     assert found == [Decimal("100.5")]
-    fix = re.search(r"offset 2: .*; --types (x=\w+) would hold it", warning)
-    assert fix is not None
-    assert ("then its numbers are compared as text" in warning) == (fix[1] == "x=string")
-    assert sql(f"select count(x) from {topic}", "--types", fix[1]) == ([3], "")
+    assert re.search("offset 2: the value has .* in x, which is null where the query", warning)
+    assert sql(f"select count(x) from {topic}") == ([3], "")
 
 
 def test_one_number_leaves_text_without_quotes(topic_with: TopicWith) -> None:

@@ -18,6 +18,7 @@ from ..client import TableClient
 from ..columns import ERROR
 from ..declared import Wanted
 from ..formats.types import JSON
+from ..guessed import left_out
 from ..scan import ROWS_MAX, Chunk, Scanner, Topic
 from ..table import Cut, TopicTable, within
 from ..usual_types import UsualType
@@ -32,7 +33,7 @@ from .change import (
     split_key_warning,
     unavailable_warning,
 )
-from .layout import ChangeLayout, Naming, declared_kinds
+from .layout import ChangeLayout, Naming, declared_kinds, is_of_kind
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 
 
@@ -128,14 +129,16 @@ class LatestRows(TopicTable):
             msgspec.structs.replace(each, row={name: each.row.pop(name, None) for name in mixed})
             for each in (changes if mixed else ())
         ]
+        kinds = {column.field: column.kind for column in layout.columns}
+        odd = [_odd_value(part.row, kinds) for part in parts]
         for part, reason in convert_rows(parts, layout):
             part.error = reason
         for change, reason in convert_rows(changes, layout):
             change.error = reason
         errors = pa.array([change.error for change in changes], pa.string())
-        for change, part in zip(changes, parts, strict=False):
+        for change, part, problem in zip(changes, parts, odd, strict=False):
             change.row |= part.row
-            change.error = change.error or part.error
+            change.error = change.error or problem or part.error
         rows = table_of(changes, layout)
         all_errors = pa.array([change.error for change in changes], pa.string())
         self._narrow_rows = rows.append_column(ERROR, all_errors)
@@ -153,9 +156,11 @@ class LatestRows(TopicTable):
         return self._narrow_rows.schema
 
     def narrowed(self) -> TopicTable:
-        self._rows = self._narrow_rows
+        for (name,), usual in self._usual_types.items():
+            if usual.form == "number":
+                index = self.schema.get_field_index(name)
+                self._rows = self._rows.set_column(index, name, self._narrow_rows[name])
         self.schema = self._rows.schema
-        self._usual_types = {}
         return self
 
     def _warn(self, changes: list[Change], events: Events) -> None:
@@ -175,6 +180,12 @@ class LatestRows(TopicTable):
             rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
         for batch in rows.to_batches(ROWS_MAX):
             yield Chunk(batch, {})
+
+
+def _odd_value(row: dict[str, object], kinds: dict[str, str]) -> str | None:
+    """Return the reason for the first value that SQL does not compute with."""
+    odd = (name for name, value in row.items() if not is_of_kind(value, kinds[name]))
+    return next((f"the row {left_out(name, row[name])}" for name in odd), None)
 
 
 def _json_column(changes: list[Change], field: str) -> pa.Array:

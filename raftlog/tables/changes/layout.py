@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -117,13 +117,18 @@ class ChangeLayout(NamedTuple):
             for field, _, kind, is_declared in self.columns[since:]
             if kind in (BIGINT, NUMBER, "boolean") and not is_declared
             if all(field in each.form.guessed for each in changes if field in each.form.kinds)
-            if not all(_is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
+            if not all(is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
         ]
 
-    def grown_for_all(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
+    def grown_for_all(
+        self, changes: Sequence[Change], naming: Naming, on_mixed: Callable[[Column], None]
+    ) -> ChangeLayout:
         """Like `grown`, but a new column is text if its first value's kind does not hold all."""
         layout = self.grown(changes, naming)
         mixed = layout.mixed_fields(changes, since=len(self.columns))
+        for column in layout.columns:
+            if column.field in mixed:
+                on_mixed(column)
         columns = (one._replace(kind=TEXT) if one.field in mixed else one for one in layout.columns)
         return layout._replace(columns=tuple(columns))
 
@@ -156,7 +161,7 @@ class ChangeLayout(NamedTuple):
         return [(old, new) for old, new in pairs if old.kind != new.kind]
 
 
-def _is_of_kind(value: Any, kind: str) -> bool:
+def is_of_kind(value: Any, kind: str) -> bool:
     """True for a value of a guessed kind, also in a string that has its usual spelling."""
     if value is None or type(value) is bytes:  # Text would not hold the bytes either.
         return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -66,6 +67,8 @@ def explained(
             reason += f" as text, and {option(declaration_of(place, pa.float64()))} as a number"
         elif is_number(current) and needed in (pa.string(), MIXED):
             reason += ", but then its numbers are compared as text"
+            if re.fullmatch(r"-?[0-9.]+,[0-9]+", str(problem.value)):
+                reason += "; `produce --csv --types` and SQL's replace() convert a decimal comma"
     misfit = Misfit(reason)
     misfit.place = place
     misfit.value = problem.value

@@ -22,11 +22,14 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
 
+from ..changes.arrow_rows import arrow_type
 from ..changes.change import PLAIN, TOMBSTONE, Change
-from ..changes.layout import ChangeLayout, Naming, declared_kinds
+from ..changes.layout import ChangeLayout, Column, Naming, declared_kinds
 from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
+from ..declared import as_option
+from ..formats.misfits import declaration_of
 from ..formats.types import VALUE
 from ..sampling import sample_of
 from ..scan import ROWS_MAX, Offsets, Scanner
@@ -35,6 +38,7 @@ from .bad_records import REASONS_MAX, bad_rows, reasons_of
 from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .missed_deletes import MissedDeletes
+from .reading import several_types
 from .repair import Repair
 from .replaced_records import RecordId, are_newest
 from .sink import Committed, Options, Repaired, Sink
@@ -133,7 +137,9 @@ class ChangeSink(Sink, ABC):
             raise self._stop_at(changes[0], problem)
         # A few values without fields among objects are bad records, and get no column.
         with_fields = [each for each in changes if each.form.kinds.keys() - {VALUE}]
-        layout = ChangeLayout(self._is_upsert).grown_for_all(with_fields or changes, self.NAMING)
+        layout = ChangeLayout(self._is_upsert).grown_for_all(
+            with_fields or changes, self.NAMING, self._warn_of_mixed
+        )
         self._warn_of_new_names(layout)
         if self._is_upsert:
             warn_of_deleted_start(self._topic, self._warn_once)
@@ -149,6 +155,11 @@ class ChangeSink(Sink, ABC):
             self._warn_of_new_names(self._changes_layout)
             self._adopt(self._changes_layout.declaring(self._declared, self.NAMING))
             self._is_declared = True
+
+    def _warn_of_mixed(self, column: Column) -> None:
+        if column.field not in self._declared:
+            fix = as_option(declaration_of((column.field,), arrow_type(column.kind)))
+            self._warn_once(several_types(self._store.place, column.field, "text", fix))
 
     def _warn_of_new_names(self, layout: ChangeLayout) -> None:
         for field in sorted(self._declared.keys() - {column.field for column in layout.columns}):
@@ -280,7 +291,7 @@ class ChangeSink(Sink, ABC):
     def _fitted(self, raw: pa.RecordBatch) -> list[Change]:
         """Return the changes of records, after the table has got the columns that they need."""
         changes = self._parser.parse(raw)
-        layout = self._changes_layout.grown_for_all(changes, self.NAMING)
+        layout = self._changes_layout.grown_for_all(changes, self.NAMING, self._warn_of_mixed)
         if self._is_upsert:
             horizon = horizon_after(layout.horizon, changes, self._topic, self._warn_once)
             layout = layout._replace(

@@ -13,7 +13,7 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.schemas.codec import Part, SchemaId
 from raftlog.records.schemas.conversion import PARTS, subject_of
-from raftlog.records.schemas.declared_types import parse_declaration, text_of_place
+from raftlog.records.schemas.declared_types import Place, parse_declaration
 from raftlog.records.schemas.registry import SchemaRegistry
 
 from ..client import NO_REGISTRY, TableClient
@@ -21,9 +21,9 @@ from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
 from ..declared import Declared, Wanted, as_option, option_for_keys
 from ..decoding import Decoder
 from ..formats.evolution import Renaming
-from ..formats.misfits import Misfit, declaration_of
+from ..formats.misfits import Misfit
 from ..formats.places import covers
-from ..formats.types import UNKNOWN
+from ..formats.types import UNKNOWN, Type
 from ..misspellings import misspellings
 from ..origin import Origin, binary_format
 from ..sampling import Survey
@@ -64,6 +64,8 @@ class LayoutReader:
         self._client = client
         self._topic = topic
         self._store = store
+        # The usual types of the fields that were found to need JSON.
+        self.usual_types: dict[Place, Type] = {}
         self._registry_url = registry_url
         self._registry: SchemaRegistry | None = None
         self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
@@ -128,12 +130,7 @@ class LayoutReader:
             Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
         )
         self.check_names(declared, values, warn)
-        for place, usual in surveys[1].usual_types(values.type).items():
-            warn(
-                f"{self._store.place}: {text_of_place(place)} has values of several types, so it "
-                f"is stored as JSON; a new table with {as_option(declaration_of(place, usual))} "
-                "would have that type, and the other records would be bad"
-            )
+        self.usual_types |= surveys[1].usual_types(values.type)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
@@ -149,6 +146,7 @@ class LayoutReader:
         values = whole_value_as_field(self.layout.values).grown(
             survey, joins_names=self._store.JOINS_NAMES
         )
+        self.usual_types |= survey.usual_types(values.type)
         return self.layout._replace(values=values)
 
     def rows_with_fields(self, rows: pa.Table) -> pa.Table:
@@ -213,6 +211,7 @@ class LayoutReader:
         old = self.layout
         keys = grown(old.keys, key_survey)
         values = grown(old.values, value_survey)
+        self.usual_types |= value_survey.usual_types(values.type)
         additive_keys = (
             with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
         )
@@ -279,6 +278,14 @@ class LayoutReader:
                 }
                 rows = with_errors(rows, reasons)
             return rows, _for_table(rows)
+
+
+def several_types(table: str, field: str, stored_as: str, fix: str) -> str:
+    """Return the warning for numbers or booleans that are stored with their other values."""
+    return (
+        f"{table}: {field} has values of several types, so it is stored as {stored_as}; "
+        f"a new table with {fix} would have that type, and the other records would be bad"
+    )
 
 
 def advice_for(layout: Layout, declaration: str) -> str:

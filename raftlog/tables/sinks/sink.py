@@ -434,6 +434,7 @@ class Sink:
                         scanner, {partition: self._offsets[partition] for partition in covered}
                     )
                 self._commit_if_full()
+        self._columns.note_caught_up()
         return True
 
     @property

@@ -200,7 +200,23 @@ class Store(ABC):
 
         `convert` may leave out rows, and change columns. Raises Overtaken.
         """
-        self._attempt(state, lambda state: self._rewrite(state, convert))
+        failures: list[Exception] = []
+
+        def converted(rows: pa.Table) -> pa.Table:
+            try:
+                return convert(rows)
+            except Exception as error:
+                failures.append(error)
+                raise
+
+        def write(state: State) -> None:
+            try:
+                self._rewrite(state, converted)
+            finally:
+                if failures:  # A library that calls `convert` keeps only the text of a traceback.
+                    raise failures.pop()
+
+        self._attempt(state, write)
 
     def _attempt(self, state: State, write: Callable[[State], None]) -> None:
         """Write, and retry after a conflict with another program. Raises Overtaken.
