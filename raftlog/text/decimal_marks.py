@@ -1,8 +1,8 @@
 """The numbers of a CSV file, with a decimal point or a decimal comma.
 
 A file has one decimal mark. Without an option, a number is accepted if it has only one meaning:
-`9,50`, `1.234,56`, `1,234.56`. `1,234` has two, and is refused. `1.234` has a decimal point. Between
-semicolons, another number such as `9.50` must show that.
+`9,50`, `1.234,56`, `1,234.56`. `1,234` has two, and is refused. `1.234` has a decimal point.
+Between semicolons, another number such as `9.50` must show that.
 """
 
 from __future__ import annotations
