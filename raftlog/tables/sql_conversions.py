@@ -28,7 +28,6 @@ from .sql_scopes import (
     below,
     inside,
     is_mixed,
-    named,
     of_struct,
     sources_of,
     stop_tracing,
@@ -107,7 +106,7 @@ class Conversions:
         kind = str(node.get("type"))
         if kind == "COLUMN_REF":
             names = node["column_names"]
-            if (column := named(scope.columns, names[0])) and column.is_ambiguous:
+            if column := scope.ambiguous(names[0]):
                 names.insert(0, column.table)
             return scope.find(names)
         if kind == "SUBQUERY":
@@ -311,6 +310,9 @@ class Conversions:
             self._to_keys([child, item], [outer, inner])
         elif inner:
             self._make_comparable(item, inner, child, like=child)
+            # A word that has become null would leave no row after NOT IN.
+            is_kept = "_0 is not null or items.item is null"
+            selected["where_clause"] = self._trees.expression(is_kept, item)
         else:
             scalar = self._trees.expression("(select 1)")
             scalar["subquery"]["node"] = query

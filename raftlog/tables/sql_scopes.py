@@ -34,6 +34,7 @@ class Column(NamedTuple):
     written: str = ""  # The text of that expression before any edit, in lower case.
     is_hidden: bool = False  # USING has merged it with a column of the left table.
     is_ambiguous: bool = False  # Its USING has become ON, so its name needs the table.
+    is_merged: bool = False  # After a RIGHT or FULL JOIN with USING, its name means both keys.
 
 
 UNKNOWN_COLUMNS: Final = Column("*")  # Any number of columns, such as those of a Parquet file.
@@ -67,6 +68,15 @@ class Scope(NamedTuple):
                     raise Untraceable(outer)
                 break
         return self.find(rest) if rest and first in ("main", "temp") else {}
+
+    def ambiguous(self, name: str) -> Column | None:
+        """Return the column that a name is sure to mean, if the name needs its table."""
+        for columns in self.levels:
+            if column := named(columns, name):
+                return column if column.is_ambiguous else None
+            if has_unknown(columns):
+                break
+        return None
 
     @property
     def columns(self) -> list[Column]:

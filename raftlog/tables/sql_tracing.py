@@ -181,6 +181,8 @@ class Tracer:
         if not table:
             columns = [each for each in available if not each.is_hidden]
             for key in (each for each in available if each.is_hidden and each.is_ambiguous):
+                if any(_means(name, key) for name in star["exclude_list"]):
+                    continue
                 without = self._trees.expression(f"* exclude ({_full_name(key)})")
                 star.setdefault("qualified_exclude_list", []).extend(
                     without["qualified_exclude_list"]
@@ -190,6 +192,7 @@ class Tracer:
             fields = [Column(at[0], inside(usual, at[0]), table) for at in usual if at]
             columns = [UNKNOWN_COLUMNS, *fields]
         if star.get("expr"):  # COLUMNS chooses some of them, so their positions are unknown.
+            stop_tracing(each for each in available if each.is_ambiguous)  # It would take both.
             if star["alias"] or star["expr"]["class"] == "STAR":  # So are their names.
                 stop_tracing(columns)
             columns = [UNKNOWN_COLUMNS, *columns]
@@ -293,6 +296,8 @@ class Tracer:
         for name in shared:
             if key := named(right, name):
                 right[right.index(key)] = key._replace(is_hidden=True)
+            if node["join_type"] not in LEFT_JOINS:
+                left = [one._replace(is_merged=True) if _means(name, one) else one for one in left]
         return left if node["join_type"] in ("SEMI", "ANTI") else [*left, *right]
 
     def _key(self, name: str, columns: list[Column], keys: list[Column]) -> str:
@@ -300,7 +305,7 @@ class Tracer:
         if not named(columns, name) and len(columns) == 1 and has_unknown(columns):
             columns.append(columns[0]._replace(name=name))
         key = named(columns, name)
-        if key is None or key.node is None:
+        if key is None or key.node is None or key.is_merged or key.is_hidden:
             raise Untraceable(*(each.usual for each in keys))
         self._trees.edit_count += 1
         table = key.table

@@ -78,6 +78,7 @@ def test_the_result_is_that_of_the_declared_types(query: str) -> None:
     [
         ("select id from {0} where x = y and x >= 0", [1, 2, 4]),
         ("select id from {0} where x > 0 and x in (select y from {0}) order by id", [1, 2, 5]),
+        ("select id from {0} where id * 5 not in (select x from {0}) order by id", [1, 3, 4, 5]),
         ("select avg(nullif(x, 0)) from {0}", [40]),
         ("select max(if(id < 3, x, 0)) from {0}", [100]),
         ("select x - lag(x, 1, 0) over (order by id) from {0} where id < 3", [10, 90]),
