@@ -140,6 +140,10 @@ ELSEWHERE = {
     "up": "runs until it is stopped: test_cli.py reads its events",
     "start": "is one node, whose output is its log",
     **dict.fromkeys(
+        ("groups retry-dead-letters", "groups dismiss-dead-letters"),
+        "need dead letters: test_dead_letter_retries.py",
+    ),
+    **dict.fromkeys(
         ("profile add", "profile use", "profile list", "profile remove"),
         "need no cluster: test_cli_profiles.py",
     ),
