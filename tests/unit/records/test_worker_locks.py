@@ -48,7 +48,7 @@ def test_an_acknowledgement_that_was_not_stored_is_sent_again_after_a_pause() ->
 
 
 def test_a_delayed_release_keeps_its_lock() -> None:
-    locks = holding(Job(None, 1, RELEASED, held_until_s=16))
+    locks = holding(Job(None, 1, RELEASED, delayed_until_s=16))
     sent = [exchange(locks, now_s) for now_s in (9, 10, 15, 16)]
     assert sent == [None, [(0, 1, RENEWED)], None, [(0, 1, RELEASED)]]
 
