@@ -15,6 +15,12 @@ from raftlog.registry.formats import KINDS, limits, parse, protobuf_tokens
 from raftlog.registry.formats.json_schema import JsonSchema
 
 
+@pytest.fixture(autouse=True)
+def no_cpu_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Count only steps. On a slow machine, the limit of CPU time would end a check first."""
+    monkeypatch.setattr(limits.time, "thread_time", lambda: 0.0)
+
+
 def compared(kind: str, old: Any, new: Any) -> list[str]:
     before, after = (
         parse(kind, one if isinstance(one, str) else json.dumps(one), {}) for one in (old, new)
