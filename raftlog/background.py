@@ -92,6 +92,10 @@ class OccasionalWork:
         self._task: asyncio.Task[None] | None = None
         self._closed = False
 
+    @property
+    def is_running(self) -> bool:
+        return self._task is not None
+
     def wake(self) -> None:
         """Start the work in the next turn of the event loop, unless it is running or closed."""
         if self._task is None and not self._closed:

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
-from clusters.local_cluster import LocalCluster, wait_until
+from clusters.local_cluster import LocalCluster, cpu_s, wait_until
 from confluent_kafka import Producer, ShareConsumer
 
 from benchmarks.client import BATCH_BYTES, RECORD_BYTES, SAMPLE_TIMEOUT_S, admin_of
@@ -24,7 +24,7 @@ from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, joined, t
 from benchmarks.measures import Measure
 from benchmarks.replication import SENT_AT
 from benchmarks.requests import Client
-from benchmarks.shared import shared_clusters
+from benchmarks.shared import pids_of, shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN
 from raftlog.admin.queries.configs import Resource, alter_configs, parse_changes
 from raftlog.client.brokers import Brokers
@@ -300,7 +300,11 @@ def one_shape(
         return BACKLOG
 
     def p99(cluster: LocalCluster) -> list[float]:
-        return statistics.quantiles(queues[cluster].paced(teams[cluster], PACED), n=100)[-1:]
+        (pid,) = pids_of(cluster)
+        before_s = cpu_s(pid)
+        times_ms = queues[cluster].paced(teams[cluster], PACED)
+        cost_us = 1e6 * (cpu_s(pid) - before_s) / PACED
+        return [statistics.quantiles(times_ms, n=100)[-1], cost_us]
 
     warm(clusters, load)
     rows = (
@@ -325,6 +329,7 @@ def one_shape(
                 clusters,
                 p99,
                 Measure(f"{what}, {PACE_PER_S} records/s: p99 until accepted", "ms"),
+                Measure("  CPU of the broker per record", "µs"),
             ),
         )
 

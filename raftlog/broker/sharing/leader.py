@@ -369,7 +369,10 @@ class SharePartitionLeader:
 
     def _data_arrived(self) -> None:
         self._data = None
-        self.wake()
+        # Backpressure: during a write, its end wakes the fetch. A busy broker then delivers several
+        # records together. Otherwise each would cost two requests until no member is idle.
+        if not self._writing.is_running:
+            self.wake()
 
     # --- Delivering ---
 

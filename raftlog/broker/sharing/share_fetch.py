@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, Isolation
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.broker.sharing.opened_batches import OpenedBatches
@@ -177,10 +177,12 @@ async def _take_from(
         fetched = await opened.read(partition, offset, count_max) if fetch.is_strict else None
         if fetched is None:
             wanted_bytes = min(partition.bytes_for(count_max), size_bytes_max)
+            is_checked_by_read = partition.config().isolation is Isolation.READ_COMMITTED
             fetched = await read_log(partition, replicas, offset, size_bytes_max=wanted_bytes)
             if not len(fetched.records):
                 return None
-            await _check(partition, in_memory(fetched.records), offset)
+            if not is_checked_by_read:
+                await _check(partition, in_memory(fetched.records), offset)
         # The leadership or the log may have changed during the read and the check.
         if not partition.is_current:
             raise partition.not_current()

@@ -105,6 +105,26 @@ def test_waiting_members_get_records_in_their_order(tmp_path: pathlib.Path) -> N
     with_world(tmp_path, test)
 
 
+def test_records_that_arrive_during_a_write_are_delivered_together(tmp_path):
+    async def test(world: World) -> None:
+        world.produce("a")
+        first = world.member("m")
+        await first.fetch()
+        world.states.gate.clear()
+        accepting = asyncio.create_task(first.acknowledge(0, 1))
+        waiting = asyncio.create_task(world.member("n").fetch(wait_ms=600_000))
+        (leader,) = world.groups.partitions()
+        await until(lambda: leader._waiting)
+        world.produce("b")
+        await until(lambda: leader._data is None)
+        world.produce("c")
+        world.states.gate.set()
+        assert await waiting == ["b", "c"]
+        assert await accepting is None
+
+    with_world(tmp_path, test)
+
+
 def test_released_records_and_those_of_ended_locks_wake_other_members(
     tmp_path: pathlib.Path,
 ) -> None:
