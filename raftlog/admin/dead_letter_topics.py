@@ -15,6 +15,7 @@ TOPIC_NAME: Final = "errors.deadletterqueue.topic.name"
 ENABLE: Final = "errors.deadletterqueue.group.enable"
 PREFIX: Final = "errors.deadletterqueue.topic.name.prefix"
 AUTO_CREATE: Final = "errors.deadletterqueue.auto.create.topics.enable"
+KEEP_LETTERS: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 SHARE_VERSION_MIN: Final = 2
 
 

@@ -58,6 +58,7 @@ from raftlog.ids import (
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
 from .checks.nodes import SILENT_MS_MAX
+from .checks.queues import WINDOW_CAP
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .clocks import clock_reports
@@ -349,7 +350,7 @@ def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
     """Return the settings of the answering brokers. Also sets `is_raftlog` and `machines`."""
-    names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, RAFTLOG_ONLY)
+    names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, RAFTLOG_ONLY, WINDOW_CAP)
     found = {
         node: settings_of(describe_configs(look.brokers, Resource(BROKER, str(node)), names))
         for node in look.brokers.node_ids()

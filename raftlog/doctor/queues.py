@@ -79,6 +79,7 @@ def _read_configs(brokers: Brokers, queue: Queue) -> None:
 
 def _count_letters(brokers: Brokers, queue: Queue, topic: str) -> None:
     letters = OpenLetters(brokers, queue.group, topic)
+    queue.deleted_letter_count = letters.deleted_count
     queue.letter_count, queue.is_count_complete = letters.count(timeout_s=COUNT_S)
     if not queue.letter_count and not queue.is_count_complete:
         raise ClientError(f"{topic} has too many letters of other groups to search it")

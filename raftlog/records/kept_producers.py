@@ -45,7 +45,7 @@ def layout_of(brokers: Brokers, topic: str) -> object:
 class _Kept:
     producer: Producer
     settings: object
-    layouts: dict[str, object] = field(default_factory=dict)  # Of the topics that it has used.
+    layouts: dict[str, object] = field(default_factory=dict)  # The layout of each used topic.
     used_s: float = 0.0
 
 
@@ -54,7 +54,7 @@ class KeptProducers:
 
     def __init__(self) -> None:
         self._idle: list[_Kept] = []  # The one that was used last is first.
-        self._turn_ends_s: list[float] = []  # Of the running calls, in ascending order.
+        self._turn_ends_s: list[float] = []  # When each running call's turn ends, earliest first.
         self._lock = threading.Condition()
         _all.add(self)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import threading
 import time
 import uuid
@@ -64,6 +65,12 @@ class Queue:
         return [
             each.text for each in self.admin.diagnose() if f"group {self.name}" in each.subjects
         ]
+
+    def apply_fix(self, word: str) -> None:
+        """Run the one command with this word that the doctor advises for the group."""
+        own = [each for each in self.admin.diagnose() if f"group {self.name}" in each.subjects]
+        (command,) = (fix.command for each in own for fix in each.fixes if word in fix.command)
+        self.run(*shlex.split(command)[1:])
 
     def write_letters(
         self, offsets: range, *, group: str = "", topic: str = "", copies: bool = True
@@ -133,6 +140,41 @@ def test_letters_are_reported_until_they_are_retried_or_dismissed(queue: Queue) 
     assert queue.findings() == []
     assert queue.admin.retry_dead_letters(name).count == 0
     assert len(list(queue.admin.consume(name))) == 2
+
+
+def test_deleted_letters_are_reported_only_if_they_were_open(queue: Queue) -> None:
+    name = queue.name
+    queue.admin.produce(name, ["job"])
+    queue.take(name, 1, "accept")
+    queue.write_letters(range(4))
+    queue.apply_fix("retention.ms=-1")
+    queue.run("topics", "delete-records", queue.letters, "--offset", "0=1", "--yes")
+    assert f"group {name} has lost up to 1 dead letter in dlq.{name}" in queue.findings()
+    assert queue.admin.dismiss_dead_letters(name) == 3
+    queue.run("topics", "delete-records", queue.letters, "--offset", "0=2", "--yes")
+    assert queue.findings() == []
+
+    queue.write_letters(range(4, 8, 2))
+    queue.run("topics", "delete-records", queue.letters, "--offset", "0=4", "--yes")
+    assert queue.findings() == [f"group {name} has lost up to 2 dead letters in dlq.{name}"]
+    queue.apply_fix("dismiss")
+    assert queue.findings() == []
+
+
+@pytest.mark.parametrize("servers", ["raftlog"], indirect=True)
+def test_a_full_window_is_reported_with_its_fix(queue: Queue) -> None:
+    name = queue.name
+    window = "share.partition.max.record.locks"
+    backoff = {"share.release.backoff.mode": "fixed", "share.release.backoff.ms": 60_000}
+    queue.admin.alter_configs("group", name, configs={window: 100, **backoff})
+    queue.admin.produce(name, ["bad"] * 100)
+    queue.take(name, 100, "release")
+    queue.admin.produce(name, ["good"])
+    finding = f"the waiting jobs of group {name} may hold up its new jobs"
+    eventually(lambda: finding in queue.findings())
+    queue.apply_fix(window)
+    assert queue.take(name, 1, "accept")[0].value == b"good"
+    assert finding not in queue.findings()
 
 
 def test_groups_and_topics_share_a_dead_letter_topic(queue: Queue) -> None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.protocol.health_report import QueueReport
 from raftlog.text.display import counted, duration_text, iso_time, printable
@@ -16,6 +17,9 @@ from ..findings import Finding, Fix, Level, listed
 
 UNATTENDED_MS_MAX: Final = 60_000  # Shorter than this, it may be a deployment.
 LOSS_SHOWN_MS: Final = 3_600_000  # Nothing undoes a loss, so only time ends its finding.
+WINDOW: Final = "share.partition.max.record.locks"
+WINDOW_CAP: Final = "group.share.max.partition.max.record.locks"
+FULL_RATIO: Final = 0.9  # Running jobs fill the rest of a window, and brokers do not report them.
 
 
 def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
@@ -52,8 +56,22 @@ def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
 
 
 def check_dead_letters(facts: Facts) -> Iterator[Finding]:
-    """Report dead letters that were neither retried nor dismissed."""
+    """Report dead letters that were neither retried nor dismissed, even after their deletion."""
+    group_counts = Counter(queue.configs.get(TOPIC_NAME) for queue in facts.queues or ())
     for queue in facts.queues or ():
+        topic = queue.configs.get(TOPIC_NAME, "")
+        # In a shared topic, the deleted letters may be those that another group has closed.
+        if queue.deleted_letter_count and group_counts[topic] == 1:
+            letters = counted(queue.deleted_letter_count, "dead letter")
+            yield _finding(
+                queue,
+                Level.WARNING,
+                f"group {queue.group} has lost up to {letters} in {topic}",
+                "Retention or delete-records deleted them before they were retried or dismissed. "
+                "The logs of its workers name the jobs.",
+                *_keep_letters(facts, topic),
+                Fix(_groups("dismiss-dead-letters", queue), "after a retry: accepts the loss"),
+            )
         if not queue.letter_count:
             continue
         least = "" if queue.is_count_complete else "at least "
@@ -61,12 +79,23 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
         yield _finding(
             queue,
             Level.PROBLEM,
-            f"group {queue.group} has {least}{letters} in {queue.configs[TOPIC_NAME]}",
+            f"group {queue.group} has {least}{letters} in {topic}",
             "It has given up these jobs: they were rejected, or failed too often. "
             "The logs of its workers say why.",
             Fix(_groups("retry-dead-letters", queue), "when the cause is fixed: runs them again"),
             Fix(_groups("dismiss-dead-letters", queue), "after a retry: gives up all that remain"),
+            *_keep_letters(facts, topic),
         )
+
+
+def _keep_letters(facts: Facts, topic: str) -> Iterator[Fix]:
+    """Yield a fix for each retention limit of a dead-letter topic."""
+    for name, unlimited in KEEP_LETTERS.items():
+        if (limit := int(facts.topic_setting(topic, name) or unlimited)) >= 0:
+            when = duration_text(limit / 1000) if name == "retention.ms" else counted(limit, "byte")
+            options = with_options([topic], "--config", f"{name}={unlimited}")
+            command = shell_command("raftlog", "topics", "alter", *options)
+            yield Fix(command, f"otherwise retention deletes open letters after {when}")
 
 
 def check_queues(facts: Facts) -> Iterator[Finding]:
@@ -93,8 +122,31 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
                 "The logs of its workers say why they have failed.",
                 Fix(_groups("describe", queue), "shows what is left"),
             )
+        yield from _full_window(facts, queue)
         yield from _deleted_jobs(facts, queue)
         yield from _short_retentions(facts, queue)
+
+
+def _full_window(facts: Facts, queue: Queue) -> Iterator[Finding]:
+    """A broker reports one sum for all its partitions, so the finding says "may"."""
+    window = int(queue.configs.get(WINDOW) or 0)
+    if not window or all(each.waiting < FULL_RATIO * window for each in _reports(facts, queue)):
+        return
+    fixes = [Fix("raftlog docs workers", "shows how to make more room, under Limits")]
+    brokers = (facts.broker_settings or {}).values()
+    caps = [int(each[WINDOW_CAP].value or 0) for each in brokers if WINDOW_CAP in each]
+    if caps and min(caps) > window:
+        names = [queue.group, f"{WINDOW}={min(caps)}"]
+        command = shell_command("raftlog", "configs", "set", "group", names=names)
+        fixes.insert(0, Fix(command, "if only some kinds of jobs fail: lets the others pass"))
+    yield _finding(
+        queue,
+        Level.WARNING,
+        f"the waiting jobs of group {queue.group} may hold up its new jobs",
+        f"A partition delivers no new job while {counted(window, 'job')} run or wait ({WINDOW}). "
+        "Fix the cause of the failures, or reject the jobs that can never succeed.",
+        *fixes,
+    )
 
 
 def _deleted_jobs(facts: Facts, queue: Queue) -> Iterator[Finding]:

@@ -12,7 +12,7 @@ class Retried:
     """The result of `retry_dead_letters`.
 
     `count` jobs were sent to the retry topics in `topics`. `lost` counts the letters that have no
-    copy of their job, and whose original was deleted. These are no longer open either.
+    copy of their job, and whose original was deleted. The retry closes these letters too.
     """
 
     count: int

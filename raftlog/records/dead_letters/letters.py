@@ -68,13 +68,19 @@ class OpenLetters:
         bounds = bounds_of(brokers, keys, is_committed=False)
         self._ends = {key.partition: end for key, (_, end) in bounds.items()}
         starts = {key.partition: start for key, (start, _) in bounds.items()}
-        self.position = Position(str(found.topic_id), starts)
+        self.position = Position(str(found.topic_id), dict.fromkeys(starts, 0))
 
         if self._windows():
             self._advance(self._stored_offsets())
         self._stored = dict(self.position.offsets)
         if self._windows():
             self._read_retry_topics()
+        # The letters that were deleted while open. In a shared topic, they may be another group's.
+        self.deleted_count = sum(
+            max(0, starts[partition] - offset)
+            for partition, offset in self.position.offsets.items()
+        )
+        self._advance(starts)
 
     def __iter__(self) -> Iterator[Consumed]:
         return filter(self._is_own, read_windows(self._brokers, self._windows()))

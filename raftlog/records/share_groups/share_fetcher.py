@@ -60,7 +60,7 @@ class ShareFetcher:
         self._refusal: Refused | None = None
         self._ready: deque[Delivery] = deque()
 
-        # True if the caller has been busy for so long that it should acknowledge what it has done.
+        # True if a slow caller should acknowledge its finished records before it takes more.
         self.is_acknowledgement_due = False
         self._held: Delivery | None = None
         self._progress_s = self._renewed_s = 0.0

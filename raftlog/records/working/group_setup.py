@@ -16,18 +16,22 @@ from typing import Final
 from raftlog.admin.configs import Config, ConfigAdmin
 from raftlog.admin.dead_letter_topics import (
     ENABLE,
+    KEEP_LETTERS,
     SHARE_VERSION_MIN,
     TOPIC_NAME,
     dead_letter_problem,
 )
 from raftlog.admin.queries.configs import RESOURCE_TYPES
 from raftlog.admin.queries.features import list_features
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.shares import share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
+from raftlog.ids import TopicPartition
 from raftlog.records.dead_letters.names import default_dead_letter_topic, retry_topic
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.text.shell import shell_command
@@ -43,7 +47,7 @@ LETTER_COPIES: Final = "errors.deadletterqueue.copy.record.enable"
 ATTEMPTS: Final = 10
 FIRST_WAIT_MS: Final = 8000
 WAIT_MS_MAX: Final = 60_000
-RENEWALS_FROM: Final = 2  # A version of ShareFetch.
+RENEWALS_FROM: Final = 2  # The first version of ShareFetch that can renew locks.
 UPGRADE: Final = "`raftlog cluster features upgrade` turns on what the brokers support"
 NO_LETTERS: Final = "a job that is given up leaves no dead letter, only a line in this log"
 
@@ -57,6 +61,7 @@ class Queue:
     retry_topics: Sequence[str]
     attempts_max: float = math.inf  # Infinite if it is not known.
     has_backoff: bool = False  # True if the group's settings decide when a job comes again.
+    letter_topic: str | None = None  # None if the group writes no dead letters.
 
     def delay_s(self, attempt: int) -> float:
         """Return how long the worker itself must delay the release of a failed job."""
@@ -64,7 +69,7 @@ class Queue:
 
 
 class GroupSetup(ConfigAdmin, TopicAdmin):
-    """The connections with which a worker prepares its group."""
+    """The connections with which a worker prepares and watches its group."""
 
     def session(self) -> Session:
         return self._brokers.live_session()
@@ -84,11 +89,36 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 ) from None
             raise
 
+    def count_done(self, queue: Queue) -> int:
+        """Return a number that grows when the group's jobs succeed. Raises ClientError.
+
+        It stays 0 without dead letters, because only they tell given-up jobs from successes.
+        """
+        if queue.letter_topic is None:
+            return 0
+        # In this order, jobs and letters that arrive meanwhile can only lower the result.
+        ends = self._log_ends([*queue.topics, *queue.retry_topics])
+        offsets = share_offsets(self._brokers, [queue.group], is_strict=True)[queue.group]
+        letter_ends = self._log_ends([queue.letter_topic])
+        finished = sum(
+            ends[key] - at.lag for key, at in offsets.items() if key in ends and at.lag is not None
+        )
+        return finished - sum(letter_ends.values()) if letter_ends else 0
+
+    def _log_ends(self, topics: list[str]) -> dict[TopicPartition, int]:
+        keys = [
+            TopicPartition(topic.name, each.partition_index)
+            for topic in self._brokers.metadata(topics).topics
+            for each in topic.partitions
+        ]
+        bounds = bounds_of(self._brokers, keys, is_committed=False)
+        return {key: end for key, (_, end) in bounds.items()}
+
     def _set_up(
         self, group: str, topics: Sequence[str], retry_topics: Sequence[str], level: int
     ) -> Queue:
         configs = self.describe_configs("group", group)
-        # All that the group has set, before this call or by it.
+        # The group's own settings. Each step adds those that it sets.
         own = {name: each.value for name, each in configs.items() if each.source == "group"}
         skips = "a new group skips the jobs from before its start"
         own |= self._set(group, configs, {START: "earliest"}, skips)
@@ -113,8 +143,16 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 problem := dead_letter_problem(self._brokers, letter_topic, group=group)
             ):
                 logger.warning("%s. So %s. Fix: %s", problem.reason, NO_LETTERS, problem.command)
+                letter_topic = None
         limit = own.get(LIMIT) or (configs[LIMIT].value if LIMIT in configs else None)
-        return Queue(group, topics, retry_topics, float(limit or math.inf), f"{BACKOFF}mode" in own)
+        return Queue(
+            group,
+            topics,
+            retry_topics,
+            attempts_max=float(limit or math.inf),
+            has_backoff=f"{BACKOFF}mode" in own,
+            letter_topic=letter_topic or None,
+        )
 
     def _share_level(self) -> int:
         levels = {feature.name: feature.level for feature in list_features(self._brokers)}
@@ -169,7 +207,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         (found,) = self._brokers.metadata([topic]).topics
         try:
             if found.error_code and self.create_topic(
-                topic, partitions=1, configs={ENABLE: True}, if_not_exists=True
+                topic, partitions=1, configs={ENABLE: True, **KEEP_LETTERS}, if_not_exists=True
             ):
                 logger.info("created the dead-letter topic %s", topic)
         except NotAuthorized as error:

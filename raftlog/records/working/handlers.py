@@ -45,11 +45,11 @@ class Handlers:
         self._time_limit_s = time_limit_s
         self._on_end = on_end
         self._waiting: deque[Job] = deque()  # Only a late answer brings more jobs than fit.
-        self._deadlines_s: dict[Job, float] = {}  # Of the started jobs, the earliest first.
+        self._deadlines_s: dict[Job, float] = {}  # When each started job reaches its time limit.
         self._starting: SimpleQueue[Job | None] = SimpleQueue()
         self._ended: deque[tuple[Job, BaseException | None]] = deque()
         self._thread_count = 0
-        self._call_count = 0  # It includes the calls over the time limit.
+        self._call_count = 0  # The calls that have not returned, even those over the time limit.
         self._loop = asyncio.new_event_loop()
         self._closing = asyncio.Event()
         threading.Thread(target=self._run_loop, name="raftlog-async-jobs", daemon=True).start()

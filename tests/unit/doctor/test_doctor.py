@@ -636,10 +636,16 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                     letter_count=9,
                     is_count_complete=False,
                 ),
-                Queue(group="done", now_ms=0, configs={TOPIC_NAME: "dlq.a"}),
+                Queue(
+                    group="done", now_ms=0, configs={TOPIC_NAME: "dlq.a"}, deleted_letter_count=2
+                ),
+                Queue(group="b", now_ms=0, configs={TOPIC_NAME: "dlq.b"}, deleted_letter_count=2),
             ]
         },
-        ["group a has at least 9 dead letters in dlq.a"],
+        [
+            "group a has at least 9 dead letters in dlq.a",
+            "group b has lost up to 2 dead letters in dlq.b",
+        ],
     ),
     "queues": (
         {
