@@ -45,7 +45,6 @@ from raftlog.local.files.node_files import (
 from raftlog.local.up.lost_nodes import GoneNodes, gone_nodes, replace_command
 from raftlog.local.up.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
-from raftlog.text.display import size_text
 from raftlog.text.properties import read_text
 from raftlog.text.shell import shell_command
 
@@ -543,7 +542,7 @@ def growth_of(
 
 
 def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]:
-    """Report partitions that belong to another user, have a damaged end, or are stray."""
+    """Report partitions that belong to another user, or have a damaged end."""
     status = place.stat()
     owner = status.st_uid
     group = status.st_gid
@@ -552,13 +551,8 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
     if owner == 0:
         with contextlib.suppress(OSError):
             owner = (place / META_PROPERTIES).stat().st_uid
-    stray = [each for each in files if each.is_stray]
     foreign = [each.name for each in files if each.owner != owner]
-    damaged = [
-        each
-        for each in files
-        if not each.is_stray and each.segments and is_damaged(each.segments[-1])
-    ]
+    damaged = [each for each in files if each.segments and is_damaged(each.segments[-1])]
     if foreign:
         text = (
             f"{some(foreign, 'partition')} in {place} {verb(len(foreign), 'belongs', 'belong')} "
@@ -584,15 +578,3 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
         )
         command = shell_command("raftlog", "log", "dump", names=[damaged[0].segments[-1].path])
         yield Damage(text, meaning, command, "shows where", str(place), is_problem=False)
-    if stray:
-        size = size_text(sum(each.size_bytes for each in stray))
-        text = (
-            f"{some([each.name for each in stray], 'partition')} in {place} with {size} no longer "
-            f"{verb(len(stray), 'belongs', 'belong')} to the node"
-        )
-        meaning = (
-            "The cluster does not use these files. They may be the only copy of a lost topic: "
-            "move them to another disk if you need the space."
-        )
-        command = shell_command("raftlog", "log", "dump", names=[stray[0].path])
-        yield Damage(text, meaning, command, "shows the records", str(place), is_problem=False)
