@@ -192,7 +192,8 @@ def groups(bench: Bench) -> None:
 
     reference = Confluent()
     reference.start(bench.cluster.bootstrap_servers)
-    with bench.member(topic, group, of=reference) as member:
+    joining = reference if bench.client.reads_newer_subscriptions else bench.client
+    with bench.member(topic, group, of=joining) as member:
         wait_for(lambda: member.assigned, "the member's partitions")
         missing = {group, idle} - set(bench.client.list_groups())
         if missing:

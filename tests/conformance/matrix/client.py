@@ -156,6 +156,7 @@ class Client:
     version = ""
     is_fetched = False  # True if `prepare` needs package registries.
     hashes_like_java = True  # True if keys go to the same partitions as with Java.
+    reads_newer_subscriptions = True  # False if it can't decode those of librdkafka's members.
     # The compression types that it can read.
     codecs: tuple[str, ...] = ("gzip", "snappy", "lz4", "zstd")
     bootstrap_servers = ""

@@ -7,7 +7,7 @@ from typing import Any
 
 from .bench import Bench
 from .client import Client, Member, Place, wait_for_members
-from .outcome import Failure, expect, wait_for
+from .outcome import Failure, NotOffered, expect, wait_for
 from .reference import PARTITIONS, some_records, spread_records, values
 
 EVERYTHING = set(range(PARTITIONS))
@@ -112,6 +112,8 @@ def with_librdkafka(bench: Bench) -> None:
     """One group with members of this client and of confluent-kafka."""
     from .confluent import Confluent
 
+    if not bench.client.reads_newer_subscriptions:
+        raise NotOffered
     other = Confluent()
     other.start(bench.cluster.bootstrap_servers)
     shares(bench, other=other, strategies=["range"])

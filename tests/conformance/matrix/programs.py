@@ -37,6 +37,7 @@ GO_MODULES: Final[Mapping[str, Mapping[str, str]]] = {
         "github.com/twmb/franz-go/pkg/kmsg": "v1.15.0",
     },
     "sarama": {"github.com/IBM/sarama": "v1.61.1"},
+    "kafkago": {"github.com/segmentio/kafka-go": "v0.4.51"},
 }
 
 
@@ -304,6 +305,7 @@ class GoProgram(Program):
         self._source = source
         self.version = next(iter(GO_MODULES[source].values()))
         self.hashes_like_java = source != "sarama"  # sarama uses FNV.
+        self.reads_newer_subscriptions = source != "kafkago"
 
     def prepare(self, directory: Path) -> None:
         if shutil.which("go") is None:
