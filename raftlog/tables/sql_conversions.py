@@ -188,7 +188,9 @@ class Conversions:
         self._other_uses(operands[1:], found[1:])
         field = constant_of(operands[-1], "STRING")
         if not is_mixed(found[0]):
-            return found[0] if is_slice else inside(found[0], field.lower() if field else ITEM)
+            if is_slice:
+                return found[0]
+            return inside(found[0], field.lower() if field else ITEM)
         if is_slice:
             self._to_text(operands[0], found[0])
         return {}

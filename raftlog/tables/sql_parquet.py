@@ -49,6 +49,6 @@ def _json_column(rows: Any, file: str, column: str) -> TextColumn:
         return TextColumn()
     ((count, integers, numbers),) = values.aggregate(counts).fetchall()
     warning = f"{file}: {column} is null in {counted(count - numbers, 'row')} without a number"
-    return TextColumn(
-        whole if integers == numbers else double, [warning] if count > numbers else []
-    )
+    usual = whole if integers == numbers else double
+    warnings = [warning] if count > numbers else []
+    return TextColumn(usual, warnings)

@@ -15,7 +15,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartiti
 
 Json: TypeAlias = dict[str, Any]
 
-BILLS: Final = "bills"  # Of the payment service. The other answers are in topics.
+BILLS: Final = "bills"  # The payment service's answers. The other answers are in topics.
 TOPICS: Final = ("invoices", "clicks", "invalid-orders", "dlq.billing")
 RECORDS_PER_READ_MAX: Final = 10_000
 

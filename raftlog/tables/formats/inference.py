@@ -49,7 +49,7 @@ class Guess:
         self._depth: int = 0 if outer is None else outer._depth + 1
         self._field_count = 0  # Only the root counts, for all objects in it.
         self._forms: Counter[type] = Counter()  # The number of values of each Python type.
-        self._votes: Counter[Any] = self._forms  # Those of them that decide the majority.
+        self._votes: Counter[Any] = self._forms  # The counts that decide the majority.
         self._fields: dict[str, Guess] = {}
         self._item: Guess | None = None
         # True if the values are nested too deeply or have too many names to get columns.

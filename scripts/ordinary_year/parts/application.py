@@ -13,7 +13,7 @@ from ..programs import BILLING, INVOICES, WEB
 from ..world import World
 
 WORKERS: Final = 2
-THREADS: Final = 8  # Of each worker.
+THREADS: Final = 8  # The number of threads in each worker.
 LOCK_S: Final = 30  # The default of share.record.lock.duration.ms.
 WINDOW: Final = 2000  # The default of share.partition.max.record.locks.
 ATTEMPTS: Final = 10  # What `raftlog.work` sets.
