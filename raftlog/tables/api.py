@@ -70,7 +70,8 @@ def read(
             unless that is a tombstone. This holds all keys in memory. With `"rows"`, the result is
             the table that the changes of `raftlog capture` or Debezium leave, with its own columns
             and types. This holds all rows in memory.
-        sample: The types of plain JSON are inferred from about this many records.
+        sample: About this many records decide the format, and the usual types of plain JSON. The
+            call then checks all other records and widens the types, unless all are declared.
         types: Declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a
             `pyarrow.Schema`, or what `--types` takes, such as `"order.avsc"` or
             `"subject:orders-value"`. A list combines these. A declared schema also decodes values
@@ -106,6 +107,7 @@ def read(
         from .declared import wanted_in_python
         from .frame_table import as_frame
         from .frames import marked_for_pandas
+        from .late_values import LateValues
         from .table import Cut, TopicTable, batches_of
 
         found = client.find(one_name(topic, "topic"), partitions)
@@ -119,7 +121,13 @@ def read(
                 events.warn(f"{found.name}: {usual.warning_for_copy(place, wanted.option)}")
         else:
             table = client.open(
-                found, events, registry=registry, sample=sample_size, within=offsets, wanted=wanted
+                found,
+                events,
+                registry=registry,
+                sample=sample_size,
+                within=offsets,
+                wanted=wanted,
+                late=LateValues(restarts_max=0),  # The schema of a reader can't change.
             )
             table = as_frame(table)
         warn_for_reader(client.session().properties, events.warn)

@@ -41,7 +41,7 @@ from . import SAMPLE_DEFAULT
 from .declared import Wanted, option_for_keys
 from .late_values import LateValues
 from .sampling import Survey, sample_of
-from .scan import Offsets, Scanner, Topic
+from .scan import Offsets, Scanner, Topic, count_of
 from .table import TopicTable
 
 if TYPE_CHECKING:
@@ -266,7 +266,8 @@ class TableClient(RecordAdmin):
         """Choose the columns of a topic.
 
         The sample comes from the offsets `within`, unless these are empty. With `late`, reading
-        the table raises ReadAgain at a value that needs another type.
+        the table raises ReadAgain at a value that needs another type. If `late` allows no restart,
+        all records are checked here instead.
         """
         hidden: list[HiddenRegistry] = []
 
@@ -291,9 +292,13 @@ class TableClient(RecordAdmin):
                 # Values come first, because they decide whether keys may look for a registry.
                 values.add(raw)
                 keys.add(raw)
-        values.end_sample()
-        for raw in late.records[topic.name] if late else ():
-            values.add(raw)
+            values.end_sample()
+            is_partial = values.record_count < count_of(sampled)
+            if late is not None and is_partial:
+                for raw in late.records[topic.name]:
+                    values.add(raw)
+                if not late.may_restart:
+                    values.cover(scanner, within or topic.offsets, is_for_sql=is_for_sql)
 
         if hidden:
             events.warn(
@@ -312,10 +317,13 @@ class TableClient(RecordAdmin):
         table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
         table.value_formats = values.formats
         table.guessed = of_values
+        if late is None or not late.may_restart or not is_partial:
+            return table
 
         def reconsider(raw: pa.RecordBatch) -> None:
-            if late is not None and values.learns_from(raw):
+            if values.learns_from(raw):
                 late.add(topic.name, raw)
 
+        table.is_guessing = of_values.may_change
         of_values.on_surprise = reconsider
         return table

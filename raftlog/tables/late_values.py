@@ -20,11 +20,15 @@ class ReadAgain(Exception):
 class LateValues:
     """The records that the next attempt adds to the sample of each topic."""
 
-    def __init__(self) -> None:
+    def __init__(self, restarts_max: int = RESTARTS_MAX) -> None:
         self.records: defaultdict[str, list[pa.RecordBatch]] = defaultdict(list)
-        self._restarts_left = RESTARTS_MAX
+        self._restarts_left = restarts_max
         self._is_void = False
         self._lock = Lock()  # DuckDB scans in its own threads.
+
+    @property
+    def may_restart(self) -> bool:
+        return self._restarts_left > 0
 
     def begin_attempt(self) -> None:
         self._is_void = False

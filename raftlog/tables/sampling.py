@@ -28,6 +28,7 @@ from .decoding import Decoder
 from .formats.connect_decimals import places_of_decimals
 from .formats.evolution import Renaming, evolved_type, renamings_between, with_plain_json
 from .formats.inference import Guess
+from .formats.json_values import surely_fit
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
 from .formats.places import covers, simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
@@ -41,11 +42,12 @@ from .formats.types import (
     common_type,
     finished,
     is_number,
+    item_width_max,
 )
 from .guessed import GuessedColumns
 from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
-from .scan import ROWS_MAX, Offsets, Scanner, count_of
+from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .sql_uses import name_in_query
 
 if TYPE_CHECKING:
@@ -58,6 +60,7 @@ BYTES_PER_RECORD: Final = 10_000  # A sample of larger records has fewer of them
 UNKNOWN_IDS_MAX: Final = 20
 # The number of records of each batch that are decoded to test a schema of another subject.
 PROBES_MAX: Final = 20
+PASSES_MAX: Final = 5  # The limit for reading all records to check their types.
 
 
 def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.RecordBatch]:
@@ -112,6 +115,7 @@ class Survey:
         self._json = Guess()
         self._times = Times()
         self._plain_numbers = Guess()  # The values that are only a number.
+        self.record_count = 0
         self._count = 0  # The keys or values in the sample that are not null.
         self._objects = 0  # Those that are plain JSON objects.
         self._numbers = 0  # Those that are plain JSON numbers.
@@ -189,6 +193,7 @@ class Survey:
             pc.is_in(pc.binary_slice(data, 0, 1), pa.array([b"\0", b"\1"])),
             pc.greater_equal(pc.binary_length(data), ID_BYTES),
         )
+        self.record_count += len(raw)
         self._count += len(data)
         self._framed += len(data) if is_named else is_framed.true_count
         self._is_text = self._is_text and _is_all_text(data)
@@ -371,6 +376,61 @@ class Survey:
     def end_sample(self) -> None:
         """Records that are added from now on were chosen for being odd, so they have no vote."""
         self._json.end_vote()
+
+    def cover(self, scanner: Scanner, offsets: Offsets, *, is_for_sql: bool = False) -> None:
+        """Widen the guessed types until they hold all values at these offsets.
+
+        Call it after `end_sample`. It reads nothing if no type is guessed. Raises ClientError.
+        """
+        kind = self._checked_type(is_for_sql=is_for_sql)
+        if self.whole() is not None or not self._guessed_places(kind):
+            return
+        # A new type may not hold an earlier value, as a double does not hold every long. So the
+        # last pass is one that changes nothing.
+        for _ in range(PASSES_MAX):
+            before = kind
+            unread = dict(offsets)
+            while (wider := self._next_type(scanner, unread, kind, is_for_sql)) is not None:
+                kind = wider
+            if kind == before:
+                return
+
+    def _checked_type(self, *, is_for_sql: bool) -> Type:
+        """Return a type that refuses each value which would change the guess."""
+        fields = self._declared.over(self.fields())
+        kind = pa.struct({each.name: finished(each.type, unknown=UNKNOWN) for each in fields})
+        if is_for_sql:
+            for place, usual in self.usual_types(kind).items():
+                kind = with_type_at(kind, place, usual)
+        return kind
+
+    def _next_type(
+        self, scanner: Scanner, unread: dict[int, range], kind: Type, is_for_sql: bool
+    ) -> Type | None:
+        """Advance `unread` until records change the type. Return that type, or None at the end."""
+        decoder = Decoder(self._origin, kind, is_whole=False, declared=self._declared.places)
+        rows_max, part_bytes = chunk_limits(kind.num_fields, item_width_max(kind))
+        with closing(scanner.chunks(unread, rows_max=rows_max, part_bytes=part_bytes)) as chunks:
+            for raw, covered in chunks:
+                for partition, each in covered.items():
+                    unread[partition] = range(each.stop, unread[partition].stop)
+                if surely_fit(raw["value"], kind):
+                    continue
+                _, reasons = decoder.decode(raw)
+                if not reasons:
+                    continue
+                self._add_objects(raw.take(sorted(reasons)))
+                if (wider := self._checked_type(is_for_sql=is_for_sql)) != kind:
+                    return wider
+        return None
+
+    def _add_objects(self, raw: pa.RecordBatch) -> None:
+        """Add only the JSON objects, so that the sample still decides the format of the topic."""
+        for schema_id, _, payloads in self._origin.groups(raw):
+            if schema_id is None:
+                self._json.add([each for each in _decoded(parsed, payloads) if type(each) is dict])
+            elif schema_id in self._schemas and kind_of(self._found[schema_id]) == "JsonSchema":
+                self._add_with_schema(schema_id, payloads)
 
     def learns_from(self, raw: pa.RecordBatch) -> bool:
         """Add records to the sample, and return True if they change a type."""

@@ -25,6 +25,10 @@ Offsets: TypeAlias = Mapping[int, range]  # By partition.
 
 ROWS_MAX: Final = 16_384  # The limit for one chunk.
 BYTES_MAX: Final = 8 * 2**20  # A chunk ends with the batch that exceeds this size.
+CELLS_MAX: Final = 2**21  # A batch of a table with very many columns has fewer rows.
+# The limit for the bytes of a batch times the fields of a list's item, because each byte may be an
+# item.
+BYTE_CELLS_MAX: Final = 2**25
 
 
 class Topic(NamedTuple):
@@ -53,6 +57,12 @@ class Chunk(NamedTuple):
 
 def count_of(offsets: Offsets) -> int:
     return sum(map(len, offsets.values()))
+
+
+def chunk_limits(column_count: int, item_width: int) -> tuple[int, int | None]:
+    """Return the `rows_max` and `part_bytes` that limit the memory of a decoded chunk."""
+    part_bytes = BYTE_CELLS_MAX // item_width if item_width > 1 else None
+    return min(ROWS_MAX, CELLS_MAX // column_count), part_bytes
 
 
 class Scanner:

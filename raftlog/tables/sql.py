@@ -76,6 +76,10 @@ NO_COLUMN: Final = re.compile(
     r"Binder Error: (Referenced column .* not found|.* does not have a column "
     r"named|Could not find key)"
 )
+NEEDS_TEXT: Final = re.compile(
+    r"(Binder Error: No function matches|Conversion Error: Could not convert string)"
+    r".*(BIGINT|INT64|DOUBLE|DECIMAL|BOOL)"
+)
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
 
 
@@ -154,7 +158,9 @@ def query(
         while True:
             try:
                 rows = stack.enter_context(
-                    _attempt(client, request, widened, Scans(client, warn, progress), check)
+                    _attempt(
+                        client, request, widened, Scans(client, warn, progress, request.late), check
+                    )
                 )
                 break
             except ReadAgain:
@@ -252,20 +258,19 @@ def _attempt(
                 while (batch := thread.compute(lambda: next(rows, None))) is not None:
                     yield batch.rename_columns(schema.names).cast(schema)
 
-        # A query can run again only while the caller has none of its rows. So if it may overflow,
+        # A query can run again only while the caller has none of its rows. So if a type may change,
         # compute rows ahead: all of them into a file, or the first ones into memory.
         batches = computed()
-        if spill and scans.operands.has_wide_decimals:
+        may_meet_odd_value = scans.is_guessing and not request.is_saved
+        if spill and (scans.operands.has_wide_decimals or may_meet_odd_value):
             with scans.own_errors():
                 batches = stack.enter_context(
                     spooled(schema, batches, Path(spill, "result.arrows"))
                 )
-        elif scans.operands:
+        elif scans.operands or may_meet_odd_value:
             holds_many = bool(spill) and scans.operands.may_widen
             batches = held(batches, size_bytes_max=HELD_BYTES_MAX if holds_many else 0)
         if not request.is_saved:
-            if scans.is_guessing:
-                batches = held(batches, size_bytes_max=HELD_BYTES_MAX if spill else 0)
             request.late.forbid_restarts()
         yield pa.RecordBatchReader.from_batches(schema, batches)
 
@@ -326,9 +331,8 @@ def _prepare(
                 is_for_sql=True,
                 late=request.late,
             )
-            if count_of(topic.offsets) > request.sample:
-                scans.is_sampled = True
-                scans.is_guessing |= table.guessed is not None and table.guessed.may_change
+            scans.is_sampled |= count_of(topic.offsets) > request.sample
+            scans.is_guessing |= table.is_guessing
         opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
 
     text = _converted(database, text, opened, views, tables.uses, may_bind=not _reads_pipe(request))
@@ -589,9 +593,14 @@ class Scans(Events):
     """
 
     def __init__(
-        self, client: TableClient, warn: Callable[[str], None], progress: OnProgress
+        self,
+        client: TableClient,
+        warn: Callable[[str], None],
+        progress: OnProgress,
+        late: LateValues,
     ) -> None:
         self._client = client
+        self._late = late
         self._warn = warn
         self._progress = progress
         self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
@@ -639,6 +648,11 @@ class Scans(Events):
             if OVERFLOW.search(reason):
                 self._misfits = []  # Their count is incomplete, and the next attempt has its own.
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
+            if self.is_guessing and self._late.may_restart and NEEDS_TEXT.match(reason):
+                # The sample may have missed the text. A last attempt checks all records first.
+                self._misfits = []
+                self._late.forbid_restarts()
+                raise ReadAgain from None
             if reason.startswith(OUT_OF_MEMORY):
                 raise OutOfMemory(reason) from None
             error_type = InvalidArgument if isinstance(error, WRONG_QUERY) else ClientError
@@ -665,11 +679,6 @@ class Scans(Events):
             return (
                 f"{reason}\nIf only few records have this field, the sample may have missed it: "
                 "raise --sample."
-            )
-        if self.is_guessing and reason.startswith("Binder Error: No function matches"):
-            return (
-                f"{reason.rstrip()}\nIf a column of numbers has text that the sample has missed, "
-                "raise --sample, or give --types COLUMN=string."
             )
         return reason
 

@@ -36,17 +36,13 @@ from .decoding import Decoder, Reasons
 from .formats.types import VALUE, item_width_max
 from .guessed import LEFT_OUT, GuessedColumns
 from .late_values import ReadAgain
-from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
+from .scan import Chunk, Offsets, Scanner, Topic, chunk_limits, count_of
 from .split_keys import SplitKeys
 from .usual_types import UsualType
 
 # From the year 1 to 9999. Python and many databases support no other years.
 TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)
 NO_TIME: Final = -1
-CELLS_MAX: Final = 2**21  # A batch of a table with very many columns has fewer rows.
-# The limit for the bytes of a batch times the fields of a list's item, because each byte may be an
-# item.
-BYTE_CELLS_MAX: Final = 2**25
 
 
 @dataclass(frozen=True)
@@ -68,6 +64,7 @@ class TopicTable:
 
     value_formats: Sequence[Any] = ()  # The parsed schemas of the values, if they are known.
     guessed: GuessedColumns | None = None  # The decoder of the values, if a sample has chosen it.
+    is_guessing = False  # True if reading may raise ReadAgain.
 
     def __init__(
         self,
@@ -99,9 +96,7 @@ class TopicTable:
         self.schema = pa.schema([*fields, *((name, own[name]) for name in OF_RECORD)])
 
         width = max(item_width_max(keys.type), item_width_max(values.type))
-        # These two limit the memory of a decoded chunk.
-        self.rows_max = min(ROWS_MAX, CELLS_MAX // len(self.schema))
-        self.part_bytes = BYTE_CELLS_MAX // width if width > 1 else None
+        self.rows_max, self.part_bytes = chunk_limits(len(self.schema), width)
 
     @property
     def usual_types(self) -> dict[Place, UsualType]:

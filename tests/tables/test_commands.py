@@ -139,7 +139,7 @@ def test_conditions_shorten_the_scan(
 def test_limit_shortens_the_scan(
     events: pa.Table, scanned: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tables, "ROWS_MAX", 2)
+    monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 2)
     monkeypatch.setattr(sql, "OFFLINE", sql.OFFLINE | {"threads": 2})
     assert len(rows_of("select * from events limit 3")) == 3
     assert sum(scanned) < COUNT / 2
@@ -228,7 +228,7 @@ def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(
 def test_a_query_can_be_left_while_it_runs(
     cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tables, "ROWS_MAX", 2)
+    monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 2)
     monkeypatch.setattr(sql, "RESULT_ROWS", 1)
     with (
         TableClient(cluster.bootstrap_servers, timeout_s=30) as client,

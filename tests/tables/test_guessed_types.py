@@ -12,6 +12,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.tables.formats.json_values import surely_fit
+from raftlog.tables.late_values import LateValues
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
 from tests.tables.test_read import read, write
@@ -141,9 +143,12 @@ def test_an_export_warns_and_still_has_numbers(tmp_path: Path) -> None:
     assert (found, "room is null in 1 row" in warning) == ([231], True)
 
 
-def test_like_names_the_fix_for_text_after_the_sample(topic_with: TopicWith) -> None:
-    query = f"from {topic_with(*objects('x', 1, 2, '12B', 4, 5))} where x like '12%'"
-    assert "--types COLUMN=string" in run_here("sql", query, "--sample", "2", status=2)[1]
+@pytest.mark.parametrize("condition", ["like '12%'", "= '12B'"])
+def test_a_query_finds_text_after_the_sample(condition: str, topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", 1, 2, "12B", 4, 5))
+    assert sql(f"from {topic} where x {condition}", "--sample", "2") == (["12B"], "")
+    query = f"from {topic_with(*objects('x', *range(5)))} where x {condition}"
+    run_here("sql", query, "--sample", "2", status=2 if "like" in condition else 1)
 
 
 @pytest.mark.usefixtures("hotel")
@@ -175,6 +180,57 @@ def test_a_value_after_the_sample_stays(odd: Any, topic_with: TopicWith) -> None
     topic = topic_with(*objects("x", 1, 2, odd, 4, 5))
     assert sql(f"from {topic}", "--sample", "2") == ([1, 2, odd, 4, 5], "")
     assert sql(f"select sum(x) from {topic}", "--sample", "2")[0] == [13.5 if odd == 1.5 else 12]
+
+
+def test_read_covers_values_after_the_sample(topic_with: TopicWith) -> None:
+    usual = {"room": 1, "door": {"a": 1}, "rare": None}
+    odd = {"new": True, "room": "12B", "door": "open", "rare": 7}
+    with pytest.warns(RuntimeWarning, match="types='room=long"):
+        table = read(topic_with(usual, usual, odd, usual, usual), sample=2)
+    assert table["_error"].null_count == 5
+    assert table.select(list(odd)).to_pylist()[2] == odd | {"room": '"12B"', "door": '"open"'}
+
+
+@pytest.mark.parametrize("odd", ["9007199254740993", "0.1234567890123456789", "1e-400", "true"])
+def test_the_quick_check_passes_only_exact_doubles(odd: str) -> None:
+    kind = pa.struct({"x": pa.list_(pa.float64())})
+    assert surely_fit(pa.array([b'{"x": [1, 2.5, null]}', None]), kind)
+    assert not surely_fit(pa.array([b'{"x": [1, %s]}' % odd.encode()]), kind)
+
+
+def test_a_wider_type_holds_the_earlier_values(topic_with: TopicWith) -> None:
+    values = [1, 2**53 + 1, 1.5, 4]
+    assert read(topic_with(*objects("x", *values)), sample=2)["x"].to_pylist() == values
+
+
+@pytest.mark.long
+def test_a_large_result_has_a_late_value(topic_with: TopicWith) -> None:
+    values = [*range(70_000), "12B", *range(6000)]
+    topic = topic_with(*objects("x", *values))
+    assert sql(f"select x, repeat('a', 500) from {topic}") == (values, "")
+
+
+@pytest.mark.long
+def test_the_last_attempt_checks_all_records(
+    topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.tables.sql.LateValues", lambda: LateValues(restarts_max=0))
+    topic = topic_with(*objects("x", 1, "12B", 1.5, 4))
+    assert sql(f"from {topic}", "--sample", "2") == ([1, "12B", 1.5, 4], "")
+    assert sql(f"select sum(x) from {topic}", "--sample", "2")[0] == [6.5]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [[], ["--upsert"]], ids=str)
+def test_a_new_table_covers_the_backlog(
+    options: list[str], lake: Lake, topic_with: TopicWith
+) -> None:
+    rows: list[dict[str, Any]] = [{"n": n, "title": "Up"} for n in range(40_000)]
+    rows[30_000] = {"n": "12B", "title": 1776}
+    topic = topic_with(*(Record(json.dumps(row), key=str(row["n"])) for row in rows))
+    assert "--types n=long" in lake.notes(topic, *options)
+    assert {each.strip('"') for each in lake.column()} == {str(row["n"]) for row in rows}
+    assert set(lake.column("title")) == {"Up", "1776"}
 
 
 @pytest.mark.long

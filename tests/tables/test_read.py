@@ -23,7 +23,6 @@ from flights_demo import flights
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record
 from raftlog.records.reading.reader import Events
-from raftlog.tables import table as tables
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import OF_RECORD
 from raftlog.tables.files import read_parquet
@@ -141,8 +140,8 @@ def test_what_does_not_fit_keeps_its_bytes_and_is_counted(topic_with: TopicWith)
         b'{"a": 1}{"a": 2}',
         b"",
         b'{"a": 1.5, "b": "stays"}',
-        b'{"a": "7"}',
-        b'{"a": 3, "new": 1}',
+        b'{"a": "7B"}',
+        b'{"a": 3, "\\u0000": 1}',
         b"[1]",
         b"[" * 100_000,
     ]
@@ -157,7 +156,7 @@ def test_what_does_not_fit_keeps_its_bytes_and_is_counted(topic_with: TopicWith)
     with pytest.warns(
         RuntimeWarning, match="9 records do not fit the columns.* offset 1: the value .* not JSON"
     ):
-        table = read(topic, sample=2)
+        table = read(topic, sample=2, types={"a": "long"})
     assert table["a"].to_pylist() == [0, None, None, None, None, 3, None, None, 4, 5, 0, 0, 0]
     assert table["b"][3].as_py() == "stays"
     assert table["_raw_value"].drop_null().to_pylist() == odd
@@ -264,7 +263,7 @@ def test_latest_has_the_last_value_of_each_key(topic_with: TopicWith) -> None:
 def test_chunks_have_committed_records_and_cover_all_offsets(
     topic_with: TopicWith, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tables, "ROWS_MAX", 3)
+    monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 3)
     topic = topic_with(partitions=2)
     producer = Producer(
         {

@@ -328,12 +328,8 @@ def test_a_crash_between_the_two_tables(
         raise OSError("the disk is full")
 
     with monkeypatch.context() as patch, before_commit(lake, crash):
-        patch.setattr(
-            sinks,
-            "sample_of",
-            lambda scanner, *_: (chunk.batch for chunk in scanner.chunks({0: range(2)})),
-        )
         # The record with x is bad only for this sink.
+        patch.setattr("raftlog.tables.formats.inference.FIELDS_MAX", 1)
         patch.setattr("raftlog.tables.sinks.layout.FIELDS_MAX", 1)
         assert lake.refusal(topic) == f"raftlog: {lake.path}: the disk is full\n"
     assert (lake.column(), lake.errors.column("_offset")) == ([], [2, 3])
@@ -445,7 +441,7 @@ def test_new_columns_make_chunks_smaller_at_once(
         ],
     )
     monkeypatch.setattr(
-        f"raftlog.tables.table.{'BYTE_CELLS_MAX' if is_in_list else 'CELLS_MAX'}",
+        f"raftlog.tables.scan.{'BYTE_CELLS_MAX' if is_in_list else 'CELLS_MAX'}",
         9000 if is_in_list else 1200,
     )
     sizes = []

@@ -311,7 +311,7 @@ def test_a_repair_in_several_commits_may_empty_the_bad_records(
     topic = topic_with(*numbered(1, 1.5, 2.5))
     lake.sink(topic, "--types", "n=long")
     monkeypatch.setattr(sinks, "BUFFER_BYTES", 1)
-    monkeypatch.setattr("raftlog.tables.table.ROWS_MAX", 1)
+    monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 1)
     assert [commit["rows"] for commit in lake.sink(topic, *REPAIR)] == [1, 1]
     assert (lake.column(), lake.errors.column("_offset"), lake.sink(topic, *REPAIR)) == (
         [1, 1.5, 2.5],

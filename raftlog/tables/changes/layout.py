@@ -121,11 +121,19 @@ class ChangeLayout(NamedTuple):
         ]
 
     def grown_for_all(
-        self, changes: Sequence[Change], naming: Naming, on_mixed: Callable[[Column], None]
+        self,
+        changes: Sequence[Change],
+        naming: Naming,
+        on_mixed: Callable[[Column], None],
+        *,
+        has_table: bool = True,
     ) -> ChangeLayout:
-        """Like `grown`, but a new column is text if its first value's kind does not hold all."""
+        """Like `grown`, but a new column is text if its first value's kind does not hold all.
+
+        Without a table, all columns are new.
+        """
         layout = self.grown(changes, naming)
-        mixed = layout.mixed_fields(changes, since=len(self.columns))
+        mixed = layout.mixed_fields(changes, since=len(self.columns) if has_table else 0)
         for column in layout.columns:
             if column.field in mixed:
                 on_mixed(column)
@@ -165,6 +173,8 @@ def is_of_kind(value: Any, kind: str) -> bool:
     """True for a value of a guessed kind, also in a string that has its usual spelling."""
     if value is None or type(value) is bytes:  # Text would not hold the bytes either.
         return True
+    if type(value) is int:
+        return kind != "boolean"
     text = text_of(value)
     if kind == "boolean":
         return text in ("true", "false")

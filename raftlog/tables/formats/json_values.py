@@ -5,19 +5,21 @@ No schema guarantees the type of a value, so each value is checked.
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
 from typing import Annotated, Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 from msgspec import Raw
 from pyarrow import types
 
-from .places import Places
+from .places import Places, simple_types
 from .shapes import Columns, Problems, Shape, list_shape, map_shape, struct_shape
 from .simple_values import INT64, instance_of, strict_parser
-from .types import UNKNOWN, Type, stored, struct_of
+from .types import JSON, MIXED, UNKNOWN, Type, stored, struct_of
 
 # This many rows fit into the processor's cache, and stay below the 700 new objects that start
 # Python's garbage collector.
@@ -27,6 +29,8 @@ CHECKED_BY_PARSER: Final = {
     pa.string(): str,
     pa.bool_(): bool,
 }
+# A double holds each number that has up to 15 digits and no exponent.
+LONG_NUMBER: Final = r"[:,\[]\s*-?([0-9.]{16}|[0-9.]+[eE])"
 
 
 def json_shape(kind: Type) -> Shape:
@@ -46,6 +50,35 @@ def json_shape(kind: Type) -> Shape:
         return list_shape(json_shape(kind.value_type), partial(instance_of, list, "list"))
     parse = strict_parser(kind)
     return Shape(UNKNOWN) if parse is None else Shape(kind, parse)
+
+
+def surely_fit(texts: pa.BinaryArray, kind: Type) -> bool:
+    """True if the parser alone can tell that all texts fit a type. That is faster than decoding."""
+    has_doubles = any(each == pa.float64() for _, each in simple_types(kind))
+    if has_doubles and pc.match_substring_regex(texts, LONG_NUMBER).true_count:
+        return False
+    try:
+        decode = msgspec.json.Decoder(_parser_type(kind)).decode
+        deque(map(decode, texts.drop_null().to_numpy(zero_copy_only=False)), maxlen=0)
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _parser_type(kind: Type) -> Any:
+    """Return the annotation for msgspec. It allows only null if msgspec can't check the type."""
+    if kind in (JSON, MIXED):
+        return Raw
+    found: Any
+    if types.is_struct(kind):
+        fields = [(f"f{index}", _parser_type(each.type), None) for index, each in enumerate(kind)]
+        names = {f"f{index}": each.name for index, each in enumerate(kind)}
+        found = msgspec.defstruct("Row", fields, rename=names, forbid_unknown_fields=True, gc=False)
+    elif types.is_list(kind):
+        found = list.__class_getitem__(_parser_type(kind.value_type))
+    else:
+        found = float if kind == pa.float64() else CHECKED_BY_PARSER.get(kind)
+    return None if found is None else found | None
 
 
 class FastObjects:

@@ -24,13 +24,15 @@ from raftlog.jobs.work import PossibleLoss
 
 from ..changes.arrow_rows import arrow_type
 from ..changes.change import PLAIN, TOMBSTONE, Change
+from ..changes.kinds import BIGINT, NUMBER
 from ..changes.layout import ChangeLayout, Column, Naming, declared_kinds
 from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..declared import as_option
+from ..formats.json_values import surely_fit
 from ..formats.misfits import declaration_of
-from ..formats.types import VALUE
+from ..formats.types import JSON, VALUE
 from ..sampling import sample_of
 from ..scan import ROWS_MAX, Offsets, Scanner
 from ..table import undecoded
@@ -49,12 +51,19 @@ FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later o
 # The memory of a buffered change, in addition to the bytes of its record.
 CHANGE_BYTES: Final = 400
 FIELD_BYTES: Final = 80
+# The guessed kinds that a later value can change.
+CHECKED_TYPES: Final = {BIGINT: pa.int64(), NUMBER: pa.float64(), "boolean": pa.bool_()}
 
 
 def size_as_changes(raw: pa.RecordBatch, field_count: int) -> int:
     """Estimate the bytes that these records need as changes. `field_count` is for all rows."""
     record_bytes: int = raw["value"].nbytes + raw["key"].nbytes
     return record_bytes + CHANGE_BYTES * len(raw) + FIELD_BYTES * field_count
+
+
+def _with_fields(changes: list[Change]) -> list[Change]:
+    """Leave out the values without fields. Among objects they are bad, and get no column."""
+    return [each for each in changes if each.form.kinds.keys() - {VALUE}]
 
 
 class ChangeSink(Sink, ABC):
@@ -135,11 +144,12 @@ class ChangeSink(Sink, ABC):
             return False
         if (problem := self._obstacle(changes[0])) is not None:
             raise self._stop_at(changes[0], problem)
-        # A few values without fields among objects are bad records, and get no column.
-        with_fields = [each for each in changes if each.form.kinds.keys() - {VALUE}]
+        with_fields = _with_fields(changes)
         layout = ChangeLayout(self._is_upsert).grown_for_all(
             with_fields or changes, self.NAMING, self._warn_of_mixed
         )
+        if any(each.form.guessed for each in with_fields):
+            layout = self._covering_topic(layout, scanner)
         self._warn_of_new_names(layout)
         if self._is_upsert:
             warn_of_deleted_start(self._topic, self._warn_once)
@@ -149,6 +159,19 @@ class ChangeSink(Sink, ABC):
         self._adopt(layout.declaring(self._declared, self.NAMING))
         self._is_declared = True
         return True
+
+    def _covering_topic(self, layout: ChangeLayout, scanner: Scanner) -> ChangeLayout:
+        """Return a first layout whose guessed types hold all values that the topic has."""
+        with closing(scanner.chunks(self._topic.offsets, bytes_max=self.CHUNK_BYTES_MAX)) as chunks:
+            for raw, _ in chunks:
+                fields = {each.field: CHECKED_TYPES.get(each.kind, JSON) for each in layout.columns}
+                if surely_fit(raw["value"], pa.struct(fields)):
+                    continue
+                changes = _with_fields(self._parser.parse(raw))
+                layout = layout.grown_for_all(
+                    changes, self.NAMING, self._warn_of_mixed, has_table=False
+                )
+        return layout
 
     def _declare(self) -> None:
         if not self._is_declared:

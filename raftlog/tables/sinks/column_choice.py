@@ -21,7 +21,7 @@ from ..columns import HEADERS
 from ..declared import Wanted, as_option
 from ..formats.misfits import declaration_of
 from ..formats.places import simple_types, type_at
-from ..formats.types import JSON, MIXED, VALUE, is_number
+from ..formats.types import JSON, MIXED, VALUE
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .layout import Layout
 from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types
@@ -71,17 +71,11 @@ class ColumnChoice:
         self._commit = commit
         self._warn = warn
         self._is_large = False
-        self._is_new = False  # True if this sink has created the table, and not yet caught up.
         self._has_warned_of_fields = False
 
     def create(self, layout: Layout) -> None:
         """Create the table with its first layout."""
-        self._is_new = True
         self._adopt(layout)
-
-    def note_caught_up(self) -> None:
-        """Readers may rely on the table from now on, so its numbers stay numbers."""
-        self._is_new = False
 
     def declare(self, wanted: Wanted) -> None:
         """Give an existing table the declared types."""
@@ -199,7 +193,7 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
-            wider = layout.with_fields(part, widened(fields, misfit, is_new=self._is_new))
+            wider = layout.with_fields(part, widened(fields, misfit))
             if wider != layout and self._is_young() and self._obstacle(wider) is None:
                 layout = wider
         self._adopt(layout)
@@ -242,9 +236,7 @@ class ColumnChoice:
         self._change(layout)
         for place, kind in simple_types(layout.values.type):
             old = type_at(before.values.type, place)
-            usual = (
-                old if is_number(old) or old == pa.bool_() else self._reader.usual_types.get(place)
-            )
+            usual = self._reader.usual_types.get(place)
             if kind == JSON != old and usual is not None and place not in layout.values.declared:
                 fix = as_option(declaration_of(place, usual))
                 self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))

@@ -16,6 +16,7 @@ from raftlog.records.schemas.conversion import PARTS, subject_of
 from raftlog.records.schemas.declared_types import Place, parse_declaration
 from raftlog.records.schemas.registry import SchemaRegistry
 
+from .. import SAMPLE_DEFAULT
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
 from ..declared import Declared, Wanted, as_option, option_for_keys
@@ -26,8 +27,8 @@ from ..formats.places import covers
 from ..formats.types import UNKNOWN, Type
 from ..misspellings import misspellings
 from ..origin import Origin, binary_format
-from ..sampling import Survey
-from ..scan import Topic
+from ..sampling import Survey, sample_of
+from ..scan import Offsets, Scanner, Topic, count_of
 from ..table import TopicTable
 from ..unpacking import unpack
 from .bad_records import with_errors
@@ -119,18 +120,22 @@ class LayoutReader:
         )
 
     def first_layout(
-        self, sample: Iterable[pa.RecordBatch], wanted: Wanted, warn: Callable[[str], None]
+        self, scanner: Scanner, offsets: Offsets, wanted: Wanted, warn: Callable[[str], None]
     ) -> Layout | None:
         """Return the layout of a new table, or None if there is no record to choose it by."""
         declared = wanted.resolve(self.find_registry)
-        surveys = self._surveys(Layout(), sample, declared)
+        surveys = self._surveys(Layout(), sample_of(scanner, offsets, SAMPLE_DEFAULT), declared)
         if surveys is None:
             return None
+        _, of_values = surveys
+        of_values.end_sample()
+        if of_values.record_count < count_of(offsets):
+            of_values.cover(scanner, offsets)
         keys, values = (
             Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
         )
         self.check_names(declared, values, warn)
-        self.usual_types |= surveys[1].usual_types(values.type)
+        self.usual_types |= of_values.usual_types(values.type)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:

@@ -40,11 +40,9 @@ from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
 
-from .. import SAMPLE_DEFAULT
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..declared import Wanted
-from ..sampling import sample_of
 from ..scan import BYTES_MAX, Offsets, Scanner, count_of
 from . import INTERVAL_S_DEFAULT
 from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
@@ -434,7 +432,6 @@ class Sink:
                         scanner, {partition: self._offsets[partition] for partition in covered}
                     )
                 self._commit_if_full()
-        self._columns.note_caught_up()
         return True
 
     @property
@@ -683,12 +680,13 @@ class Sink:
         return unread
 
     def _create(self, scanner: Scanner) -> bool:
-        """Create the table with the columns that a sample of the topic needs.
+        """Create the table with the columns that the records of the topic need.
 
         Return False if the topic has no record yet.
         """
-        sample = sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT)
-        layout = self._reader.first_layout(sample, self._options.types, self._events.warn)
+        layout = self._reader.first_layout(
+            scanner, self._topic.offsets, self._options.types, self._events.warn
+        )
         if layout is None:
             return False
         if self._options.repairs:

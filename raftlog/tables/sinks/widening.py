@@ -15,20 +15,12 @@ from ..formats.types import JSON, MIXED, UNKNOWN, Type, is_number
 from .layout import Fields, column_type
 
 
-def widened(fields: Fields, misfit: Misfit, *, is_new: bool) -> Fields:
-    """Return the fields with a wider type of the same kind for a misfit, if there is one.
-
-    In a table that `is_new`, guessed numbers and booleans become JSON, as in its first sample.
-    """
+def widened(fields: Fields, misfit: Misfit) -> Fields:
+    """Return the fields with a wider type of the same kind for a misfit, if there is one."""
     if covers(frozenset(fields.declared), misfit.place):
         return fields
     current = type_at(fields.type, misfit.place)
     wider = _wider_type(current, misfit)
-    if wider is None and is_new and not fields.has_schemas and not fields.is_whole:
-        if is_number(current) or current == pa.bool_():
-            wider = JSON
-        elif current == pa.string() and type(misfit.value) in (dict, list):
-            wider = MIXED
     if wider is None:
         return fields
     return fields._replace(type=with_type_at(fields.type, misfit.place, wider))
