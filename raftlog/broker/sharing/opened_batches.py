@@ -1,4 +1,4 @@
-"""Keeps the large batch that a share partition delivers in parts, so that it is read only once."""
+"""Keeps the batch that a share partition delivers in parts, so that it is read only once."""
 
 from __future__ import annotations
 
@@ -6,23 +6,24 @@ from typing import Final, NamedTuple
 
 from raftlog.broker.replication.partitions.reads import Fetched
 from raftlog.broker.sharing.leader import SharePartitionLeader
-from raftlog.core.sharing.opened_batch import OpenedBatch, is_worth_opening
+from raftlog.core.sharing.opened_batch import WHOLE_BYTES_MAX, OpenedBatch, is_worth_keeping
 from raftlog.environment import in_memory
 from raftlog.ids import Offset
-from raftlog.protocol.batches import parse_header
+from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.slices import in_slices
 
 BATCHES_MAX: Final = 32  # For the whole broker. Further share partitions send whole batches.
 
 
 class _Kept(NamedTuple):
-    batch: OpenedBatch
-    fetched: Fetched  # The read that it came from, without the records.
+    header: BatchHeader
+    opened: OpenedBatch | None  # None for a small batch, which is sent whole.
+    fetched: Fetched  # The read that it came from. Its records are the small batch, or empty.
     conditions: tuple[object, ...]
 
 
 class OpenedBatches:
-    """At most one opened batch for each share partition."""
+    """At most one kept batch for each share partition."""
 
     def __init__(self) -> None:
         self._kept: dict[SharePartitionLeader, _Kept] = {}
@@ -30,20 +31,25 @@ class OpenedBatches:
     async def read(
         self, partition: SharePartitionLeader, offset: Offset, count_max: int
     ) -> Fetched | None:
-        """Return up to `count_max` records from `offset` on, or None if the log must be read."""
+        """Return a batch with the records from `offset` on, or None if the log must be read."""
         kept = self._kept.get(partition)
-        if kept is None or offset not in kept.batch or not _is_useful(partition, kept):
+        if kept is None or not kept.header.base_offset <= offset < kept.header.end_offset:
             return None
-        records = await in_slices(kept.batch.cut(offset, count_max))
+        if not _is_useful(partition, kept):
+            return None
+        if kept.opened is None:
+            # A short answer would cost a further request, which is more than a read.
+            return kept.fetched if offset + count_max <= kept.header.end_offset else None
+        records = await in_slices(kept.opened.cut(offset, count_max))
         return None if records is None else kept.fetched._replace(records=records)
 
     def keep(
         self, partition: SharePartitionLeader, fetched: Fetched, offset: Offset, count_max: int
     ) -> bool:
-        """Open the first batch of a checked read if it is large. Return True if it was opened."""
+        """Keep the first batch of a checked read for later fetches. Return True if it is opened."""
         batches = in_memory(fetched.records)
         header = parse_header(batches)
-        if not is_worth_opening(header, offset=offset, count_max=count_max):
+        if not is_worth_keeping(header, offset=offset, count_max=count_max):
             return False
         aborting = (producer_id for producer_id, first in fetched.aborted if first <= offset)
         if header.producer_id in aborting:
@@ -53,11 +59,15 @@ class OpenedBatches:
         if former is None and len(self._kept) >= BATCHES_MAX:
             return False
         # A retry of an older record must not displace the batch with the next new records.
-        if former is not None and offset < former.batch.header.end_offset:
+        if former is not None and offset < former.header.end_offset:
             return False
-        empty = fetched._replace(records=b"")
-        self._kept[partition] = _Kept(OpenedBatch(batches), empty, _conditions(partition))
-        return True
+        is_large = header.size_bytes > WHOLE_BYTES_MAX
+        opened = OpenedBatch(batches) if is_large else None
+        records = b"" if is_large else bytes(batches[: header.size_bytes])
+        self._kept[partition] = _Kept(
+            header, opened, fetched._replace(records=records), _conditions(partition)
+        )
+        return is_large
 
 
 def _conditions(partition: SharePartitionLeader) -> tuple[object, ...]:
@@ -71,6 +81,6 @@ def _is_useful(partition: SharePartitionLeader, kept: _Kept) -> bool:
     return (
         partition.is_current
         and partition.records is not None
-        and partition.records.start < kept.batch.header.end_offset
+        and partition.records.start < kept.header.end_offset
         and kept.conditions == _conditions(partition)
     )

@@ -175,6 +175,7 @@ async def _take_from(
         log = partition.partition.log
         changes = log.segments.changes
         fetched = await opened.read(partition, offset, count_max) if fetch.is_strict else None
+        is_kept = fetched is not None
         if fetched is None:
             wanted_bytes = min(partition.bytes_for(count_max), size_bytes_max)
             is_checked_by_read = partition.config().isolation is Isolation.READ_COMMITTED
@@ -188,7 +189,7 @@ async def _take_from(
             raise partition.not_current()
         if partition.partition.log is not log or log.segments.changes != changes:
             continue  # The check proves nothing if segments have changed since the read began.
-        if fetch.is_strict and opened.keep(partition, fetched, offset, count_max):
+        if fetch.is_strict and not is_kept and opened.keep(partition, fetched, offset, count_max):
             continue  # The next round cuts the records from that batch.
         acquired = partition.acquire(
             fetched, fetch.member, offset=offset, count_max=count_max, is_strict=fetch.is_strict

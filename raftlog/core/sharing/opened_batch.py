@@ -28,11 +28,10 @@ CONTENT_BYTES_MAX: Final = 2 * 1024 * 1024  # Decompressing more would hold the 
 RECORDS_PER_STEP: Final = 500
 
 
-def is_worth_opening(header: BatchHeader, *, offset: Offset, count_max: int) -> bool:
-    """True if a large batch without gaps has more than `count_max` records from `offset` on."""
+def is_worth_keeping(header: BatchHeader, *, offset: Offset, count_max: int) -> bool:
+    """True if a batch without gaps has more than `count_max` records from `offset` on."""
     return (
-        header.size_bytes > WHOLE_BYTES_MAX
-        and header.record_count == header.last_offset_delta + 1
+        header.record_count == header.last_offset_delta + 1
         and header.base_offset <= offset < header.end_offset - count_max
     )
 
@@ -49,9 +48,6 @@ class OpenedBatch:
         with suppress(CorruptMessage, MessageTooLarge):  # Then `cut` finds no record.
             content = decompress_bounded(payload, codec, size_bytes_max=CONTENT_BYTES_MAX)
             self._content = bytes(content)
-
-    def __contains__(self, offset: Offset) -> bool:
-        return self.header.base_offset <= offset < self.header.end_offset
 
     def cut(self, offset: Offset, count_max: int) -> Generator[None, None, bytes | None]:
         """Return a batch with up to `count_max` records from `offset` on.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import pathlib
+from unittest.mock import patch
 
 import pytest
 from replica_harness import T0, batch
@@ -73,6 +74,21 @@ def test_a_large_batch_is_read_once_for_members_that_take_few_records(tmp_path):
         assert await member.fetch(count_max=1, is_strict=True) == [values[400]]
         await member.acknowledge(5, 6, RELEASE)
         assert values[5] in await member.fetch(count_max=1, is_strict=True)
+
+    with_world(tmp_path, test)
+
+
+def test_a_small_batch_is_read_again_only_to_fill_a_fetch(tmp_path):
+    async def test(world: World) -> None:
+        world.produce(*"abcde")
+        world.produce(*"fg")
+        member = world.member("m")
+        with patch.object(world.broker.manager, "read", wraps=world.broker.manager.read) as read:
+            assert await member.fetch(count_max=2, is_strict=True) == [*"abcde"]
+            assert await member.fetch(count_max=2, is_strict=True) == [*"abcde"]
+            assert read.call_count == 1
+            assert await member.fetch(count_max=2, is_strict=True) == [*"abcdefg"]
+        assert await member.acknowledge(0, 6) is None
 
     with_world(tmp_path, test)
 

@@ -101,13 +101,19 @@ _VERSION: Final = INT16.pack(0)
 
 def encode(record: StateRecord) -> tuple[bytes, bytes | None]:
     number = _UPDATE_KEY if isinstance(record.value, Update) else _SNAPSHOT_KEY
-    key = bytearray(INT16.pack(number))
-    _KEY.write(key, record.key)
+    key = _encode_key(number, record.key)
     if record.value is None:
-        return bytes(key), None
+        return key, None
     value = bytearray(_VERSION)
     _VALUES[number].write(value, record.value)
-    return bytes(key), bytes(value)
+    return key, bytes(value)
+
+
+@lru_cache(maxsize=256)  # Each acknowledgement writes the same key again.
+def _encode_key(number: int, partition: SharePartition) -> bytes:
+    key = bytearray(INT16.pack(number))
+    _KEY.write(key, partition)
+    return bytes(key)
 
 
 def decode(key: bytes, value: bytes | None) -> StateRecord | None:
