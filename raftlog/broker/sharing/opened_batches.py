@@ -12,7 +12,9 @@ from raftlog.ids import Offset
 from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.slices import in_slices
 
-BATCHES_MAX: Final = 32  # For the whole broker. Further share partitions send whole batches.
+# The broker keeps this many large batches, and as many small ones. Further share partitions read
+# and send whole batches.
+BATCHES_MAX: Final = 32
 
 
 class _Kept(NamedTuple):
@@ -56,12 +58,13 @@ class OpenedBatches:
             return False  # An aborted batch is skipped as a whole.
         self._kept = {each: kept for each, kept in self._kept.items() if _is_useful(each, kept)}
         former = self._kept.get(partition)
-        if former is None and len(self._kept) >= BATCHES_MAX:
+        is_large = header.size_bytes > WHOLE_BYTES_MAX
+        others = (kept for kept in self._kept.values() if kept is not former)
+        if sum((kept.opened is not None) == is_large for kept in others) >= BATCHES_MAX:
             return False
         # A retry of an older record must not displace the batch with the next new records.
         if former is not None and offset < former.header.end_offset:
             return False
-        is_large = header.size_bytes > WHOLE_BYTES_MAX
         opened = OpenedBatch(batches) if is_large else None
         records = b"" if is_large else bytes(batches[: header.size_bytes])
         self._kept[partition] = _Kept(

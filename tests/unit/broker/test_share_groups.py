@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import pathlib
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from replica_harness import T0, batch
@@ -91,6 +91,17 @@ def test_a_small_batch_is_read_again_only_to_fill_a_fetch(tmp_path):
         assert await member.acknowledge(0, 6) is None
 
     with_world(tmp_path, test)
+
+
+def test_small_batches_leave_room_for_large_ones(monkeypatch):
+    monkeypatch.setattr("raftlog.broker.sharing.opened_batches.BATCHES_MAX", 1)
+    opened = OpenedBatches()
+
+    def is_opened(value_bytes: int) -> bool:
+        records = encode_batch([Record(0, 0, None, bytes(value_bytes))] * 3)
+        return opened.keep(Mock(records=Mock(start=0)), Fetched(0, records=records), 0, 1)
+
+    assert [is_opened(size) for size in (1, 10_000, 10_000)] == [False, True, False]
 
 
 def test_an_aborted_batch_is_not_opened(tmp_path):
