@@ -9,6 +9,7 @@ import os
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import chain, islice
 from pathlib import Path
@@ -125,11 +126,12 @@ def read(
                 events,
                 registry=registry,
                 sample=sample_size,
-                within=offsets,
+                within=cut,
                 wanted=wanted,
                 late=LateValues(restarts_max=0),  # The schema of a reader can't change.
             )
             table = as_frame(table)
+            cut = replace(cut, offsets=client.retained(found, offsets, events.warn))
         warn_for_reader(client.session().properties, events.warn)
         stack.pop_all()  # From here on, the reader closes the client.
 

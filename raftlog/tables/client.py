@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.configs import Resource, describe_configs
@@ -42,7 +42,7 @@ from .declared import Wanted, option_for_keys
 from .late_values import LateValues
 from .sampling import Survey, sample_of
 from .scan import Offsets, Scanner, Topic, count_of
-from .table import TopicTable
+from .table import Cut, TopicTable
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -85,6 +85,27 @@ class TableClient(RecordAdmin):
             described[name].topic_id or NO_UUID,
             {key.partition: range(*bounds[key]) for key in chosen},
         )
+
+    def retained(
+        self, topic: Topic, offsets: Offsets, warn: Callable[[str], None] = lambda text: None
+    ) -> Offsets:
+        """Return the offsets without those that were deleted while the types were checked."""
+        try:
+            found = self.find(topic.name, list(offsets))
+        except ClientError:
+            return offsets  # The scan waits for the cluster, or reports the problem.
+        if found.id != topic.id:
+            return offsets
+        kept = {
+            partition: each[max(0, found.offsets[partition].start - each.start) :]
+            for partition, each in offsets.items()
+        }
+        if count_of(kept) < count_of(offsets):
+            warn(
+                f"{topic.name}: the oldest records were deleted while the types were checked, "
+                "probably by retention; beginning after them"
+            )
+        return kept
 
     def topic_configs(self, name: str) -> dict[str, str]:
         found = describe_configs(self._brokers, Resource("topic", name))
@@ -258,7 +279,7 @@ class TableClient(RecordAdmin):
         *,
         registry: str | None,
         sample: int = SAMPLE_DEFAULT,
-        within: Offsets | None = None,
+        within: Cut | None = None,
         wanted: Wanted | None = None,
         is_for_sql: bool = False,
         late: LateValues | None = None,
@@ -267,7 +288,7 @@ class TableClient(RecordAdmin):
 
         The sample comes from the offsets `within`, unless these are empty. With `late`, reading
         the table raises ReadAgain at a value that needs another type. If `late` allows no restart,
-        all records are checked here instead.
+        all records `within` are checked here instead.
         """
         hidden: list[HiddenRegistry] = []
 
@@ -286,7 +307,8 @@ class TableClient(RecordAdmin):
         values.declare(declared.of_values())
         with as_client_errors():
             scanner = Scanner(self.session(), topic, events)
-        sampled = within if within and any(within.values()) else topic.offsets
+        cut = within or Cut(topic.offsets)
+        sampled = cut.offsets if any(cut.offsets.values()) else topic.offsets
         with closing(scanner):
             for raw in sample_of(scanner, sampled, sample):
                 # Values come first, because they decide whether keys may look for a registry.
@@ -298,7 +320,7 @@ class TableClient(RecordAdmin):
                 for raw in late.records[topic.name]:
                     values.add(raw)
                 if not late.may_restart:
-                    values.cover(scanner, within or topic.offsets, is_for_sql=is_for_sql)
+                    values.cover(scanner, cut, partial(self.retained, topic), is_for_sql=is_for_sql)
 
         if hidden:
             events.warn(

@@ -49,6 +49,7 @@ from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .sql_uses import name_in_query
+from .table import Cut, within
 
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
@@ -377,8 +378,17 @@ class Survey:
         """Records that are added from now on were chosen for being odd, so they have no vote."""
         self._json.end_vote()
 
-    def cover(self, scanner: Scanner, offsets: Offsets, *, is_for_sql: bool = False) -> None:
-        """Widen the guessed types until they hold all values at these offsets.
+    def cover(
+        self,
+        scanner: Scanner,
+        cut: Cut,
+        retained: Callable[[Offsets], Offsets],
+        *,
+        is_for_sql: bool = False,
+    ) -> None:
+        """Widen the guessed types until they hold all values at the offsets and times of a cut.
+
+        Each pass reads only the offsets that are still `retained`.
 
         Call it after `end_sample`. It reads nothing if no type is guessed. Raises ClientError.
         """
@@ -389,8 +399,8 @@ class Survey:
         # last pass is one that changes nothing.
         for _ in range(PASSES_MAX):
             before = kind
-            unread = dict(offsets)
-            while (wider := self._next_type(scanner, unread, kind, is_for_sql)) is not None:
+            unread = dict(retained(cut.offsets))
+            while (wider := self._next_type(scanner, cut, unread, kind, is_for_sql)) is not None:
                 kind = wider
             if kind == before:
                 return
@@ -405,15 +415,16 @@ class Survey:
         return kind
 
     def _next_type(
-        self, scanner: Scanner, unread: dict[int, range], kind: Type, is_for_sql: bool
+        self, scanner: Scanner, cut: Cut, unread: dict[int, range], kind: Type, is_for_sql: bool
     ) -> Type | None:
         """Advance `unread` until records change the type. Return that type, or None at the end."""
         decoder = Decoder(self._origin, kind, is_whole=False, declared=self._declared.places)
         rows_max, part_bytes = chunk_limits(kind.num_fields, item_width_max(kind))
         with closing(scanner.chunks(unread, rows_max=rows_max, part_bytes=part_bytes)) as chunks:
-            for raw, covered in chunks:
+            for batch, covered in chunks:
                 for partition, each in covered.items():
                     unread[partition] = range(each.stop, unread[partition].stop)
+                raw = within(batch, cut)
                 if surely_fit(raw["value"], kind):
                     continue
                 _, reasons = decoder.decode(raw)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +14,10 @@ import pytest
 from raftlog import Admin, Record
 from raftlog.tables.formats.json_values import surely_fit
 from raftlog.tables.late_values import LateValues
+from raftlog.tables.scan import Scanner
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
-from tests.tables.test_read import read, write
+from tests.tables.test_read import NOON_MS, read, write
 from tests.tables.test_types import objects, sql
 
 TopicWith = Callable[..., str]
@@ -196,6 +197,43 @@ def test_the_quick_check_passes_only_exact_doubles(odd: str) -> None:
     kind = pa.struct({"x": pa.list_(pa.float64())})
     assert surely_fit(pa.array([b'{"x": [1, 2.5, null]}', None]), kind)
     assert not surely_fit(pa.array([b'{"x": [1, %s]}' % odd.encode()]), kind)
+
+
+def test_a_value_after_until_widens_no_type(topic_with: TopicWith) -> None:
+    values = enumerate([1, 2, "12B", 4, 5], NOON_MS)
+    topic = topic_with(*(Record(json.dumps({"x": x}), timestamp_ms=ms) for ms, x in values))
+    assert read(topic, sample=2, until=NOON_MS + 2)["x"].to_pylist() == [1, 2]
+
+
+@pytest.fixture
+def expiring(topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> str:
+    """A topic that loses its first record as soon as a scan has fetched all five in one chunk."""
+    topic = topic_with(*(Record(json.dumps({"n": n}), key=str(n)) for n in (1, 2, 2.5, 4, 5)))
+    chunks = Scanner.chunks
+
+    def deleting(*arguments: Any, **options: Any) -> Iterator[Any]:
+        for chunk in chunks(*arguments, **options):
+            if len(chunk.batch) == 5:
+                admin.delete_records(topic, before_offset=1)
+            yield chunk
+
+    monkeypatch.setattr(Scanner, "chunks", deleting)
+    monkeypatch.setattr("raftlog.tables.sinks.reading.SAMPLE_DEFAULT", 2)
+    monkeypatch.setattr("raftlog.tables.sinks.change_sink.FIRST_SAMPLE", 2)
+    return topic
+
+
+def test_read_survives_retention_during_the_check(expiring: str) -> None:
+    with pytest.warns(RuntimeWarning, match="oldest records were deleted"):
+        assert read(expiring, sample=2)["n"].to_pylist() == [2, 2.5, 4, 5]
+
+
+@pytest.mark.parametrize("options", [[], ["--upsert"]], ids=str)
+def test_a_new_sink_survives_retention_during_the_check(
+    options: list[str], lake: Lake, expiring: str
+) -> None:
+    assert "oldest records were deleted" in lake.notes(expiring, *options)
+    assert sorted(map(float, lake.column())) == [2, 2.5, 4, 5]
 
 
 def test_a_wider_type_holds_the_earlier_values(topic_with: TopicWith) -> None:

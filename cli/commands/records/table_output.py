@@ -139,15 +139,13 @@ def save_topic(
     status = session.status()
     with raising_on_hangup(), connect(TableClient, session) as client:
         found = client.find(topic, partitions)
-        offsets = client.offsets_since(found, found.offsets, since_ms)
+        cut = Cut(client.offsets_since(found, found.offsets, since_ms), since_ms, until_ms)
 
         def export(late: LateValues) -> None:
-            table = client.open(
-                found, Warnings(status), registry=registry, within=offsets, late=late
-            )
+            table = client.open(found, Warnings(status), registry=registry, within=cut, late=late)
             batches = batches_of(
                 table,
-                Cut(offsets, since_ms, until_ms),
+                cut,
                 Warnings(status),
                 lambda report: status.show(str(report)),
             )

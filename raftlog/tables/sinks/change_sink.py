@@ -150,6 +150,7 @@ class ChangeSink(Sink, ABC):
         )
         if any(each.form.guessed for each in with_fields):
             layout = self._covering_topic(layout, scanner)
+            self._skip_deleted_start()
         self._warn_of_new_names(layout)
         if self._is_upsert:
             warn_of_deleted_start(self._topic, self._warn_once)

@@ -29,7 +29,7 @@ from ..misspellings import misspellings
 from ..origin import Origin, binary_format
 from ..sampling import Survey, sample_of
 from ..scan import Offsets, Scanner, Topic, count_of
-from ..table import TopicTable
+from ..table import Cut, TopicTable
 from ..unpacking import unpack
 from .bad_records import with_errors
 from .late_fields import whole_value_as_field, with_fields
@@ -130,7 +130,9 @@ class LayoutReader:
         _, of_values = surveys
         of_values.end_sample()
         if of_values.record_count < count_of(offsets):
-            of_values.cover(scanner, offsets)
+            of_values.cover(
+                scanner, Cut(offsets), lambda each: self._client.retained(self._topic, each)
+            )
         keys, values = (
             Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
         )

@@ -694,10 +694,16 @@ class Sink:
                 f"{self._store.place} does not exist, so it has no bad records to repair; "
                 "creating a new table"
             )
+        self._skip_deleted_start()
         self._offsets = self._starts()
         self._columns.create(layout._replace(partition_by=self._options.partition_by))
         self._is_declared = True
         return True
+
+    def _skip_deleted_start(self) -> None:
+        """Let a new table begin where the topic begins after the check of its types."""
+        offsets = self._client.retained(self._topic, self._topic.offsets, self._events.warn)
+        self._topic = self._topic._replace(offsets=offsets)
 
     def _declare(self) -> None:
         if not self._is_declared:
