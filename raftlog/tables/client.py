@@ -320,7 +320,13 @@ class TableClient(RecordAdmin):
                 for raw in late.records[topic.name]:
                     values.add(raw)
                 if not late.may_restart:
-                    values.cover(scanner, cut, partial(self.retained, topic), is_for_sql=is_for_sql)
+                    values.cover(
+                        scanner,
+                        cut,
+                        partial(self.retained, topic),
+                        warn=events.warn,
+                        is_for_sql=is_for_sql,
+                    )
 
         if hidden:
             events.warn(

@@ -384,6 +384,7 @@ class Survey:
         cut: Cut,
         retained: Callable[[Offsets], Offsets],
         *,
+        warn: Callable[[str], None],
         is_for_sql: bool = False,
     ) -> None:
         """Widen the guessed types until they hold all values at the offsets and times of a cut.
@@ -395,6 +396,7 @@ class Survey:
         kind = self._checked_type(is_for_sql=is_for_sql)
         if self.whole() is not None or not self._guessed_places(kind):
             return
+        sampled = kind
         # A new type may not hold an earlier value, as a double does not hold every long. So the
         # last pass is one that changes nothing.
         for _ in range(PASSES_MAX):
@@ -403,7 +405,13 @@ class Survey:
             while (wider := self._next_type(scanner, cut, unread, kind, is_for_sql)) is not None:
                 kind = wider
             if kind == before:
-                return
+                break
+        for place, _ in simple_types(kind):
+            if pa.types.is_nested(type_at(sampled, place)):
+                warn(
+                    f"{text_of_place(place)} is JSON, because some values after the sample have "
+                    "another shape; declare its type to keep the usual shape"
+                )
 
     def _checked_type(self, *, is_for_sql: bool) -> Type:
         """Return a type that refuses each value which would change the guess."""

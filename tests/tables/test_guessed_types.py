@@ -199,6 +199,13 @@ def test_the_quick_check_passes_only_exact_doubles(odd: str) -> None:
     assert not surely_fit(pa.array([b'{"x": [1, %s]}' % odd.encode()]), kind)
 
 
+def test_a_late_list_among_objects_is_kept_with_a_warning(topic_with: TopicWith) -> None:
+    values = [{"n": 1}, {"n": 2}, [], {"n": 4}, {"n": 5}]
+    topic = topic_with(*(Record(json.dumps({"x": x})) for x in values))
+    with pytest.warns(RuntimeWarning, match="x is JSON"):
+        assert [json.loads(x) for x in read(topic, sample=2)["x"].to_pylist()] == values
+
+
 def test_a_value_after_until_widens_no_type(topic_with: TopicWith) -> None:
     values = enumerate([1, 2, "12B", 4, 5], NOON_MS)
     topic = topic_with(*(Record(json.dumps({"x": x}), timestamp_ms=ms) for ms, x in values))
