@@ -19,8 +19,7 @@ from confluent_kafka import Producer
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Reject
 from raftlog.codes import ApiKey
-from raftlog.records.working import pacing, worker
-from raftlog.records.working.group_setup import GroupSetup
+from raftlog.records.working import worker
 from raftlog.testing import Cluster
 from tests.admin.test_access import SETTINGS as SECURE
 from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
@@ -83,55 +82,6 @@ def test_without_set_up_earlier_jobs_are_done_or_dead_letters(
     assert name in cluster.snapshot(name).content.topics
     kept = admin.describe_configs("topic", f"dlq.{name}")
     assert kept["retention.ms"].value == kept["retention.bytes"].value == "-1"
-
-
-def test_only_successes_count_as_done(cluster, servers, admin, name) -> None:
-    with GroupSetup(servers, timeout_s=30) as setup:
-        queue = setup.prepare(name, [name])
-        for how in ("accept", "reject", "release"):
-            admin.produce(name, ["a", "b"])
-            list(admin.consume(name, share_group=name, count=2, acknowledge=how, follow=True))
-        admin.produce(name, ["new"])
-        eventually(lambda: cluster.lag(name) == 3)
-        eventually(lambda: setup.count_done(queue) == 2)
-
-
-@pytest.mark.long
-def test_a_broken_worker_leaves_the_jobs_to_a_healthy_one(
-    cluster, servers, admin, name, caplog, monkeypatch
-) -> None:
-    monkeypatch.setattr(pacing, "CHECK_S", 0.1)
-    monkeypatch.setattr(pacing, "PAUSE_S", 1.0)
-    admin.alter_configs("group", name, configs=QUICK_RETRIES | {"share.release.backoff.ms": 400})
-    is_fixed = threading.Event()
-    together = threading.Barrier(8, timeout=WAIT_S)
-
-    def broken(job: Any) -> None:
-        if not is_fixed.is_set():
-            raise ImportError
-        if job.value == b"together":
-            together.wait()
-
-    with working(servers, name, broken, threads=8):
-        with working(servers, name, lambda job: time.sleep(0.2)):
-            eventually(lambda: len(admin.describe_group(name).members) == 2, ignoring=ClientError)
-            admin.produce(name, map(str, range(40)))
-            cluster.wait_until_consumed(name, timeout=WAIT_S)
-        assert not cluster.records(f"dlq.{name}")
-        assert "this worker slows down" in caplog.text
-        is_fixed.set()
-        admin.produce(name, ["first", *["together"] * 8])
-        cluster.wait_until_consumed(name, timeout=WAIT_S)
-    assert not together.broken
-
-
-@pytest.mark.long
-def test_bad_jobs_slow_down_no_worker(cluster, servers, admin, name, caplog) -> None:
-    admin.alter_configs("group", name, configs=QUICK_RETRIES | {"share.release.backoff.ms": 400})
-    admin.produce(name, ["bad"] * 40)
-    with working(servers, name, int, threads=8), working(servers, name, int, threads=8):
-        cluster.records(f"dlq.{name}", count=40, timeout=WAIT_S)
-    assert "slows down" not in caplog.text
 
 
 def test_the_job_of_an_aborted_transaction_does_not_run(servers: str, name: str) -> None:

@@ -7,7 +7,6 @@ group_setup.py  gives the group the settings and the dead-letter topic that it l
 worker.py       the loop: fetches as many jobs as there are free threads, and reports their ends
 fetched_jobs.py turns the answer to a fetch into jobs
 locks.py        tracks the locks that the worker holds, and what to tell the brokers about them
-pacing.py       slows down a worker whose jobs all fail while other workers succeed
 handlers.py     calls the user's function in threads
 """
 

@@ -8,7 +8,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from raftlog.admin.arguments import Names, names_of, one_name, whole_number
@@ -94,22 +93,14 @@ def work(
                 with setup:
                     queue = setup.prepare(group, topics)
                     session = setup.session()
-                worker = Worker(
-                    session,
-                    queue,
-                    handler,
-                    threads=threads,
-                    time_limit_s=limit_s,
-                    count_done=partial(setup.count_done, queue),
-                )
+                worker = Worker(session, queue, handler, threads=threads, time_limit_s=limit_s)
             except ClientError as error:
                 if not is_retriable(error, PASSING_CODES):
                     raise
                 logger.warning("waiting for the cluster: %s", error)
                 time.sleep(SEARCH_PAUSE_S_MAX)
             else:
-                with setup:
-                    worker.run(should_stop)
+                worker.run(should_stop)
         signals.count = 0  # The signal is handled, and must not become a KeyboardInterrupt.
 
 

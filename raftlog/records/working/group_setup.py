@@ -23,15 +23,12 @@ from raftlog.admin.dead_letter_topics import (
 )
 from raftlog.admin.queries.configs import RESOURCE_TYPES
 from raftlog.admin.queries.features import list_features
-from raftlog.admin.queries.offsets import bounds_of
-from raftlog.admin.queries.shares import share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import TopicPartition
 from raftlog.records.dead_letters.names import default_dead_letter_topic, retry_topic
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.text.shell import shell_command
@@ -47,7 +44,7 @@ LETTER_COPIES: Final = "errors.deadletterqueue.copy.record.enable"
 ATTEMPTS: Final = 10
 FIRST_WAIT_MS: Final = 8000
 WAIT_MS_MAX: Final = 60_000
-RENEWALS_FROM: Final = 2  # The first version of ShareFetch that can renew locks.
+RENEWALS_FROM: Final = 2  # A version of ShareFetch.
 UPGRADE: Final = "`raftlog cluster features upgrade` turns on what the brokers support"
 NO_LETTERS: Final = "a job that is given up leaves no dead letter, only a line in this log"
 
@@ -61,7 +58,6 @@ class Queue:
     retry_topics: Sequence[str]
     attempts_max: float = math.inf  # Infinite if it is not known.
     has_backoff: bool = False  # True if the group's settings decide when a job comes again.
-    letter_topic: str | None = None  # None if the group writes no dead letters.
 
     def delay_s(self, attempt: int) -> float:
         """Return how long the worker itself must delay the release of a failed job."""
@@ -69,7 +65,7 @@ class Queue:
 
 
 class GroupSetup(ConfigAdmin, TopicAdmin):
-    """The connections with which a worker prepares and watches its group."""
+    """The connections with which a worker prepares its group."""
 
     def session(self) -> Session:
         return self._brokers.live_session()
@@ -88,31 +84,6 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                     f"this user may not set up group {group}, so jobs could be skipped. {allow}",
                 ) from None
             raise
-
-    def count_done(self, queue: Queue) -> int:
-        """Return a number that grows when the group's jobs succeed. Raises ClientError.
-
-        It stays 0 without dead letters, because only they tell given-up jobs from successes.
-        """
-        if queue.letter_topic is None:
-            return 0
-        # In this order, jobs and letters that arrive meanwhile can only lower the result.
-        ends = self._log_ends([*queue.topics, *queue.retry_topics])
-        offsets = share_offsets(self._brokers, [queue.group], is_strict=True)[queue.group]
-        letter_ends = self._log_ends([queue.letter_topic])
-        finished = sum(
-            ends[key] - at.lag for key, at in offsets.items() if key in ends and at.lag is not None
-        )
-        return finished - sum(letter_ends.values()) if letter_ends else 0
-
-    def _log_ends(self, topics: list[str]) -> dict[TopicPartition, int]:
-        keys = [
-            TopicPartition(topic.name, each.partition_index)
-            for topic in self._brokers.metadata(topics).topics
-            for each in topic.partitions
-        ]
-        bounds = bounds_of(self._brokers, keys, is_committed=False)
-        return {key: end for key, (_, end) in bounds.items()}
 
     def _set_up(
         self, group: str, topics: Sequence[str], retry_topics: Sequence[str], level: int
@@ -143,16 +114,8 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 problem := dead_letter_problem(self._brokers, letter_topic, group=group)
             ):
                 logger.warning("%s. So %s. Fix: %s", problem.reason, NO_LETTERS, problem.command)
-                letter_topic = None
         limit = own.get(LIMIT) or (configs[LIMIT].value if LIMIT in configs else None)
-        return Queue(
-            group,
-            topics,
-            retry_topics,
-            attempts_max=float(limit or math.inf),
-            has_backoff=f"{BACKOFF}mode" in own,
-            letter_topic=letter_topic or None,
-        )
+        return Queue(group, topics, retry_topics, float(limit or math.inf), f"{BACKOFF}mode" in own)
 
     def _share_level(self) -> int:
         levels = {feature.name: feature.level for feature in list_features(self._brokers)}

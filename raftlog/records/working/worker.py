@@ -31,7 +31,6 @@ from .fetched_jobs import FetchedJobs
 from .group_setup import Queue
 from .handlers import Handlers, Reject
 from .locks import Job, Lock, Locks
-from .pacing import FailureStreak
 
 TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up acknowledgements.
 IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. It delays a stop.
@@ -52,7 +51,6 @@ class Worker:
         *,
         threads: int,
         time_limit_s: float,
-        count_done: Callable[[], int],
     ) -> None:
         """Join the group. Raises Unreachable."""
         self._queue = queue
@@ -67,8 +65,6 @@ class Worker:
             handler, threads=threads, time_limit_s=time_limit_s, on_end=self._sessions.wake
         )
         self._locks = Locks()
-        self._count_done = count_done
-        self._streak = FailureStreak(count_done)
         self._fetched_jobs = FetchedJobs(queue.retry_topics)
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
         self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
@@ -91,10 +87,7 @@ class Worker:
             except ClientError:
                 self._finish()
                 raise
-            else:
-                self._finish()
-            finally:
-                self._streak.end()
+            self._finish()
 
     def _finish(self) -> None:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""
@@ -118,7 +111,6 @@ class Worker:
         for job, error in self._handlers.take_ended():
             self._suspects.discard(job)
             self._decide(job, error)
-            self._update_streak(job)
         if time.monotonic() > self._alone_until_s:
             self._suspects.clear()
         wait_s = self._gather_until_s - time.monotonic()
@@ -147,20 +139,10 @@ class Worker:
                 "job %s failed in attempt %d: %r", job, job.attempt, error, exc_info=trace
             )
 
-    def _update_streak(self, job: Job) -> None:
-        if job.kind == RELEASED:
-            self._streak.add(time.monotonic())
-        elif job.kind == ACCEPTED and self._streak.length:
-            self._streak.end()
-            self._streak = FailureStreak(self._count_done)
-
     def _send(self, plan: Plan) -> None:
         sessions = self._sessions
         now_s = time.monotonic()
-        count = self._streak.fetch_count(
-            free_count=self._handlers.free_count, is_idle=not self._handlers.running, now_s=now_s
-        )
-        source, wait_s = self._next_source(plan, now_s) if count else (None, 0)
+        source, wait_s = self._next_source(plan, now_s)
         for address in {source, *(lock.address for lock in self._locks.held.values())}:
             if address is None or address in sessions.asking:
                 continue
@@ -176,7 +158,7 @@ class Worker:
                     plan[address],
                     due,
                     wait_ms=math.ceil(wait_s * 1000),
-                    count=count,
+                    count=self._handlers.free_count,
                     is_strict=True,
                 )
             elif due:
@@ -195,7 +177,7 @@ class Worker:
         sessions = self._sessions
         slow = set(filter(sessions.is_slow, sessions.asking))
         leaders = [each for each in plan if each is not None and each not in slow]
-        if not leaders or self._suspects or self._fetching - slow:
+        if not leaders or not self._handlers.free_count or self._suspects or self._fetching - slow:
             return None, 0
         preferred = next((each for each in leaders if each == self._preferred), leaders[0])
         others = {each: self._fetched_s.get(each, 0) for each in leaders if each != preferred}
