@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.configs import Resource, describe_configs
@@ -41,8 +41,8 @@ from . import SAMPLE_DEFAULT
 from .declared import Wanted, option_for_keys
 from .late_values import LateValues
 from .sampling import Survey, sample_of
-from .scan import Offsets, Scanner, Topic
-from .table import TopicTable
+from .scan import Offsets, Scanner, Topic, count_of
+from .table import Cut, TopicTable
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -85,6 +85,27 @@ class TableClient(RecordAdmin):
             described[name].topic_id or NO_UUID,
             {key.partition: range(*bounds[key]) for key in chosen},
         )
+
+    def retained(
+        self, topic: Topic, offsets: Offsets, warn: Callable[[str], None] = lambda text: None
+    ) -> Offsets:
+        """Return the offsets without those that were deleted while the types were checked."""
+        try:
+            found = self.find(topic.name, list(offsets))
+        except ClientError:
+            return offsets  # The scan waits for the cluster, or reports the problem.
+        if found.id != topic.id:
+            return offsets
+        kept = {
+            partition: each[max(0, found.offsets[partition].start - each.start) :]
+            for partition, each in offsets.items()
+        }
+        if count_of(kept) < count_of(offsets):
+            warn(
+                f"{topic.name}: the oldest records were deleted while the types were checked, "
+                "probably by retention; beginning after them"
+            )
+        return kept
 
     def topic_configs(self, name: str) -> dict[str, str]:
         found = describe_configs(self._brokers, Resource("topic", name))
@@ -258,7 +279,7 @@ class TableClient(RecordAdmin):
         *,
         registry: str | None,
         sample: int = SAMPLE_DEFAULT,
-        within: Offsets | None = None,
+        within: Cut | None = None,
         wanted: Wanted | None = None,
         is_for_sql: bool = False,
         late: LateValues | None = None,
@@ -266,7 +287,8 @@ class TableClient(RecordAdmin):
         """Choose the columns of a topic.
 
         The sample comes from the offsets `within`, unless these are empty. With `late`, reading
-        the table raises ReadAgain at a value that needs another type.
+        the table raises ReadAgain at a value that needs another type. If `late` allows no restart,
+        all records `within` are checked here instead.
         """
         hidden: list[HiddenRegistry] = []
 
@@ -285,15 +307,26 @@ class TableClient(RecordAdmin):
         values.declare(declared.of_values())
         with as_client_errors():
             scanner = Scanner(self.session(), topic, events)
-        sampled = within if within and any(within.values()) else topic.offsets
+        cut = within or Cut(topic.offsets)
+        sampled = cut.offsets if any(cut.offsets.values()) else topic.offsets
         with closing(scanner):
             for raw in sample_of(scanner, sampled, sample):
                 # Values come first, because they decide whether keys may look for a registry.
                 values.add(raw)
                 keys.add(raw)
-        values.end_sample()
-        for raw in late.records[topic.name] if late else ():
-            values.add(raw)
+            values.end_sample()
+            is_partial = values.record_count < count_of(sampled)
+            if late is not None and is_partial:
+                for raw in late.records[topic.name]:
+                    values.add(raw)
+                if not late.may_restart:
+                    values.cover(
+                        scanner,
+                        cut,
+                        partial(self.retained, topic),
+                        warn=events.warn,
+                        is_for_sql=is_for_sql,
+                    )
 
         if hidden:
             events.warn(
@@ -312,10 +345,13 @@ class TableClient(RecordAdmin):
         table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
         table.value_formats = values.formats
         table.guessed = of_values
+        if late is None or not late.may_restart or not is_partial:
+            return table
 
         def reconsider(raw: pa.RecordBatch) -> None:
-            if late is not None and values.learns_from(raw):
+            if values.learns_from(raw):
                 late.add(topic.name, raw)
 
+        table.is_guessing = of_values.may_change
         of_values.on_surprise = reconsider
         return table
