@@ -9,6 +9,8 @@ writes them into the manual.
 requests.py and replication.py measure small writes. floor.py and replicated_floor.py are the least
 that Python can do for them.
 
+aged.py, aged_starts.py and read_costs.py start nodes on files that aged_data.py has written.
+
 archive.py lists the measurements of the archive. They are in archive_traffic.py and
 archive_starts.py, and share archive_clusters.py.
 

@@ -13,7 +13,7 @@ import shutil
 import struct
 import time
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain, cycle, islice
 from pathlib import Path
@@ -56,8 +56,10 @@ from raftlog.quorum.voter_set import VoterSet
 from raftlog.slices import at_once
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
+from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
     INDEX_SUFFIX,
     LOG_SUFFIX,
     TIME_INDEX_SUFFIX,
@@ -81,6 +83,8 @@ METADATA_SYNC_ENTRIES: Final = 500
 METADATA_SEGMENT_BYTES: Final = 10 * 1024 * 1024  # As on a node with the default settings.
 TERM: Final = 1
 _BASE_OFFSET: Final = struct.Struct(">q")
+_LEADER_EPOCH: Final = struct.Struct(">i")
+_LEADER_EPOCH_POSITION: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,11 +113,13 @@ class Amounts:
 class Batch:
     """An encoded record batch.
 
-    It can be written at any offset, because its CRC does not cover the base offset.
+    It can be written at any offset, because its CRC does not cover the base offset or the
+    leader epoch.
     """
 
     content: bytes
     record_count: int
+    gap_before: int = 0  # The number of offsets that compaction has removed.
 
 
 def encode(records: Sequence[tuple[bytes | None, bytes | None]], *, producer_id: int = -1) -> Batch:
@@ -121,7 +127,6 @@ def encode(records: Sequence[tuple[bytes | None, bytes | None]], *, producer_id:
     first = 0 if producer_id >= 0 else -1  # Epoch and sequence.
     content = encode_batch(
         [Record(0, now_ms, key, value) for key, value in records],
-        leader_epoch=0,
         producer_id=producer_id,
         producer_epoch=first,
         base_sequence=first,
@@ -170,7 +175,8 @@ def copy_data(source: LocalCluster, target: LocalCluster, *, segments_max: int) 
 class History:
     """Writes partitions into the data directories of several nodes, which are all replicas."""
 
-    def __init__(self, directories: Sequence[Path]) -> None:
+    def __init__(self, directories: Sequence[Path], topic_ids: Mapping[str, TopicId] = TOPIC_IDS) -> None:
+        self._topic_ids = topic_ids
         self._directories = directories
         self._end_offsets: dict[TopicPartition, int] = {}
 
@@ -229,9 +235,9 @@ class History:
 
     def write(self, name: TopicPartition, segments: Iterable[Iterable[Batch]]) -> None:
         """Write one partition. Each item of `segments` has the batches of one segment."""
-        files: dict[str, bytes] = {
+        files: dict[str, bytes | bytearray] = {
             checkpoints.PARTITION_METADATA: checkpoints.format_partition_metadata(
-                TOPIC_IDS[name.topic]
+                self._topic_ids[name.topic]
             ),
             checkpoints.LEADER_EPOCHS: _first_epoch().to_text().encode(),
         }
@@ -268,40 +274,51 @@ def _first_epoch() -> EpochCache:
 
 
 def _add_segment(
-    files: dict[str, bytes],
+    files: dict[str, bytes | bytearray],
     batches: Iterable[Batch],
     *,
     base_offset: int,
     producers: ProducerStates,
 ) -> int:
-    """Add the three files of one segment. Return the offset after its last record."""
+    """Add the files of one segment. Return the offset after its last record."""
     content = bytearray()
     index = OffsetIndex(base_offset)
     time_index = TimeIndex(base_offset)
+    aborted_index = AbortedIndex()
     offset = base_offset
     indexed = 0
     for batch in batches:
         position = len(content)
         content += batch.content
+        offset += batch.gap_before
         _BASE_OFFSET.pack_into(content, position, offset)
+        _LEADER_EPOCH.pack_into(content, position + _LEADER_EPOCH_POSITION, 0)
         offset += batch.record_count
         if position - indexed > INDEX_INTERVAL_BYTES:
             index.append(offset - 1, position)
             indexed = position
         # The first byte of the producer id: not negative, so the batch has a producer id.
         if batch.content[43] < 0x80:
-            producers.update(
-                parse_header(batch.content), base_offset=offset - batch.record_count, now_ms=0
+            header = parse_header(batch.content)
+            aborted = producers.update(
+                header,
+                base_offset=offset - batch.record_count,
+                now_ms=0,
+                marker=end_marker(header, batch.content),
             )
+            if aborted is not None:
+                aborted_index.append(aborted)
     if content:
         header = max(
             (header for _, header in iterate_headers(content)),
             key=lambda header: header.max_timestamp_ms,
         )
         time_index.append(header.max_timestamp_ms, header.last_offset)
-    files[file_name(base_offset, LOG_SUFFIX)] = bytes(content)
+    files[file_name(base_offset, LOG_SUFFIX)] = content
     files[file_name(base_offset, INDEX_SUFFIX)] = index.unwritten()
     files[file_name(base_offset, TIME_INDEX_SUFFIX)] = time_index.unwritten()
+    if aborted_index:
+        files[file_name(base_offset, ABORTED_INDEX_SUFFIX)] = aborted_index.unwritten()
     return offset
 
 
