@@ -22,6 +22,7 @@ import psutil
 
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.errors import ClientError
+from raftlog.client.login import ClientLogin
 from raftlog.client.wire import WireClient
 from raftlog.ids import new_kafka_id
 from raftlog.local.files.node_files import (
@@ -94,6 +95,7 @@ class LocalCluster:
     """
 
     name: ClassVar[str] = "raftlog"
+    login: ClientLogin | None = None  # A subclass with TLS or logins sets it.
 
     def __init__(
         self,
@@ -208,12 +210,12 @@ class LocalCluster:
     def client(self, node: Node | None = None) -> WireClient:
         """Connect to this node, or to the first that responds. Raises Unreachable."""
         if node is not None:
-            return WireClient(HOST, node.port, timeout_s=REQUEST_TIMEOUT_S)
+            return WireClient(HOST, node.port, timeout_s=REQUEST_TIMEOUT_S, login=self.login)
         problem: ClientError = ClientError("no node is running")
         for candidate in self.nodes.values():
             if candidate.running:
                 try:
-                    return WireClient(HOST, candidate.port, timeout_s=REQUEST_TIMEOUT_S)
+                    return self.client(candidate)
                 except ClientError as error:
                     problem = error
         raise problem
@@ -238,19 +240,18 @@ class LocalCluster:
         ]
         return sum(len(item.isr_nodes) < len(item.replica_nodes) for item in partitions)
 
+    def metrics_page(self, node_id: int) -> str:
+        url = f"http://{HOST}:{self.nodes[node_id].metrics_port}/metrics"
+        with urllib.request.urlopen(url, timeout=REQUEST_TIMEOUT_S) as answer:
+            return answer.read().decode()
+
     def figure(self, node_id: int, name: str) -> float:
         """Return one metric of a node, summed over its labels.
 
         Raises KeyError if it does not exist. Needs `metrics=True`.
         """
-        with urllib.request.urlopen(
-            f"http://{HOST}:{self.nodes[node_id].metrics_port}/metrics", timeout=REQUEST_TIMEOUT_S
-        ) as answer:
-            lines = [
-                line.split()
-                for line in answer.read().decode().splitlines()
-                if not line.startswith("#")
-            ]
+        page = self.metrics_page(node_id)
+        lines = [line.split() for line in page.splitlines() if not line.startswith("#")]
         values = [float(line[-1]) for line in lines if line[0].partition("{")[0] == name]
         if not values:
             raise KeyError(name)

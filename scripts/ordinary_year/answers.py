@@ -84,14 +84,14 @@ def invoice_of(order: Json) -> Json:
 class TopicReader:
     """Follows the committed records of TOPICS from their start, without joining a group."""
 
-    def __init__(self, bootstrap_servers: str, *, timeout_s: float) -> None:
+    def __init__(self, settings: Mapping[str, str], *, timeout_s: float) -> None:
         self.values: dict[str, Counter[str]] = {topic: Counter() for topic in TOPICS}
         self._timeout_s = timeout_s
         self._assigned: set[tuple[str, int]] = set()
         self._ended: set[tuple[str, int]] = set()
         self._consumer = Consumer(
             {
-                "bootstrap.servers": bootstrap_servers,
+                **settings,
                 "group.id": "checker",
                 "enable.auto.commit": False,
                 "enable.partition.eof": True,

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import os
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
 import psutil
-from clusters.local_cluster import LocalCluster
+from clusters.local_cluster import LocalCluster, Node
 
 from .programs import Programs
 
@@ -19,51 +21,74 @@ GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "files": 48}
 READ_PER_SERVED_MAX: Final = 2
 # A request may cost one search between two index entries, however little it returns.
 READ_BYTES_PER_REQUEST: Final = 16 * KIB
+READ_BYTES_PER_START: Final = 16 * MIB  # Mostly Python's modules.
 SERVED_PER_WRITTEN_MAX: Final = 10
+METRICS: Final = {
+    "served_bytes": "kafka_server_bytes_out_total",
+    "written_bytes": "kafka_server_bytes_in_total",
+    "requests": "kafka_network_request_seconds_count",
+}
 
 
 @dataclass(frozen=True)
 class Costs:
-    """The costs at one moment. The bytes are those of all nodes since their start."""
+    """The costs at one moment. The bytes are those of all nodes since the start of the year."""
 
     held: dict[tuple[str, str], int]  # By role and unit: the most that one process holds.
     read_bytes: int
     served_bytes: int
     written_bytes: int
     requests: int
+    restarts: int = 0
 
 
-def measure(cluster: LocalCluster, programs: Programs) -> Costs:
-    nodes = [node for node in cluster.nodes.values() if node.running]
-    processes = [("node", psutil.Process(node.process.pid)) for node in nodes]
-    # macOS does not count the bytes that a process reads.
-    counting = [process for _, process in processes if hasattr(process, "io_counters")]
-    processes += [(one.role, psutil.Process(one.process.pid)) for one in programs.running()]
+class Meter:
+    """Measures the costs, also across restarts of nodes."""
 
-    held = {("node", "files"): max(len(list(node.directory.rglob("*"))) for node in nodes)}
-    for role, process in processes:
-        amounts = {
-            "MiB": process.memory_info().rss // MIB,
-            "descriptors": process.num_fds(),
-            "threads": process.num_threads(),
-        }
-        for unit, amount in amounts.items():
-            held[role, unit] = max(amount, held.get((role, unit), 0))
+    def __init__(self, cluster: LocalCluster, programs: Programs) -> None:
+        self._cluster = cluster
+        self._programs = programs
+        self._earlier: Counter[str] = Counter()  # The counters of processes that have ended.
 
-    def total(metric: str) -> int:
-        found = 0
-        for node in nodes:
+    def note_restart(self, node: Node) -> None:
+        """Keep the counters of a node that is about to stop."""
+        self._earlier.update(self._counters(node), restarts=1)
+
+    def measure(self) -> Costs:
+        totals = self._earlier.copy()
+        for node in self._cluster.nodes.values():
+            totals.update(self._counters(node))
+        return Costs(self._held(), **totals)
+
+    def _counters(self, node: Node) -> dict[str, int]:
+        counters = dict.fromkeys(("read_bytes", *METRICS), 0)
+        process = psutil.Process(node.process.pid)
+        if hasattr(process, "io_counters"):  # macOS does not count the bytes that a process reads.
+            counters["read_bytes"] = process.io_counters().read_chars
+        for name, metric in METRICS.items():
             with contextlib.suppress(KeyError):  # The node leads no topic.
-                found += round(cluster.figure(node.node_id, metric))
-        return found
+                counters[name] = round(self._cluster.figure(node.node_id, metric))
+        return counters
 
-    return Costs(
-        held,
-        read_bytes=sum(process.io_counters().read_chars for process in counting),
-        served_bytes=total("kafka_server_bytes_out_total"),
-        written_bytes=total("kafka_server_bytes_in_total"),
-        requests=total("kafka_network_request_seconds_count"),
-    )
+    def _held(self) -> dict[tuple[str, str], int]:
+        nodes = self._cluster.nodes.values()
+        pids = [("node", node.process.pid) for node in nodes]
+        pids += [(one.role, one.process.pid) for one in self._programs.running()]
+        held = {("node", "files"): max(map(_file_count, nodes))}
+        for role, pid in pids:
+            process = psutil.Process(pid)
+            amounts = {
+                "MiB": process.memory_info().rss // MIB,
+                "descriptors": process.num_fds(),
+                "threads": process.num_threads(),
+            }
+            for unit, amount in amounts.items():
+                held[role, unit] = max(amount, held.get((role, unit), 0))
+        return held
+
+
+def _file_count(node: Node) -> int:
+    return sum(len(folders) + len(files) for _, folders, files in os.walk(node.directory))
 
 
 def growth(first: Costs, now: Costs) -> Iterator[str]:
@@ -78,7 +103,9 @@ def waste(before: Costs, now: Costs) -> Iterator[str]:
     """Describe what the nodes have read or served needlessly during one event."""
     read, served, written = _traffic(before, now)
     requests = now.requests - before.requests
-    if read > READ_PER_SERVED_MAX * served + READ_BYTES_PER_REQUEST * requests:
+    restarts = now.restarts - before.restarts
+    overhead = READ_BYTES_PER_REQUEST * requests + READ_BYTES_PER_START * restarts
+    if read > READ_PER_SERVED_MAX * served + overhead:
         yield f"the nodes have read {read:,} bytes to serve {served:,} in {requests:,} requests"
     if served > SERVED_PER_WRITTEN_MAX * written + MIB:
         yield f"the nodes have served {served:,} bytes for {written:,} that were written"

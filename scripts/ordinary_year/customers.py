@@ -7,6 +7,7 @@ import http.client
 import itertools
 import json
 import time
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from random import Random
@@ -24,14 +25,15 @@ PAGES: Final = ("/", "/tea", "/cups", "/cart")
 REQUESTS_AT_ONCE: Final = 16
 ORDERS_PER_BATCH: Final = 5
 CLICKS_PER_REQUEST: Final = 50
+ANY_PARTITION: Final = -1
 
 
 class Customers:
-    def __init__(self, ledger: Ledger, random: Random, *, web_port: int, servers: str) -> None:
+    def __init__(self, ledger: Ledger, random: Random, *, web_port: int, settings: Mapping[str, str]) -> None:
         self._ledger = ledger
         self._random = random
         self._web_port = web_port
-        self._servers = servers
+        self._settings = settings
         self._numbers = itertools.count(1)
 
     def new_orders(self, count: int, **fields: Any) -> list[Json]:
@@ -67,7 +69,7 @@ class Customers:
         self._post_all("/clicks", [clicks[start : start + CLICKS_PER_REQUEST] for start in starts])
 
     def import_orders(
-        self, count: int, *, age_s: float = 0, in_bulk: bool = False, **fields: Any
+        self, count: int, *, age_s: float = 0, in_bulk: bool = False, partition: int = ANY_PARTITION, **fields: Any
     ) -> list[Json]:
         """Write new orders straight to the topic, as if that was `age_s` ago. Return them.
 
@@ -76,12 +78,13 @@ class Customers:
         """
         orders = self.new_orders(count, **fields)
         self._ledger.expect_orders(orders)
-        self._produce([json.dumps(order).encode() for order in orders], age_s, in_bulk=in_bulk)
+        values = [json.dumps(order).encode() for order in orders]
+        self._produce(values, age_s, in_bulk=in_bulk, partition=partition)
         return orders
 
     def import_malformed(self, values: list[bytes | None]) -> None:
         self._ledger.expect_malformed(values)
-        self._produce(values, age_s=0, in_bulk=False)
+        self._produce(values, age_s=0, in_bulk=False, partition=ANY_PARTITION)
 
     def post(self, path: str, body: object) -> int:
         """Send one request to the web service, and return the status of its answer."""
@@ -97,8 +100,8 @@ class Customers:
             for status in threads.map(lambda body: self.post(path, body), bodies):
                 assert status == HTTPStatus.ACCEPTED, f"POST {path} was answered with {status}"
 
-    def _produce(self, values: list[bytes | None], age_s: float, *, in_bulk: bool) -> None:
-        settings = {"bootstrap.servers": self._servers, "enable.idempotence": True}
+    def _produce(self, values: list[bytes | None], age_s: float, *, in_bulk: bool, partition: int) -> None:
+        settings = {**self._settings, "enable.idempotence": True}
         if not in_bulk:
             settings["batch.num.messages"] = ORDERS_PER_BATCH
         producer = Producer(settings)
@@ -108,6 +111,7 @@ class Customers:
             producer.produce(
                 "orders",
                 value,
+                partition=partition,
                 timestamp=timestamp_ms,
                 on_delivery=lambda error, _: errors.append(error),
             )

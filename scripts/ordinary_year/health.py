@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
-import shlex
-import subprocess
 import threading
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import raftlog
 from raftlog.doctor.findings import Finding
-from raftlog.local.processes import raftlog_command
-from tests.waiting import WAIT_S
+
+from .machines import Machines
 
 PAUSE_S: Final = 1.0  # Between two diagnoses.
 # From Python's logging, from a crash, or from librdkafka.
@@ -27,6 +27,7 @@ class Cause(NamedTuple):
     check: str
     pattern: str
     logged_by: str | None = None  # The role of the programs that may log errors about it.
+    logged_as: str = ""  # A pattern that those errors must have.
 
     def is_named_by(self, check: str, text: str) -> bool:
         return check == self.check and re.search(self.pattern, text) is not None
@@ -38,9 +39,9 @@ class Health:
     Each finding and each error is a complaint, unless one of the current causes explains it.
     """
 
-    def __init__(self, admin: raftlog.Admin, servers: str, directory: Path) -> None:
+    def __init__(self, admin: raftlog.Admin, cluster: Machines, directory: Path) -> None:
         self._admin = admin
-        self._servers = servers
+        self._cluster = cluster
         self._directory = directory
         self._causes: tuple[Cause, ...] = ()
         self._complaints: dict[str, str] = {}  # The first one for each check and each log.
@@ -61,6 +62,12 @@ class Health:
         with self._lock:
             self._read_logs()
             self._causes = causes
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Ask no doctor during the block. What is logged meanwhile still counts."""
+        with self._lock:
+            yield
 
     def diagnose(self) -> list[Finding]:
         with self._lock:
@@ -89,7 +96,7 @@ class Health:
 
     def follow_advice(self, cause: Cause, *, when: str, confirms: bool = False) -> None:
         """Act as the operator: run `raftlog doctor`, and the command that it gives for a case."""
-        doctor = self._type("raftlog doctor --json")
+        doctor = self._cluster.attempt("raftlog doctor --json")
         assert doctor.returncode, "doctor has exited with 0 during trouble"
         assert doctor.stdout, f"doctor has failed: {doctor.stderr}"
         commands = [
@@ -100,15 +107,7 @@ class Health:
             if when in fix["when"]
         ]
         assert commands, f"doctor has no command for the case {when!r}: {doctor.stdout}"
-        done = self._type(f"{commands[0]} --yes" if confirms else commands[0])
-        assert done.returncode == 0, f"`{commands[0]}` has failed: {done.stderr}"
-
-    def _type(self, line: str) -> subprocess.CompletedProcess[str]:
-        _, *arguments = shlex.split(line)
-        command = raftlog_command("-b", self._servers, "--timeout", str(WAIT_S), *arguments)
-        return subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=2 * WAIT_S
-        )
+        self._cluster.run(f"{commands[0]} --yes" if confirms else commands[0])
 
     def _watch(self) -> None:
         while not self._closing.wait(PAUSE_S):
@@ -119,14 +118,14 @@ class Health:
                     self._complaints.setdefault("failed", f"doctor has failed: {error!r}")
 
     def _read_logs(self) -> None:
-        excused = {cause.logged_by for cause in self._causes}
         for path in (*self._directory.glob("*.log"), *self._directory.glob("*/node.log")):
             with path.open("rb") as log:
                 log.seek(self._read_bytes[path])
                 lines, end, _ = log.read().rpartition(b"\n")
             self._read_bytes[path] += len(lines + end)
-            if path.stem.rpartition("-")[0] in excused:
-                continue
+            role = path.stem.rpartition("-")[0]
+            excuses = [cause.logged_as for cause in self._causes if cause.logged_by == role]
             name = str(path.relative_to(self._directory))
             for line in filter(ERROR_LINE.search, lines.decode(errors="replace").splitlines()):
-                self._complaints.setdefault(name, f"{name} has an error: {line}")
+                if not any(re.search(excuse, line) for excuse in excuses):
+                    self._complaints.setdefault(name, f"{name} has an error: {line}")

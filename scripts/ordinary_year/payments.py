@@ -1,6 +1,7 @@
 """The payment service that the shop's workers call.
 
-It ignores idempotency keys, so a job that runs twice shows as two bills.
+It ignores idempotency keys, so a job that runs twice shows as two bills. The exception is
+`accepting_repeats`.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ class Payments(ThreadingHTTPServer):
         self._releases: dict[str, threading.Event] = {}
         self._delay_s = 0.0
         self._is_down = False
+        self._repeats_left = 0
+        self._settled: set[str] = set()  # Orders that must never be repeated.
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def close(self) -> None:
@@ -83,6 +86,15 @@ class Payments(ThreadingHTTPServer):
         finally:
             release.set()
 
+    @contextlib.contextmanager
+    def accepting_repeats(self, count: int) -> Iterator[None]:
+        """Ignore up to `count` exact repeats of bills that are first sent during the block."""
+        with self._lock:
+            self._settled = set(self.billed)
+            self._repeats_left = count
+        yield
+        self._repeats_left = 0
+
     def take(self, bill: Json) -> HTTPStatus | None:
         """Handle one request. Return the status of its answer, or None if it gets none."""
         order = bill["id"]
@@ -91,7 +103,11 @@ class Payments(ThreadingHTTPServer):
             if status != HTTPStatus.OK:
                 self.refusals[order] += 1
                 return status
-            self._bills[normalized(bill)] += 1
+            text = normalized(bill)
+            if text in self._bills and self._repeats_left and order not in self._settled:
+                self._repeats_left -= 1
+            else:
+                self._bills[text] += 1
             self.billed.add(order)
         if release := self._releases.get(order):
             self.held.add(order)

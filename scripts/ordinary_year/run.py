@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import subprocess
 import sys
 import tempfile
 import time
@@ -12,19 +13,21 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+import pytest
 from clusters.local_cluster import remove_later
 from confluent_kafka import KafkaException
 
 from raftlog import ClientError
 from raftlog.local.ports import free_ports
+from tests.released.releases import RELEASES, python_of
 
 from . import costs
 from .event import Event
-from .parts import OPENING, PARTS
+from .parts import OPENING, PARTS, UPGRADE
 from .programs import BILLING
 from .world import PORT_COUNT, World
 
-FAILURES: Final = (AssertionError, ClientError, KafkaException, OSError)
+FAILURES: Final = (AssertionError, ClientError, KafkaException, OSError, subprocess.TimeoutExpired)
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
@@ -32,6 +35,7 @@ def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
     events = [(part, event) for part, events in PARTS.items() for event in events]
     Random(seed).shuffle(events)
     chosen = [event for part, event in events if not names or {part, event.name} & set(names)]
+    chosen.sort(key=lambda event: event is not UPGRADE)
     return [OPENING, *(event for event in chosen if event.is_short or not is_short)]
 
 
@@ -63,10 +67,10 @@ class Year:
     def _live_through(self, event: Event) -> tuple[list[str], list[str]]:
         """Return the costs that are too high, and the figures to show. Raises FAILURES."""
         world = self._world
-        before = costs.measure(world.cluster, world.programs)
+        before = world.meter.measure()
         event.happen(world)
         world.settle()
-        after = costs.measure(world.cluster, world.programs)
+        after = world.meter.measure()
         world.recount()
         world.health.diagnose()
 
@@ -101,12 +105,21 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     return options
 
 
+def last_release(directory: Path) -> str:
+    """Return a Python program that has the last release. Raises ClientError."""
+    try:
+        return str(python_of(RELEASES[-1], directory))
+    except pytest.skip.Exception as reason:
+        raise ClientError(str(reason)) from None
+
+
 def run(events: list[Event], directory: Path, options: argparse.Namespace) -> int:
     """Return the number of events that have passed."""
     first_port = options.base_port
     ports = range(first_port, first_port + PORT_COUNT) if first_port else free_ports(PORT_COUNT)
+    python = last_release(directory) if UPGRADE in events else sys.executable
     with contextlib.ExitStack() as stack:
-        world = World(stack, directory, ports=ports, seed=options.seed)
+        world = World(stack, directory, ports=ports, seed=options.seed, python=python)
         if options.worker:
             world.programs.commands[BILLING] = [str(options.worker)]
         year = Year(world, shows_costs=options.costs)

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 from typing import Final
 
-from clusters.local_cluster import HOST, running_cluster
+from clusters.local_cluster import HOST
 
 import raftlog
-from raftlog.local.files.node_files import cluster_settings
-from tests.waiting import PATIENCE, PATIENT, WAIT_S, GaveUp, eventually
+from tests.waiting import PATIENCE, WAIT_S, GaveUp, eventually
 
 from .answers import BILLS, Differences, Json, Ledger, TopicReader
+from .costs import Meter
 from .customers import Customers
 from .health import Cause, Health
+from .keyed_topics import KeyedTopics
+from .machines import NODES, Machines
 from .payments import Payments
 from .programs import BILLING, Programs
+from .warehouse import Warehouse
 
-NODES: Final = 3
 PORT_COUNT: Final = 3 * NODES + 2
 REPEATED_DIAGNOSES: Final = 2
 QUIET_AGAIN_S: Final = 15 * PATIENCE  # How long a finding may outlast its cause.
@@ -30,25 +33,30 @@ QUIET_AGAIN_S: Final = 15 * PATIENCE  # How long a finding may outlast its cause
 class World:
     """Starts the cluster and the payment service, but not the shop. `stack` ends all of them.
 
+    `python` has the release that the nodes begin with.
+
     Each wait raises AssertionError as soon as an answer is wrong or a program has crashed.
     """
 
     def __init__(
-        self, stack: contextlib.ExitStack, directory: Path, *, ports: Sequence[int], seed: int
+        self, stack: contextlib.ExitStack, directory: Path, *, ports: Sequence[int], seed: int, python: str
     ) -> None:
         *node_ports, web_port, payments_port = ports
-        settings = cluster_settings(NODES) | PATIENT
-        self.cluster = stack.enter_context(
-            running_cluster(
-                NODES, directory=directory, settings=settings, metrics=True, ports=node_ports
-            )
-        )
+        self.cluster = stack.enter_context(Machines(directory, ports=node_ports, python=python))
+        self.cluster.start()
+        self.cluster.wait_ready()
         servers = self.cluster.bootstrap_servers
-        self.admin = stack.enter_context(raftlog.Admin(servers, timeout_s=WAIT_S))
+        self.admin = stack.enter_context(
+            raftlog.Admin(servers, client_config=self.cluster.admin_config, timeout_s=WAIT_S)
+        )
+        if python != sys.executable:
+            # The workers are of this release, and reference/upgrade-notes.md asks for this.
+            self.cluster.run("raftlog acls allow app describe-configs alter-configs -g", BILLING)
 
         self.payments = stack.enter_context(contextlib.closing(Payments(payments_port)))
         variables = {
             "KAFKA_BOOTSTRAP_SERVERS": servers,
+            "RAFTLOG_CLIENT_CONFIG": str(self.cluster.app_config),
             "PAYMENTS_URL": self.payments.url,
             "no_proxy": HOST,
         }
@@ -57,10 +65,16 @@ class World:
 
         self.random = Random(seed)
         self.ledger = Ledger()
-        self.customers = Customers(self.ledger, self.random, web_port=web_port, servers=servers)
-        self.topics = TopicReader(servers, timeout_s=WAIT_S)
+        # Without the log level, librdkafka prints each attempt to reach a stopped node.
+        self._settings = settings = self.cluster.client_settings | {"log_level": "2"}
+        # The number of orders depends on timing, so they must not use up the events' random numbers.
+        self.customers = Customers(self.ledger, Random(seed), web_port=web_port, settings=settings)
+        self.topics = TopicReader(settings, timeout_s=WAIT_S)
         stack.callback(lambda: self.topics.close())
-        self.health = stack.enter_context(Health(self.admin, servers, directory))
+        self.keyed_topics = KeyedTopics(settings, timeout_s=WAIT_S)
+        self.warehouse = Warehouse(self.admin, self.keyed_topics, self.random)
+        self.meter = Meter(self.cluster, self.programs)
+        self.health = stack.enter_context(Health(self.admin, self.cluster, directory))
 
     def wait(self, condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
         def is_reached() -> object:
@@ -111,10 +125,11 @@ class World:
     def recount(self) -> None:
         """Read the topics again from their start: all answers of the year must still be right."""
         self.topics.close()
-        self.topics = TopicReader(self.cluster.bootstrap_servers, timeout_s=WAIT_S)
+        self.topics = TopicReader(self._settings, timeout_s=WAIT_S)
         eventually(self.topics.read, "the ends of the topics")
         wrong, missing = self._compare()
         assert not wrong + missing, "; ".join(wrong + missing)
+        self.keyed_topics.check()
 
     def _compare(self) -> Differences:
         self.topics.read()

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).parents[2]
+RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8")  # The oldest is first.
 
 
 def python_of(release: str, folder: Path) -> Path:

@@ -15,9 +15,8 @@ from pathlib import Path
 import pytest
 
 from raftlog.testing import histories
-from tests.released.releases import python_of
+from tests.released.releases import RELEASES, python_of
 
-RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8")
 # A run takes about a minute, and its own waits end earlier with a better message.
 RUN_TIMEOUT_S = 600.0
 SCENARIO = """

@@ -10,7 +10,8 @@ from shop.events import Order
 
 import raftlog
 
-with raftlog.Admin(settings.client_config()["bootstrap.servers"], timeout_s=120) as admin:
+config = settings.client_config()
+with raftlog.Admin(config["bootstrap.servers"], client_config=config, timeout_s=120) as admin:
     admin.create_topic(
         "dlq.billing", configs={"errors.deadletterqueue.group.enable": "true"}, if_not_exists=True
     )
@@ -26,7 +27,7 @@ with raftlog.Admin(settings.client_config()["bootstrap.servers"], timeout_s=120)
 
 with ShareConsumer(
     {
-        **settings.client_config(),
+        **config,
         "group.id": "billing",
         "share.acknowledgement.mode": "explicit",
     }

@@ -26,8 +26,9 @@ def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.soak
-def test_the_shop_lives_through_the_events_of_its_application(tmp_path: Path) -> None:
-    done = year(tmp_path, "application", f"--seed={SEED}")
+@pytest.mark.parametrize("part", ["application", "brokers"])
+def test_the_shop_lives_through_a_part_of_the_year(tmp_path: Path, part: str) -> None:
+    done = year(tmp_path, part, f"--seed={SEED}")
     assert done.returncode == 0, done.stdout
 
 

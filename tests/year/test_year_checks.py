@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
+from types import ModuleType
 from unittest import mock
 
 import pytest
-from ordinary_year import answers, costs, run
+from ordinary_year import answers, costs, keyed_topics, run
 from ordinary_year.health import Cause, Health
+from ordinary_year.keyed_topics import History, Stored
+from ordinary_year.payments import Payments
 
 from raftlog.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
 
@@ -38,13 +42,46 @@ def test_answers(changed: dict[str, list[bytes]], wrong: list[str], missing: lis
     assert [[line.partition(":")[0] for line in lines] for lines in found] == [wrong, missing]
 
 
-def test_the_checker_of_answers_is_independent() -> None:
-    source = Path(answers.__file__).read_text(encoding="utf-8")
+@pytest.mark.parametrize(
+    ("offsets", "is_compacted", "faults"),
+    [
+        ([0, 1, 2, 3], False, []),
+        ([1, 2, 3], False, ["1 missing"]),
+        ([2], True, []),
+        ([0, 3], True, ["1 missing", "1 outdated"]),
+        ([1, 2], True, ["1 outdated"]),  # A deleted key is back.
+        ([2, 4], True, ["1 never written"]),
+        ([2, 2], True, ["records are repeated or out of order"]),
+        ([2, 0], True, ["records are repeated or out of order"]),
+    ],
+)
+def test_keys(offsets: list[int], is_compacted: bool, faults: list[str]) -> None:
+    pairs = [(b"tea", b"1"), (b"cup", b"1"), (b"tea", b"2"), (b"cup", None), (b"pot", b"1")]
+    records = [Stored(0, offset, *pair) for offset, pair in enumerate(pairs)]
+    history = History(set(records[:4]))
+    if is_compacted:
+        history.allow_compaction()
+    found = history.compare([records[offset] for offset in offsets])
+    assert [line.partition(",")[0] for line in found] == faults
+
+
+def test_a_new_leader_excuses_only_a_few_repeats_of_new_bills() -> None:
+    with contextlib.closing(Payments(0)) as payments:
+        payments.take({"id": "old"})
+        with payments.accepting_repeats(1):
+            for order in ("old", "first", "first", "second", "second"):
+                payments.take({"id": order})
+        assert list(payments.bills().values()) == [2, 1, 2]
+
+
+@pytest.mark.parametrize("checker", [answers, keyed_topics])
+def test_the_checkers_of_answers_are_independent(checker: ModuleType) -> None:
+    source = Path(checker.__file__).read_text(encoding="utf-8")
     assert not re.search(r"(?m)^ *(from|import) (\.|raftlog|shop|clusters|tests)", source)
 
 
 def health_with(directory: Path, diagnosis: Diagnosis) -> Health:
-    return Health(mock.Mock(diagnose=lambda: diagnosis), "", directory)
+    return Health(mock.Mock(diagnose=lambda: diagnosis), mock.Mock(), directory)
 
 
 @pytest.mark.parametrize(
@@ -79,6 +116,13 @@ def test_trouble_excuses_only_its_own_program_and_only_while_it_lasts(tmp_path: 
     assert health.take_complaints() == []
 
 
+def test_trouble_with_a_pattern_excuses_no_other_error(tmp_path: Path) -> None:
+    health = health_with(tmp_path, Diagnosis((), ()))
+    health.set_causes(CAUSE._replace(logged_as="node 1"))
+    (tmp_path / "billing-1.log").write_text("ERROR node 1\nERROR node 2\n")
+    assert health.take_complaints() == ["billing-1.log has an error: ERROR node 2"]
+
+
 def test_costs() -> None:
     first = costs.Costs({("web", "descriptors"): 20}, 0, 0, 0, requests=0)
     flat = costs.Costs({("web", "descriptors"): 25}, 10**7, 10**7, 10**7, requests=10)
@@ -92,7 +136,7 @@ def test_the_seed_decides_the_order() -> None:
     first, again, other = (run.calendar([], seed=seed, is_short=False) for seed in (1, 1, 2))
     assert first == again != other
     assert set(first) == set(other)
-    assert first[0] == other[0] == run.OPENING
+    assert first[:2] == other[:2] == [run.OPENING, run.UPGRADE]
 
 
 @pytest.mark.parametrize("argument", ["easter", "--dir=.", "--worker=.", "--base-port=65535"])

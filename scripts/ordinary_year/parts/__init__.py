@@ -2,7 +2,9 @@
 
 from typing import Final
 
-from . import application
+from . import application, brokers
 
 OPENING: Final = application.OPENING  # It starts the shop, so each year begins with it.
-PARTS: Final = {"application": application.EVENTS}
+# A year with this event opens on the last release. It comes next, so that all others test this one.
+UPGRADE: Final = brokers.UPGRADE
+PARTS: Final = {"application": application.EVENTS, "brokers": brokers.EVENTS}

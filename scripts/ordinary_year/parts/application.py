@@ -34,6 +34,7 @@ def consumers_start_before_their_topic(world: World) -> None:
     world.programs.start(WEB)
     world.customers.order(100)  # Enough to fill all pools. Later costs are compared with these.
     world.customers.click(100)
+    world.warehouse.update_stock()
 
 
 def burst(world: World) -> None:
