@@ -27,7 +27,7 @@ from raftlog.storage.damage.inspection import (
     inspect,
 )
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
-from raftlog.storage.damage.salvage import salvage
+from raftlog.storage.damage.intact_batches import salvage
 from raftlog.storage.disk.files import OsFile
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
@@ -208,7 +208,7 @@ class LogCheck:
             # After a clean stop, the log ends at its recovery point.
             is_closed=is_synced or not is_last,
             is_end_known=not is_last,
-            layout=None if is_last else (checksums or NO_CHECKSUMS).layout,
+            seal=None if is_last else (checksums or NO_CHECKSUMS).seal,
             may_be_compacted=self._may_be_compacted and not is_last,
         )
 
@@ -251,7 +251,7 @@ class LogCheck:
                 offsets for offsets in self._undeleted(found.missing) if not self._is_known(offsets)
             )
             return DamagedSegment(str(path), MISSING_REASON, missing) if missing else None
-        if found.is_layout_wrong:
+        if found.is_seal_wrong:
             # Some batch has a wrong offset, and there is no way to tell which one.
             return DamagedSegment(
                 str(path), found.problem, (range(expected.base_offset, expected.end_offset),)

@@ -15,7 +15,7 @@ from raftlog.datadir.dump import Choice, dump
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import TopicPartition
 from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.side_files import checkpoints
 from tests.unit.storage.storage_helpers import open_log, read_all
 
@@ -53,7 +53,7 @@ def test_placeholders_say_whether_their_records_are_still_sought():
 
 def test_a_compacted_segment_has_its_layout(tmp_path):
     log = opened("users-0", tmp_path)
-    assert log.segments.holding(0).layout == Layout(size_bytes=1113, end_offset=3, gaps_crc=0)
+    assert log.segments.holding(0).seal == Seal(size_bytes=1113, end_offset=3, gaps_crc=0)
     assert log.damage.rebuilt == ()
     log.abandon()
 

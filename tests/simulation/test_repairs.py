@@ -23,7 +23,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.damage.ranges import DAMAGE_FILE
-from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
+from raftlog.storage.log.segment_replacement import RepairPostponed, SegmentReplacer
 from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
@@ -590,7 +590,7 @@ def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
         segment = log.segments.active
         log.truncate_to(log.segments.bases[-2])
         with pytest.raises(RepairPostponed):
-            await SegmentRepairs(log, cluster.disks[1], cluster.clocks[1]).close_segment(segment)
+            await SegmentReplacer(log, cluster.disks[1], cluster.clocks[1]).close_segment(segment)
         assert not cluster.disks[1].exists(segment.path())
 
     with_cluster(scenario, nodes=1)
@@ -988,7 +988,7 @@ def test_a_crash_after_a_repair_has_filled_one_segment_does_not_open_the_rest(
         for path in paths:
             cluster.disks[3].remove(path)
         with monkeypatch.context() as patch:
-            patch.setattr(SegmentRepairs, "_retire", lambda *_, **__: asyncio.Event().wait())
+            patch.setattr(SegmentReplacer, "_retire", lambda *_, **__: asyncio.Event().wait())
             cluster.start(3)
             await asyncio.sleep(30)
             cluster.disks[3].sync_directory(f"/node-3/{PLAIN}")

@@ -30,7 +30,7 @@ from raftlog.errors import (
 from raftlog.ids import Offset
 from raftlog.protocol.batches import iterate_batches
 from raftlog.slices import in_slices
-from raftlog.storage.damage.salvage import BATCH_BYTES_MAX
+from raftlog.storage.damage.intact_batches import BATCH_BYTES_MAX
 from raftlog.storage.segments.markers import end_marker
 
 REPLAYED_BYTES: Final = 64 * 1024  # The smallest batches of this size take 2 ms.

@@ -21,7 +21,7 @@ from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.slices import others_run
 from raftlog.storage.damage.batch_checks import ascending_batches
-from raftlog.storage.damage.salvage import Salvaged
+from raftlog.storage.damage.intact_batches import Salvaged
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.scanning import CHUNK_BYTES

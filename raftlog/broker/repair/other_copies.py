@@ -21,8 +21,8 @@ from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogE
 from raftlog.ids import NodeId, Offset
 from raftlog.protocol.batches import verify
 from raftlog.storage.damage.inspection import has_known_epoch
-from raftlog.storage.damage.salvage import BATCH_BYTES_MAX, Salvaged
-from raftlog.storage.log.repairs import Piece, RepairPostponed
+from raftlog.storage.damage.intact_batches import BATCH_BYTES_MAX, Salvaged
+from raftlog.storage.log.segment_replacement import Piece, RepairPostponed
 
 ARCHIVE_READ_BYTES: Final = 256 * 1024
 

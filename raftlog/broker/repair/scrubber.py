@@ -16,7 +16,7 @@ from typing import Final
 
 from raftlog.background import lasting
 from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.healer import Healer
+from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.history import ScrubHistory, ScrubPosition
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
@@ -71,7 +71,7 @@ class Scrubber:
         *,
         logs: LogManager,
         hosted: HostedPartitions,
-        healer: Healer,
+        scheduler: RepairScheduler,
         epoch_starts: EpochStarts,
         history: ScrubHistory,
     ) -> None:
@@ -89,7 +89,7 @@ class Scrubber:
         self._settings = settings
         self._logs = logs
         self._hosted = hosted
-        self._healer = healer
+        self._scheduler = scheduler
         self._epoch_starts = epoch_starts
         self._history = history
         self._requests: deque[Selection] = deque()
@@ -187,7 +187,7 @@ class Scrubber:
             await self._scrub_node_files()
 
         if not self._is_regular:
-            await self._healer.settled(
+            await self._scheduler.settled(
                 [name for directory in directories for name in names[directory]]
             )
         if is_complete:
@@ -259,7 +259,7 @@ class Scrubber:
             if rebuilt or log.flusher.are_epochs_unknown:
                 await log.flush()
         await self._epoch_starts.confirm(partition)
-        self._healer.wake(name)
+        self._scheduler.wake(name)
 
     async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:
         """Check one segment. Return False if it was replaced, so its successor is unchecked."""

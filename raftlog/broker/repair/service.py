@@ -8,7 +8,7 @@ from typing import Final
 from raftlog.background import BackgroundTasks, OccasionalWork
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.healer import Healer
+from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Scrubber, Selection
 from raftlog.broker.replication.disks.lost_segments import REMOVED
@@ -40,7 +40,7 @@ class RepairService:
         self._hosted = replicas.partitions
         self._background = BackgroundTasks()
         self.history = ScrubHistory(environment.files, environment.clock)
-        self.healer = Healer(
+        self.scheduler = RepairScheduler(
             environment,
             logs=logs,
             hosted=self._hosted,
@@ -56,7 +56,7 @@ class RepairService:
             settings,
             logs=logs,
             hosted=self._hosted,
-            healer=self.healer,
+            scheduler=self.scheduler,
             epoch_starts=self._epoch_starts,
             history=self.history,
         )
@@ -64,7 +64,7 @@ class RepairService:
     def start(self) -> None:
         """Record what was rebuilt or lost at startup, and begin to repair the damage found then."""
         for directory in self._logs.online:
-            directory.on_damage = self.healer.wake
+            directory.on_damage = self.scheduler.wake
             for file in directory.take_rebuilt():
                 self.history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason)
             for name, log in directory.logs.items():
@@ -82,7 +82,7 @@ class RepairService:
                         offsets=log.damage.lost_start,
                     )
                 if log.damage:
-                    self.healer.wake(name)
+                    self.scheduler.wake(name)
         self._background.spawn(self.history.save())
         self._confirming.wake()
         self.scrubber.start()
@@ -90,11 +90,11 @@ class RepairService:
     async def accept_loss(self, selection: Selection, shown: Sequence[range] = ALL_OFFSETS) -> None:
         """Retry the repair, and let readers skip the `shown` offsets that are still missing."""
         names = [
-            partition.name for partition in self.healer.healings if selection.has(partition.name)
+            partition.name for partition in self.scheduler.pending if selection.has(partition.name)
         ]
         for name in names:
-            self.healer.wake(name, accepted=shown)
-        await self.healer.settled(names)
+            self.scheduler.wake(name, accepted=shown)
+        await self.scheduler.settled(names)
 
     def report(self) -> ScrubReport:
         scrubber = self.scrubber
@@ -128,9 +128,9 @@ class RepairService:
                 reason=found.reason,
                 has_no_copy=partition.log.damage.has_no_copy,
                 needs_whole_copy=partition.log.config.compacts or partition.log.damage.is_doubtful,
-                obstacle=healing.obstacle,
+                obstacle=pending.obstacle,
             )
-            for partition, healing in self.healer.healings.items()
+            for partition, pending in self.scheduler.pending.items()
             for found in partition.log.damage.ranges
         ]
 
@@ -138,12 +138,12 @@ class RepairService:
         """Cancel all work without saving anything, as in a crash."""
         self.scrubber.abandon()
         self._confirming.abandon()
-        self.healer.abandon()
+        self.scheduler.abandon()
         self._background.cancel()
 
     async def close(self) -> None:
         await self.scrubber.close()
         await self._confirming.close()
-        await self.healer.close()
+        await self.scheduler.close()
         await self._background.wait()
         await self.history.save()

@@ -32,7 +32,7 @@ from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, TIME_ENTRY_BYTES
 from raftlog.storage.segments.scanning import Found, Scan, chunks
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_checksums import Layout, with_gap
+from raftlog.storage.segments.segment_checksums import Seal, with_gap
 from raftlog.storage.segments.segment_files import CLEANED
 from raftlog.storage.segments.unpacking import content_bytes_max, small_content
 
@@ -289,9 +289,9 @@ class CompactionRound:
             changed = await self._fill(cleaned, group, batch_filter)
             if not changed and len(group) == 1:
                 return
-            cleaned.seal()
+            cleaned.complete()
             end_offset = log.offsets_of(group[-1]).stop
-            cleaned.layout = Layout(
+            cleaned.seal = Seal(
                 size_bytes=cleaned.size_bytes, end_offset=end_offset, gaps_crc=self._gaps_crc
             )
             await cleaned.sync_all()

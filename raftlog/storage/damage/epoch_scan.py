@@ -10,7 +10,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Files
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage.damage.inspection import NEVER, ExpectedSegment
-from raftlog.storage.damage.salvage import Salvaged, salvage
+from raftlog.storage.damage.intact_batches import Salvaged, salvage
 from raftlog.storage.segments.segment_reader import SegmentReader
 
 

@@ -24,7 +24,7 @@ from raftlog.storage.segments.indexes import (
 )
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
-from raftlog.storage.segments.segment_checksums import Layout, with_gap
+from raftlog.storage.segments.segment_checksums import Seal, with_gap
 from raftlog.storage.segments.segment_reader import SegmentReader
 
 CHUNK_BYTES: Final = 1024 * 1024
@@ -56,7 +56,7 @@ class ExpectedSegment:
     epochs: EpochCache
     is_closed: bool = True
     is_end_known: bool = True  # If False, `end_offset` is only an estimate.
-    layout: Layout | None = None
+    seal: Seal | None = None
     may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
     # A mirror leaves no gaps, and one lost batch of it can have more offsets than an index reaches.
     is_mirrored: bool = False
@@ -64,8 +64,8 @@ class ExpectedSegment:
 
     @property
     def is_dense(self) -> bool:
-        """True if the segment should have no gaps: it has no layout, and was not compacted."""
-        return not self.may_be_compacted and self.layout is None
+        """True if the segment should have no gaps: it has no seal, and was not compacted."""
+        return not self.may_be_compacted and self.seal is None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +96,7 @@ class Inspection:
     ends_early: bool = False  # The next segment begins later, after a gap or `missing` offsets.
     is_unreadable: bool = False  # The problem is a read error.
     is_old_format: bool = False  # The format is v0 or v1. That is not damage: keep the segment.
-    is_layout_wrong: bool = False  # Some batch may have a wrong offset, but it is unknown which.
+    is_seal_wrong: bool = False  # Some batch may have a wrong offset, but it is unknown which.
     are_indexes_wrong: bool = False
     is_aborted_wrong: bool = False
     are_epochs_wrong: bool = False  # The log's epoch cache is wrong, and the batches are right.
@@ -275,20 +275,20 @@ class _Walk:
         elif expected.is_closed and rest:
             self.result.ends_early = True
             if self._is_last_offset_doubtful():
-                self.result.is_layout_wrong = True
+                self.result.is_seal_wrong = True
                 raise CorruptMessage("the last batch has a gap on both sides, and no other one has")
             if not self._may_end_early():
                 raise CorruptMessage(
                     f"offsets {self.next_offset} to {expected.end_offset - 1} are missing"
                 )
-        layout = expected.layout
-        # With another size, the layout is outdated: Apache Kafka may have compacted the segment.
+        seal = expected.seal
+        # With another size, the seal is outdated: Apache Kafka may have compacted the segment.
         if (
-            layout is not None
-            and layout.size_bytes == self.position
-            and layout.gaps_crc not in (None, self.result.gaps_crc)
+            seal is not None
+            and seal.size_bytes == self.position
+            and seal.gaps_crc not in (None, self.result.gaps_crc)
         ):
-            self.result.is_layout_wrong = True
+            self.result.is_seal_wrong = True
             raise CorruptMessage("the offsets of the batches differ from their checksum")
         if self._indexes is not None:
             self._indexes.finish(size_bytes=self.position, end_offset=self.next_offset)
@@ -300,7 +300,7 @@ class _Walk:
         it. But compaction often leaves a single batch, so a segment's only batch is suspected only
         if the time index disagrees with it.
         """
-        if self._expected.may_be_compacted or self._expected.layout is not None:
+        if self._expected.may_be_compacted or self._expected.seal is not None:
             return False
         if self._first_gap_position != self._last_position:
             return False
@@ -313,16 +313,16 @@ class _Walk:
         Only Apache Kafka leaves such gaps.
         """
         expected = self._expected
-        layout = expected.layout
+        seal = expected.seal
         if self.result.missing:
             return False  # A repair ends a segment early only if its index reaches no further.
-        if layout is not None:
-            return layout.size_bytes == self.position and layout.end_offset == expected.end_offset
+        if seal is not None:
+            return seal.size_bytes == self.position and seal.end_offset == expected.end_offset
         if expected.is_end_damaged:
             return False  # A repair may have stopped between two of its new segments.
         if self._indexes is not None and self._indexes.has_entries_left:
             return False  # The indexes name batches that the file no longer has.
-        # Without a layout, nothing proves the end. Accept the gap if Kafka can have left it: by
+        # Without a seal, nothing proves the end. Accept the gap if Kafka can have left it: by
         # compaction, or because the next offset does not fit into this segment's index.
         is_out_of_reach = expected.end_offset - expected.base_offset > RELATIVE_OFFSET_MAX
         may_be_kafkas = not expected.is_mirrored and (self.result.has_gaps or is_out_of_reach)

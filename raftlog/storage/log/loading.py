@@ -6,7 +6,7 @@ checked only after its flush mark, if it has one (see storage/side_files/flush_m
 
 Invariant: a bad batch counts as a torn write only if it may not have been on disk at a crash (see
 `_torn_offset`). The log is truncated before the first torn write. Any other bad batch is damage,
-and its segment is repaired instead (see storage/damage/mending.py).
+and its segment is repaired instead (see storage/damage/startup_repair.py).
 
 The steps are:
 
@@ -42,7 +42,7 @@ from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_hea
 from raftlog.slices import in_slices
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
-from raftlog.storage.damage.mending import SegmentRepairer
+from raftlog.storage.damage.startup_repair import StartupRepair
 from raftlog.storage.damage.ranges import (
     DAMAGE_FILE,
     DAMAGED_SUFFIX,
@@ -376,8 +376,8 @@ class Loader:
         self.damage.rebuilt += (RebuiltFile(path, str(reason)),)
 
     @property
-    def _repairer(self) -> SegmentRepairer:
-        return SegmentRepairer(
+    def _repairer(self) -> StartupRepair:
+        return StartupRepair(
             self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset
         )
 
@@ -772,7 +772,7 @@ class Loader:
     async def _seal_recovered(self, number: int) -> None:
         """Write the rebuilt indexes of a segment that is not the last one."""
         segment = self.segments[number]
-        segment.seal()
+        segment.complete()
         next_offset = self.segments[number + 1].base_offset
         if next_offset < self.recovery_point or self.clean_shutdown:
             # An index was missing. Sync it here, because a flush begins at the recovery point.
@@ -781,20 +781,20 @@ class Loader:
             segment.write_indexes()
 
     def _drop_outdated_layout(self, number: int, end_offset: Offset) -> None:
-        """Drop a segment's layout if it is from before a truncation, and a crash lost the new one.
+        """Drop a segment's seal if it is from before a truncation, and a crash lost the new one.
 
-        The layout stays if it shows that a flushed segment has lost its end. In a compacted log,
+        The seal stays if it shows that a flushed segment has lost its end. In a compacted log,
         nothing else can tell such a loss from a gap.
         """
         segment = self.segments[number]
-        layout = segment.layout
-        if layout is None or layout.size_bytes == segment.size_bytes:
+        seal = segment.seal
+        if seal is None or seal.size_bytes == segment.size_bytes:
             return
         is_last = number == len(self.segments) - 1
-        is_followed = not is_last and self.segments[number + 1].base_offset == layout.end_offset
-        is_shorter = segment.size_bytes < layout.size_bytes and end_offset < layout.end_offset
-        if not (is_followed and is_shorter and layout.end_offset <= self._valid_gaps_end):
-            segment.layout = None
+        is_followed = not is_last and self.segments[number + 1].base_offset == seal.end_offset
+        is_shorter = segment.size_bytes < seal.size_bytes and end_offset < seal.end_offset
+        if not (is_followed and is_shorter and seal.end_offset <= self._valid_gaps_end):
+            segment.seal = None
 
     async def _before_cut(self, number: int, end_offset: Offset) -> None:
         """Save the intact bytes after the first bad batch, which is at `end_offset`.

@@ -2,7 +2,7 @@
 
 A log has parts with one task each: `segments` (LogSegments), `epochs`, `producers`, their
 snapshots, and `flusher` (LogFlusher), which knows what is on disk. Its other methods are in
-appending.py, reading.py, removal.py, tiered.py, log_checks.py and rebuilding.py.
+appending.py, reading.py, removal.py, tiered.py, log_checks.py and derived_files.py.
 
 Appends, reads from the page cache and truncations are synchronous and run on the event loop, so
 they are never interleaved. A method that may wait for the disk is a coroutine. Segments may be
@@ -26,7 +26,7 @@ from raftlog.storage.log.appending import LogAppends
 from raftlog.storage.log.loading import Loaded, Loader, SegmentRepaired
 from raftlog.storage.log.log_identity import LogIdentity, identify
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
-from raftlog.storage.log.rebuilding import LogRebuilds
+from raftlog.storage.log.derived_files import DerivedFiles
 from raftlog.storage.log.tiered import TieredLog
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.side_files import checkpoints, flush_marks
@@ -35,7 +35,7 @@ from raftlog.storage.side_files.checkpoints import RebuiltFile
 logger = logging.getLogger("raftlog.storage.log")  # Operators set its level by this name.
 
 
-class Log(LogAppends, LogRebuilds, TieredLog):
+class Log(LogAppends, DerivedFiles, TieredLog):
     """One partition's log. Open one with `Log.open`, make a new one with `Log.create`."""
 
     # --- opening and closing ----------------------------------------------------------------------
@@ -174,7 +174,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         """
         if self._failure is None:
             try:
-                self.segments.active.seal()
+                self.segments.active.complete()
                 self.segments.active.write_indexes()
             except StorageError as error:
                 raise KafkaStorageError(str(error)) from error
@@ -194,7 +194,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.refuse_appends("it is closed")
         self._snapshots.begin(self.producers, self.log_end_offset)
         try:
-            self.segments.active.seal()
+            self.segments.active.complete()
             await self.flusher.write_all()
         except StorageError as error:
             raise KafkaStorageError(str(error)) from error

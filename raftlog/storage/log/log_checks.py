@@ -38,7 +38,7 @@ from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
 from raftlog.storage.segments.log_segments import EndsEarly
 from raftlog.storage.segments.scanning import Scan
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.segments.stepwise_reads import run_blocking
@@ -341,7 +341,7 @@ class LogChecks(LogState):
             size_bytes=segment.size_bytes,
             epochs=self.epochs,
             is_closed=is_closed,
-            layout=segment.layout if is_closed else None,
+            seal=segment.seal if is_closed else None,
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
             is_mirrored=self.config.has_mirrored_records,
             is_end_damaged=self.damage.confirmed_reason(offsets[-1:]) is not None,
@@ -360,8 +360,8 @@ class LogChecks(LogState):
         has_gaps = found.has_gaps or (found.ends_early and not found.missing)
         segment.ends_early = found.ends_early
         segment.gaps_checked_ms = self._clock.monotonic_ms() if has_gaps else None
-        if expected.is_closed and (has_gaps or self.config.compacts or segment.layout is not None):
-            segment.layout = Layout(
+        if expected.is_closed and (has_gaps or self.config.compacts or segment.seal is not None):
+            segment.seal = Seal(
                 size_bytes=expected.size_bytes,
                 end_offset=expected.end_offset,
                 gaps_crc=found.gaps_crc,

@@ -29,7 +29,7 @@ from raftlog.protocol.batches import parse_header
 from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.segment import BEHIND, Segment
-from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_files import CLEANED, DELETED, SWAP
 from raftlog.storage.segments.stepwise_reads import run_cached, run_cold
 
@@ -313,11 +313,11 @@ class LogSegments:
         """
         old = self.active
         new = self.new_segment(base_offset)
-        old.seal()
+        old.complete()
         # A compacted log records the size and the end of the segment. Otherwise lost batches at its
         # end would look like a gap that Apache Kafka's cleaner has left.
-        old.layout = (
-            Layout(size_bytes=old.size_bytes, end_offset=base_offset)
+        old.seal = (
+            Seal(size_bytes=old.size_bytes, end_offset=base_offset)
             if self.config.compacts
             else None
         )

@@ -106,7 +106,7 @@ class Segment(CheckedSegment):
 
     # --- durability -------------------------------------------------------------------------------
 
-    def seal(self) -> None:
+    def complete(self) -> None:
         """Complete the time index and free preallocated space, after the last append."""
         self.time_index.append(self.max_timestamp_ms, self.max_timestamp_offset)
         self.unconfirmed_end_offset = None
@@ -180,7 +180,7 @@ class Segment(CheckedSegment):
 
     def checksums(self) -> SegmentChecksums:
         return SegmentChecksums(
-            layout=self.layout,
+            seal=self.seal,
             aborted_crc=self.aborted.checksum(),
             has_empty_batches=self.has_empty_batches or UNSET,
         )
@@ -253,7 +253,7 @@ class Segment(CheckedSegment):
         self.file.truncate(size_bytes)
         self.cut_count += 1
         self.has_stale_index_files = True
-        self.layout = None
+        self.seal = None
         self.ends_early = False
         self.size_bytes = size_bytes
         if size_bytes < self.marked_bytes:
@@ -328,7 +328,7 @@ class Segment(CheckedSegment):
         self._written_checksums = checked_json.decode(
             self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums
         )
-        self.layout = self._written_checksums.layout
+        self.seal = self._written_checksums.seal
         self.has_empty_batches = self._written_checksums.has_empty_batches is True
 
     def chunks(self, scan: Scan) -> AsyncIterator[list[Found]]:
@@ -352,9 +352,9 @@ class Segment(CheckedSegment):
         batches below `forgotten_offset` are not checked.
         """
         if after is None:
-            layout = self.layout
+            seal = self.seal
             self._reset()
-            self.layout = layout
+            self.seal = seal
         self.has_stale_index_files = True
         self._may_be_reserved = True  # The crashed process may have reserved room.
         self.index.is_file_longer = self.time_index.is_file_longer = True

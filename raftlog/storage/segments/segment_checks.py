@@ -79,8 +79,8 @@ class CheckedSegment(SegmentFiles):
         """
         if end_offset >= next_offset or self.ends_early:
             return None
-        layout = self.layout
-        if layout and layout.size_bytes == self.size_bytes and layout.end_offset == next_offset:
+        seal = self.seal
+        if seal and seal.size_bytes == self.size_bytes and seal.end_offset == next_offset:
             return None
         return f"offsets {end_offset} to {next_offset - 1} are missing"
 

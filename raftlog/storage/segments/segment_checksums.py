@@ -3,11 +3,11 @@
 The batches of most segments prove everything: each has a CRC, and each begins where the one before
 it ends. Such a segment has no checksum file. It gets one for any of these reasons:
 
-- Its offsets may have gaps, because the log is compacted. The file then has the segment's layout.
+- Its offsets may have gaps, because the log is compacted. The file then has the segment's seal.
 - It has aborted transactions. The file then has a checksum of the `.txnindex`.
 - It has batches without records, which must be left out of the responses to consumers.
 
-Apache Kafka and earlier releases ignore the file, and may change the segment. So a layout counts
+Apache Kafka and earlier releases ignore the file, and may change the segment. So a seal counts
 only while the segment has the size that it names, and a `.txnindex` that differs is built again.
 """
 
@@ -24,7 +24,7 @@ from raftlog.ids import Offset
 _GAP: Final = struct.Struct(">qq")
 
 
-class Layout(msgspec.Struct, frozen=True, kw_only=True):
+class Seal(msgspec.Struct, frozen=True, kw_only=True):
     """A closed segment as it was when it was known to be intact."""
 
     size_bytes: int
@@ -36,7 +36,7 @@ class SegmentChecksums(msgspec.Struct, frozen=True, kw_only=True):
     """The content of the file."""
 
     version: Literal[1] = 1
-    layout: Layout | None = None
+    seal: Seal | None = msgspec.field(default=None, name="layout")
     aborted_crc: int = 0  # Of the entries of the `.txnindex`. It is 0 if there are none.
     has_empty_batches: bool | msgspec.UnsetType = msgspec.UNSET
 

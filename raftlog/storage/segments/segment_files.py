@@ -17,7 +17,7 @@ from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.segments.scanning import read_warm
-from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, Layout, SegmentChecksums
+from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, Seal, SegmentChecksums
 
 LOG_SUFFIX: Final = ".log"
 INDEX_SUFFIX: Final = ".index"
@@ -97,7 +97,7 @@ class SegmentFiles:
         "index_interval_bytes",
         "is_removed",
         "last_range",
-        "layout",
+        "seal",
         "marked_bytes",
         "max_timestamp_ms",
         "max_timestamp_offset",
@@ -159,9 +159,9 @@ class SegmentFiles:
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
-        self.layout: Layout | None = None
+        self.seal: Seal | None = None
         self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
-        # This follower has copied gaps from its leader. An inspection records them in `layout`.
+        # This follower has copied gaps from its leader. An inspection records them in `seal`.
         self.has_copied_gaps = False
         self.ends_early = False  # An inspection has found a valid gap before the next segment.
         # The monotonic time of the last inspection that has found valid gaps.

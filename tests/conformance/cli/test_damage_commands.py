@@ -18,7 +18,7 @@ from starlette.testclient import TestClient
 from raftlog import Admin, ClientError, NotFound, Record
 from raftlog.admin import losses, scrubbing
 from raftlog.admin.queries.scrubs import send_scrub
-from raftlog.broker.repair import healer
+from raftlog.broker.repair import scheduler
 from raftlog.broker.repair.scrubber import Scrubber
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
@@ -110,7 +110,7 @@ def value_of(offset: int) -> bytes:
 @pytest.fixture
 def site() -> Iterator[Site]:
     with (
-        mock.patch.object(healer, "BACKOFF_S_MIN", 0.02),
+        mock.patch.object(scheduler, "BACKOFF_S_MIN", 0.02),
         Cluster(3, PATIENT) as cluster,
         Admin(cluster.bootstrap_servers) as admin,
     ):

@@ -21,10 +21,10 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, parse_header
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.log_admin import LogAdminHandlers
-from raftlog.storage.damage.salvage import Salvaged
+from raftlog.storage.damage.intact_batches import Salvaged
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.log.segment_replacement import Replacement, SegmentReplacer
 from tests.waiting import until
 
 
@@ -354,7 +354,7 @@ def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path
             await until(lambda: getattr(target.futures.get(T0), "log_end_offset", 0) == 1)
 
             # These are the steps of a repair that copies a compacted log from another replica.
-            repairs = SegmentRepairs(log, broker.environment.files, broker.environment.clock)
+            repairs = SegmentReplacer(log, broker.environment.files, broker.environment.clock)
             await repairs.replace(
                 log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True)
             )

@@ -34,10 +34,10 @@ from raftlog.storage.compaction.compaction_round import (
     LogToClean,
     assess,
 )
-from raftlog.storage.damage.salvage import Salvaged
+from raftlog.storage.damage.intact_batches import Salvaged
 from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.log.segment_replacement import Replacement, SegmentReplacer
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.storage.segments import segment_reader
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -524,7 +524,7 @@ def test_a_whole_copy_does_not_reopen_a_transaction_whose_marker_the_source_has_
                 yield Salvaged(header, content)
 
     how = Replacement(copies=copies, is_copied_whole=True)
-    run(SegmentRepairs(log, files, ManualClock()).replace(log.segments.holding(second_offset), how))
+    run(SegmentReplacer(log, files, ManualClock()).replace(log.segments.holding(second_offset), how))
     assert run(log.replay_from(second_offset))
 
     assert not log.producers.transactions.starts

@@ -12,9 +12,9 @@ from storage_helpers import T0, ManualClock, append, batch, config_of, new_log, 
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.errors import RecordsDamaged
 from raftlog.protocol.batches import iterate_headers, parse_header
-from raftlog.storage.damage.salvage import Salvaged
+from raftlog.storage.damage.intact_batches import Salvaged
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import RepairPostponed, Replacement, SegmentRepairs
+from raftlog.storage.log.segment_replacement import RepairPostponed, Replacement, SegmentReplacer
 from raftlog.storage.reads import zero_copy
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.storage.segments import segment, segment_checks
@@ -333,7 +333,7 @@ def test_a_segment_that_must_be_complete_stays_although_the_next_one_is_far_away
     first.file.write_at(first.size_bytes - 5, (b"wrong",))
     how = Replacement(copies=no_copies, must_be_complete=True)
     with pytest.raises(RepairPostponed, match="have no other copy"):
-        run(SegmentRepairs(log, files, ManualClock()).replace(first, how))
+        run(SegmentReplacer(log, files, ManualClock()).replace(first, how))
 
 
 def test_a_batch_beyond_the_end_is_damage_although_gaps_were_accepted_before() -> None:
@@ -379,7 +379,7 @@ def test_lost_first_offsets_beyond_the_reach_of_an_index_are_no_valid_gap() -> N
             files.remove(f"{log.directory}/{name}")
     log = open_log(files)
     assert log.segments.bases[0] == far
-    run(SegmentRepairs(log, files, ManualClock()).insert_missing(range(far)))
+    run(SegmentReplacer(log, files, ManualClock()).insert_missing(range(far)))
     assert run(log.inspect(log.segments.holding(0))).missing == [range(far)]
 
 
@@ -409,7 +409,7 @@ def test_lost_records_without_timestamps_do_not_take_the_age_of_the_segment_befo
         content = await intact.read_cold(offsets.start, size_bytes_max=1000, end_offset=2)
         yield Salvaged(parse_header(content), content)
 
-    repairs = SegmentRepairs(log, files, ManualClock())
+    repairs = SegmentReplacer(log, files, ManualClock())
     assert not run(repairs.replace(log.segments.holding(0), Replacement(copies=intact_replica)))
     log.damage.replace(range(2), ())
 
@@ -436,7 +436,7 @@ def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown, ol
     if old_segment == "repaired in vain":
         with pytest.raises(RecordsDamaged):
             run(log.require_intact(log.segments.holding(0)))
-        repairs = SegmentRepairs(log, files, ManualClock())
+        repairs = SegmentReplacer(log, files, ManualClock())
         run(repairs.replace(log.segments.holding(0), Replacement(copies=no_replica)))
 
     run(log.segments.check_expired(T0 + 1100, log.check_newest))
@@ -455,7 +455,7 @@ def test_a_segment_that_is_replaced_during_its_check_does_not_expire_unchecked()
 
     async def check_beside_a_repair(checked: segment.Segment) -> None:
         if checked is damaged_segment:
-            repairs = SegmentRepairs(log, files, ManualClock())
+            repairs = SegmentReplacer(log, files, ManualClock())
             await repairs.replace(checked, Replacement(copies=no_replica))
         await log.check_newest(checked)
 

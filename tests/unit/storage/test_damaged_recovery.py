@@ -20,9 +20,9 @@ from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
 from raftlog.storage.damage.inspection import ExpectedSegment, Pace
-from raftlog.storage.damage.salvage import salvage
+from raftlog.storage.damage.intact_batches import salvage
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.log.segment_replacement import Replacement, SegmentReplacer
 from raftlog.storage.segments.scanning import Scan
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.side_files import checkpoints
@@ -180,7 +180,7 @@ def test_a_placeholder_for_deleted_offsets_does_not_end_the_log() -> None:
     log = written(files)
     log.advance_log_start(2)
     flip(files, 2 * SIZE - 1, bit=0)
-    repairs = SegmentRepairs(log, files, ManualClock())
+    repairs = SegmentReplacer(log, files, ManualClock())
     run(repairs.replace(log.segments.holding(0), Replacement(copies=no_copies)))
     assert parse_header(files.read(f"{FIRST}.log"), SIZE).leader_epoch == NO_LEADER_EPOCH
     log.abandon()

@@ -87,5 +87,5 @@ def test_a_start_finds_no_damage(change: Callable[[Log, MemoryFiles], None]) -> 
         assert not opened.damage.rebuilt, names
         assert decode_records(read_all(opened))[-KEY_COUNT:] == newest
         for segment, _ in opened.segments.rolled():
-            assert segment.layout is not None, names
-            assert segment.layout.size_bytes == segment.size_bytes, names
+            assert segment.seal is not None, names
+            assert segment.seal.size_bytes == segment.size_bytes, names

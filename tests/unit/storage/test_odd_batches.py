@@ -22,8 +22,8 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.compression import Compression
 from raftlog.slices import at_once
-from raftlog.storage.damage.rewriting import SegmentWriter
-from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.damage.segment_writer import SegmentWriter
+from raftlog.storage.log.segment_replacement import Replacement, SegmentReplacer
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -133,7 +133,7 @@ def test_no_missing_offset_counts_as_compacted_at_the_end_of_an_index(end_offset
     log.append_as_follower(batch(base_offset=0, leader_epoch=0))
     log.roll(end_offset)
     how = Replacement(copies=no_copies, is_copied_whole=True)
-    missing = run(SegmentRepairs(log, files, ManualClock()).replace(log.segments.holding(0), how))
+    missing = run(SegmentReplacer(log, files, ManualClock()).replace(log.segments.holding(0), how))
     assert sum(map(len, missing)) == end_offset, missing
 
 
@@ -146,7 +146,7 @@ def test_the_last_offset_of_an_index_stays_missing_after_another_repair() -> Non
     log = new_log(files)
     log.append_as_follower(batch(base_offset=0, leader_epoch=0))
     log.roll(2**31)
-    repairs = SegmentRepairs(log, files, ManualClock())
+    repairs = SegmentReplacer(log, files, ManualClock())
     for is_copied_whole in (True, False):
         how = Replacement(copies=no_copies, is_copied_whole=is_copied_whole)
         missing = run(repairs.replace(log.segments.holding(0), how))

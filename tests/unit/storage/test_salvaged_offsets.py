@@ -8,7 +8,7 @@ from storage_helpers import append, batch, new_log, open_log, run
 from raftlog.core.log.epochs import EpochCache
 from raftlog.protocol.batches import iterate_headers
 from raftlog.storage.damage.inspection import ExpectedSegment
-from raftlog.storage.damage.salvage import salvage
+from raftlog.storage.damage.intact_batches import salvage
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.testing.simulation.memory_files import MemoryFiles
 

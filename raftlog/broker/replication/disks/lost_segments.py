@@ -22,7 +22,7 @@ from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.directories.segment_counts import first_offset_in, may_end_before
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import SegmentRepairs
+from raftlog.storage.log.segment_replacement import SegmentReplacer
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
 from raftlog.storage.side_files import checkpoints
 
@@ -60,14 +60,14 @@ def correct_topic_id(log: Log, topic_id: TopicId) -> None:
 
 
 def forget_layouts(log: Log) -> None:
-    """Forget the stored layouts of the rolled segments. Raises StorageError.
+    """Forget the stored seals of the rolled segments. Raises StorageError.
 
     Call this after Apache Kafka or an earlier release has run: it may have compacted the segments
-    without updating their layouts.
+    without updating their seals.
     """
     for segment, _ in log.segments.rolled():
-        if segment.layout is not None:
-            segment.layout = None
+        if segment.seal is not None:
+            segment.seal = None
             segment.write_checksums()
 
 
@@ -78,10 +78,10 @@ def doubt_exchanged(log: Log) -> None:
     inspection.
     """
     for segment, end_offset in log.segments.rolled():
-        if segment.layout is not None and segment.layout.size_bytes < segment.size_bytes:
+        if segment.seal is not None and segment.seal.size_bytes < segment.size_bytes:
             reason = (
                 f"{segment.path()} has {segment.size_bytes} bytes, "
-                f"and had {segment.layout.size_bytes} when the node stopped"
+                f"and had {segment.seal.size_bytes} when the node stopped"
             )
             log.damage.doubt(range(segment.base_offset, end_offset), reason)
 
@@ -142,7 +142,7 @@ class LostSegments:
     async def close_lost_segments(self) -> None:
         """Mark the missing offsets before the last segment as damaged."""
         log = self.log
-        if self.config.compacts:  # The layout of each segment says where the next one begins.
+        if self.config.compacts:  # The seal of each segment says where the next one begins.
             # After a crash, the stored start may be older than a deletion by the retention.
             if self.directory.was_closed_cleanly or not self.config.deletes:
                 await self._close_lost_start(log.earliest_offset)
@@ -196,7 +196,7 @@ class LostSegments:
         log.damage.confirm(offsets, REMOVED)
         log.damage.replay_from(offsets.start)
         await log.save_damage()
-        await SegmentRepairs(log, self.environment.files, self.environment.clock).insert_missing(
+        await SegmentReplacer(log, self.environment.files, self.environment.clock).insert_missing(
             offsets
         )
 

@@ -10,13 +10,13 @@ import msgspec
 
 from raftlog.broker.coordinators import standby
 from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.log_repair import LogRepair
+from raftlog.broker.repair.attempt import RepairAttempt
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Scrubber
 from raftlog.broker.replication.disks import lost_segments
 from raftlog.core.log import checkpoint_text
 from raftlog.storage.damage import inspection
-from raftlog.storage.damage.mending import SegmentRepairer
+from raftlog.storage.damage.startup_repair import StartupRepair
 from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
 from raftlog.storage.log.loading import Loader
 from raftlog.storage.log.log import Log
@@ -94,7 +94,7 @@ def source_with_another_epoch() -> Any:
 def loss_accepted_without_consent() -> Any:
     everything = {"accepted": (range(OFFSET_MAX),)}
     return around(
-        LogRepair, "__init__", lambda right, self, **fields: right(self, **fields | everything)
+        RepairAttempt, "__init__", lambda right, self, **fields: right(self, **fields | everything)
     )
 
 
@@ -123,7 +123,7 @@ def epoch_starts_not_confirmed() -> Any:
 
 @mutant("a bad block in a segment stops the start", own_run=scenes.BadBlocksAtAStart.of_seed)
 def bad_block_stops_the_start() -> Any:
-    return mock.patch.object(SegmentRepairer, "read_error_of", _nothing)
+    return mock.patch.object(StartupRepair, "read_error_of", _nothing)
 
 
 @mutant(
@@ -169,7 +169,7 @@ def aborted_checksum_ignored() -> Any:
 
 @mutant("a compacted log is repaired range by range", own_run=scenes.DamagedTombstone.of_seed)
 def compacted_log_repaired_by_range() -> Any:
-    return mock.patch.object(LogRepair, "_needs_whole_copy", False)
+    return mock.patch.object(RepairAttempt, "_needs_whole_copy", False)
 
 
 @mutant("a compacted log from a stale clone of a disk is kept", own_run=scenes.OldCopy.of_seed)

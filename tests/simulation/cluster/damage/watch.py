@@ -161,14 +161,14 @@ class DamageWatch:
         numbers = {service: service.scrubber.request(Selection()) for service in services.values()}
         deadline_s = self._cluster.loop.time() + HEALED_S_MAX
         while any(
-            service.scrubber.finished_number < number or service.healer.healings
+            service.scrubber.finished_number < number or service.scheduler.pending
             for service, number in numbers.items()
         ):
             if self._cluster.loop.time() > deadline_s:
                 left = {
                     node_id: service.open_damage()
                     for node_id, service in services.items()
-                    if service.healer.healings
+                    if service.scheduler.pending
                 }
                 self._report(NOT_HEALED, f"{HEALED_S_MAX:g} s after the start of a scrub: {left}")
                 return

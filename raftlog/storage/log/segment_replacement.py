@@ -23,8 +23,8 @@ from typing import Final, TypeAlias
 from raftlog.core.log.placeholders import Placeholder, is_missing
 from raftlog.environment import Clock, Files
 from raftlog.errors import RaftlogError, StorageError
-from raftlog.storage.damage.rewriting import SegmentWriter
-from raftlog.storage.damage.salvage import Salvaged, salvage
+from raftlog.storage.damage.segment_writer import SegmentWriter
+from raftlog.storage.damage.intact_batches import Salvaged, salvage
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
@@ -57,7 +57,7 @@ class Replacement:
     must_be_complete: bool = False  # If an offset is not found, the old segment stays.
 
 
-class SegmentRepairs:
+class SegmentReplacer:
     """Works on one log. Each method raises RepairPostponed, StorageError and KafkaStorageError."""
 
     def __init__(self, log: Log, files: Files, clock: Clock) -> None:
@@ -122,7 +122,7 @@ class SegmentRepairs:
                     "and have no other copy"
                 )
             # Placeholders may cover all valid gaps. The next attempt must still know of them.
-            had_gaps = segment.layout is not None or segment.has_copied_gaps
+            had_gaps = segment.seal is not None or segment.has_copied_gaps
             keeps_layout = log.config.compacts or (had_gaps and bool(writer.missing))
             await writer.finish(segment.aborted, keeps_layout=keeps_layout)
             self._require_unchanged(changes)
@@ -156,7 +156,7 @@ class SegmentRepairs:
         writer = self._begin(offsets, timestamp_ms=self._clock.wall_ms())
         try:
             writer.append_placeholder(Placeholder.MISSING, offsets)
-            # With a layout, the repair accepts the gaps of another replica.
+            # With a seal, the repair accepts the gaps of another replica.
             await writer.finish(AbortedIndex(), keeps_layout=had_gaps or self._log.config.compacts)
             await writer.segment.wait_until_free()
             self._require_unchanged(changes)

@@ -34,7 +34,7 @@ from raftlog.storage.side_files import checkpoints
 from raftlog.storage.side_files.checkpoints import RebuiltFile
 
 
-class LogRebuilds(LogReads):
+class DerivedFiles(LogReads):
     """The methods of a log that rebuild files.
 
     Each method raises StorageError and KafkaStorageError, and returns early if the log is truncated
@@ -103,7 +103,7 @@ class LogRebuilds(LogReads):
                 )
         if segment.is_removed or segment.cut_count != cut_count or scan.problem is not None:
             return False
-        rebuilt.seal()
+        rebuilt.complete()
         segment.adopt_indexes(rebuilt)
         segment.write_indexes()
         # This makes the new indexes count among those that are in memory.

@@ -23,8 +23,8 @@ from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.damage.inspection import ExpectedSegment
 from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
-from raftlog.storage.damage.rewriting import SegmentWriter
-from raftlog.storage.damage.salvage import Salvaged, batch_at, salvage
+from raftlog.storage.damage.segment_writer import SegmentWriter
+from raftlog.storage.damage.intact_batches import Salvaged, batch_at, salvage
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
@@ -32,11 +32,12 @@ from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, SWAP, file_name
 from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
 
-logger = logging.getLogger(__name__)
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.storage.damage.mending")
 
 
 @dataclass(frozen=True)
-class SegmentRepairer:
+class StartupRepair:
     """Works on the files of one log that is not in use yet. Each method raises StorageError."""
 
     directory: PartitionDirectory
@@ -145,7 +146,7 @@ class SegmentRepairer:
                 repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms()
             )
             await self._copy_intact(segment, expected, writer, torn_offset)
-            await writer.finish(segment.aborted, keeps_layout=segment.layout is not None)
+            await writer.finish(segment.aborted, keeps_layout=segment.seal is not None)
         except BaseException:
             repaired.remove()
             raise
@@ -168,7 +169,7 @@ class SegmentRepairer:
         torn_offset: Offset,
     ) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
-            is_dense = segment.layout is None and segment.base_offset >= self.cleaned_offset
+            is_dense = segment.seal is None and segment.base_offset >= self.cleaned_offset
             async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
                 if isinstance(piece, Salvaged):
                     writer.append(piece.header, piece.content)

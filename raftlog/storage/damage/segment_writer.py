@@ -18,7 +18,7 @@ from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.storage.damage.inspection import ExpectedSegment, inspect
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_reader import SegmentReader
 
 SEGMENT_BYTES_MAX: Final = 2**31 - 1  # Kafka's indexes have positions of 32 bits.
@@ -82,7 +82,7 @@ class SegmentWriter:
         for place in range(len(aborted)):
             if segment.base_offset <= aborted[place].last_offset < self.end_offset:
                 segment.aborted.append(aborted[place])
-        segment.seal()
+        segment.complete()
         expected = ExpectedSegment(
             base_offset=segment.base_offset,
             end_offset=self.end_offset,
@@ -98,7 +98,7 @@ class SegmentWriter:
                 f"{segment.path()} is damaged just after it was written: {found.problem}"
             )
         if keeps_layout or found.has_gaps:
-            segment.layout = Layout(
+            segment.seal = Seal(
                 size_bytes=segment.size_bytes, end_offset=self.end_offset, gaps_crc=found.gaps_crc
             )
         await segment.sync_all()

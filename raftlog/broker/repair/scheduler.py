@@ -19,7 +19,7 @@ from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.repair.hand_over import HandOver
 from raftlog.broker.repair.history import ScrubHistory
-from raftlog.broker.repair.log_repair import LogRepair
+from raftlog.broker.repair.attempt import RepairAttempt
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
@@ -29,7 +29,7 @@ from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.protocol.repair_requests import is_covered
 from raftlog.storage.compaction.cleaner import LogCleaner
-from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
+from raftlog.storage.log.segment_replacement import RepairPostponed, SegmentReplacer
 from raftlog.storage.manager import LogManager
 from raftlog.storage.segments.log_segments import EndsEarly
 
@@ -40,11 +40,12 @@ REPAIRS_AT_ONCE_MAX: Final = 2  # Each writes a whole segment.
 # Two damaged replicas need a few attempts until each has opened the offsets that the other needs.
 ATTEMPTS_UNTIL_NO_COPY: Final = 4
 
-logger = logging.getLogger(__name__)
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.repair.healer")
 
 
 @dataclass(eq=False)
-class Healing:
+class PendingRepair:
     """The repair of one replica."""
 
     obstacle: str = ""  # Why the last attempt stopped early, or could not ask a source.
@@ -55,7 +56,7 @@ class Healing:
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class Healer:
+class RepairScheduler:
     """Runs one task for each damaged replica, and none while there is no damage."""
 
     def __init__(
@@ -69,7 +70,7 @@ class Healer:
         controller: ControllerRequests,
         history: ScrubHistory,
     ) -> None:
-        self.healings: dict[Partition, Healing] = {}
+        self.pending: dict[Partition, PendingRepair] = {}
         self._environment = environment
         self._logs = logs
         self._hosted = hosted
@@ -90,26 +91,26 @@ class Healer:
         partition = self._hosted.by_name.get(name)
         if partition is None or not partition.log.damage or self._is_closed:
             return
-        healing = self.healings.get(partition)
-        if healing is None:
-            healing = self.healings[partition] = Healing()
-            self._background.spawn(self._heal(partition, healing))
+        pending = self.pending.get(partition)
+        if pending is None:
+            pending = self.pending[partition] = PendingRepair()
+            self._background.spawn(self._repair(partition, pending))
         if accepted:
             closed = (found.offsets for found in partition.log.damage.ranges)
-            healing.accepted = tuple(offsets for offsets in closed if is_covered(offsets, accepted))
-        healing.attempted.clear()
-        healing.due.set()
+            pending.accepted = tuple(offsets for offsets in closed if is_covered(offsets, accepted))
+        pending.attempted.clear()
+        pending.due.set()
 
     async def settled(self, names: list[TopicPartition]) -> None:
         """Return when these replicas are whole, or when more attempts would not help soon."""
         for name in names:
             partition = self._hosted.by_name.get(name)
-            while partition is not None and (healing := self.healings.get(partition)) is not None:
-                await healing.attempted.wait()
-                has_tried_enough = healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
+            while partition is not None and (pending := self.pending.get(partition)) is not None:
+                await pending.attempted.wait()
+                has_tried_enough = pending.failure_count >= ATTEMPTS_UNTIL_NO_COPY
                 if has_tried_enough or partition.log.damage.has_no_copy:
                     break
-                healing.attempted.clear()
+                pending.attempted.clear()
 
     def abandon(self) -> None:
         """Cancel all repairs without waiting for them."""
@@ -120,33 +121,33 @@ class Healer:
         self.abandon()
         await self._background.wait()
 
-    async def _heal(self, partition: Partition, healing: Healing) -> None:
+    async def _repair(self, partition: Partition, pending: PendingRepair) -> None:
         try:
             await lasting(
-                partial(self._attempt_until_whole, partition, healing),
+                partial(self._attempt_until_whole, partition, pending),
                 f"repairing {partition.name}",
             )
         finally:
-            del self.healings[partition]
-            healing.attempted.set()
+            del self.pending[partition]
+            pending.attempted.set()
 
-    async def _attempt_until_whole(self, partition: Partition, healing: Healing) -> None:
+    async def _attempt_until_whole(self, partition: Partition, pending: PendingRepair) -> None:
         while self._hosted.by_name.get(partition.name) is partition:
-            healing.due.clear()
+            pending.due.clear()
             async with self._repair_slots:
-                await self._attempt(partition, healing)
+                await self._attempt(partition, pending)
             await self._history.save()
             if not partition.log.damage and partition.log.damage.is_saved:
                 return
             # If `wake` was called during this attempt, its caller must wait for the next one.
-            if not healing.due.is_set():
-                healing.attempted.set()
-            backoff_s = min(BACKOFF_S_MIN * 2 ** min(healing.failure_count, 10), BACKOFF_S_MAX)
+            if not pending.due.is_set():
+                pending.attempted.set()
+            backoff_s = min(BACKOFF_S_MIN * 2 ** min(pending.failure_count, 10), BACKOFF_S_MAX)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(backoff_s):
-                    await healing.due.wait()
+                    await pending.due.wait()
 
-    async def _attempt(self, partition: Partition, healing: Healing) -> None:
+    async def _attempt(self, partition: Partition, pending: PendingRepair) -> None:
         log = partition.log
         # The cleaner also replaces segments. It ends its round when it sees the damage.
         while self._cleaner.current is log:  # noqa: ASYNC110
@@ -161,12 +162,12 @@ class Healer:
 
         before = log.damage.ranges
         sources = RepairSources(partition, self._hosted, self._reads)
-        accepted = healing.accepted
-        repair = LogRepair(
+        accepted = pending.accepted
+        repair = RepairAttempt(
             partition=partition,
             log=log,
             directory=directory,
-            segments=SegmentRepairs(log, self._environment.files, self._environment.clock),
+            segments=SegmentReplacer(log, self._environment.files, self._environment.clock),
             sources=sources,
             history=self._history,
             hand_over=HandOver(partition, self._hosted, self._reads, self._controller).once,
@@ -177,17 +178,17 @@ class Healer:
         is_complete = not obstacles
         obstacles += sources.obstacles.values()
         has_changed = log.damage.ranges != before
-        self._note_result(partition, healing, obstacles, has_changed=has_changed)
+        self._note_result(partition, pending, obstacles, has_changed=has_changed)
 
         # The operator's acceptance of a loss ends when it has been carried out, or when `settled`
         # reports the failure.
-        is_over = is_complete or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
-        if is_over and healing.accepted is accepted:  # A newer request gets its own attempt.
-            healing.accepted = ()
+        is_over = is_complete or pending.failure_count >= ATTEMPTS_UNTIL_NO_COPY
+        if is_over and pending.accepted is accepted:  # A newer request gets its own attempt.
+            pending.accepted = ()
         if has_changed:
             partition.wake_everybody()
 
-    async def _run(self, repair: LogRepair) -> list[str]:
+    async def _run(self, repair: RepairAttempt) -> list[str]:
         """Make the attempt. Return why it has ended early, or an empty list."""
         try:
             await repair.run()
@@ -199,18 +200,18 @@ class Healer:
         return []
 
     def _note_result(
-        self, partition: Partition, healing: Healing, obstacles: list[str], *, has_changed: bool
+        self, partition: Partition, pending: PendingRepair, obstacles: list[str], *, has_changed: bool
     ) -> None:
         """Count the attempt, and decide whether all sources lack the records."""
         log = partition.log
-        healing.failure_count = 0 if has_changed else healing.failure_count + 1
-        healing.obstacle = "; ".join(obstacles)
+        pending.failure_count = 0 if has_changed else pending.failure_count + 1
+        pending.obstacle = "; ".join(obstacles)
         state = self._hosted.image.partition(partition.name)
         is_alone = state is not None and len(state.replicas) == 1
         is_confirmed = bool(log.damage.ranges) and all(
             found.is_confirmed for found in log.damage.ranges
         )
-        has_tried_enough = is_alone or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
+        has_tried_enough = is_alone or pending.failure_count >= ATTEMPTS_UNTIL_NO_COPY
         had_no_copy = log.damage.has_no_copy
         # An obstacle means that some replica, or the archive, has not said what it has.
         log.damage.has_no_copy = is_confirmed and has_tried_enough and not obstacles

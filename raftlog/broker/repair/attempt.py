@@ -38,7 +38,7 @@ from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, In
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import Piece, RepairPostponed, Replacement, SegmentRepairs
+from raftlog.storage.log.segment_replacement import Piece, RepairPostponed, Replacement, SegmentReplacer
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS
@@ -48,11 +48,12 @@ COMMIT_POLLS: Final = 100
 COPYING_REASON: Final = "the log is being copied from another replica"
 MORE_DAMAGE: Final = "more damage was found, and another replica may have those records"
 
-logger = logging.getLogger(__name__)
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.repair.log_repair")
 
 
 @dataclass(frozen=True, kw_only=True)
-class LogRepair:
+class RepairAttempt:
     """One repair attempt. Create a new object for each attempt.
 
     Its methods raise RepairPostponed, StorageError and KafkaStorageError.
@@ -61,7 +62,7 @@ class LogRepair:
     partition: Partition
     log: Log
     directory: LogDirectory
-    segments: SegmentRepairs
+    segments: SegmentReplacer
     sources: RepairSources
     history: ScrubHistory
     hand_over: Callable[[], Awaitable[None]]  # Lets another replica lead, if this one does.
@@ -115,7 +116,7 @@ class LogRepair:
         # An earlier attempt may have found the damage, and have left only placeholders.
         reason = found.problem or log.damage.confirmed_reason(offsets)
 
-        if found.is_layout_wrong:
+        if found.is_seal_wrong:
             # Some batch has a wrong offset, but it is unknown which. Only step 3 can repair that.
             log.damage.doubt(offsets, found.reason)
             log.damage.replace(offsets, ())
