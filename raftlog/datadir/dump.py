@@ -57,7 +57,7 @@ from raftlog.storage.segments.segment_files import (
     TIME_INDEX_SUFFIX,
 )
 from raftlog.storage.side_files import checked_json
-from raftlog.storage.side_files.checkpoints import SEGMENT_COUNTS, TOPIC_IDS
+from raftlog.storage.side_files.checkpoints import FIRST_SEGMENTS, TOPIC_IDS
 from raftlog.system.files import absolute_path, native_path, open_file
 
 Entry: TypeAlias = dict[str, Any]
@@ -167,7 +167,7 @@ def _entries(path: str, choice: Choice) -> Iterator[Entry]:
         return _dump_checkpoint(path, ("epoch", "start_offset"))
     if name.endswith(_TEXT_OFFSETS):
         return _dump_checkpoint(path, ("topic", "partition", "offset"))
-    if name in (SEGMENT_COUNTS, TOPIC_IDS):
+    if name in (FIRST_SEGMENTS, TOPIC_IDS):
         return _dump_checkpoint(path, ("topic", "partition", "value"))
     if name in _CHECKED_JSON or suffix == CHECKSUMS_SUFFIX:
         return _dump_checked_json(path)

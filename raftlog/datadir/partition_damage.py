@@ -10,9 +10,11 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
+from raftlog.storage.segments.chain import check_chain
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside
@@ -26,18 +28,19 @@ from raftlog.storage.damage.inspection import (
     SegmentIndexes,
     inspect,
 )
-from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
+from raftlog.storage.damage.ranges import DAMAGE_FILE, OFFSET_MAX, DamagedRange, StoredDamage
 from raftlog.storage.damage.intact_batches import salvage
 from raftlog.storage.disk.files import OsFile
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
-from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums
+from raftlog.storage.segments.segment_checksums import Seal, SegmentChecksums
 from raftlog.storage.segments.segment_files import (
     ABORTED_INDEX_SUFFIX,
     CHECKSUMS_SUFFIX,
     INDEX_SUFFIX,
     LOG_SUFFIX,
     SWAP,
+    file_name,
     TIME_INDEX_SUFFIX,
 )
 from raftlog.storage.segments.segment_reader import SegmentReader
@@ -49,7 +52,7 @@ DIRECTORY_CHECKPOINTS: Final = (
     checkpoints.HIGH_WATERMARKS,
     checkpoints.LOG_STARTS,
     checkpoints.CLEANED_OFFSETS,
-    checkpoints.SEGMENT_COUNTS,
+    checkpoints.FIRST_SEGMENTS,
     checkpoints.TOPIC_IDS,
 )
 
@@ -62,6 +65,15 @@ class DamagedSegment(NamedTuple):
     path: str
     problem: str
     lost: tuple[range, ...]
+
+
+@dataclass
+class _Link:
+    """A segment in the chain of seals."""
+
+    base_offset: Offset
+    size_bytes: int
+    seal: Seal | None
 
 
 @dataclass
@@ -136,8 +148,25 @@ class LogCheck:
         self._may_be_compacted = may_be_compacted or was_compacted
 
         named = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
+        # Apache Kafka and releases before 0.2.0 write no tags, and leave the seals out of date.
+        is_own = bool(directory.stored[checkpoints.RECOVERY_POINTS].tags.get(self.name))
+        self._seals = self._read_seals(named) if is_own else {}
+        first = directory.offset_in(checkpoints.FIRST_SEGMENTS, self.name, topic_id)
+        # Unless the node has stopped cleanly, its retention may be ahead of the checkpoint.
+        if first is not None and is_own and directory.is_stopped_cleanly:
+            first_offset = first // checkpoints.FIRST_SEGMENT_FACTOR
+        else:
+            first_offset = min(map(_base_of, named), default=0)
+        self._chain = check_chain(
+            [_Link(_base_of(each), each.size_bytes, self._seals.get(each.path)) for each in named],
+            first_offset=first_offset,
+            start_offset=self._log_start,
+        )
         self.strays = self._strays_among(named)
         self.segments = [segment for segment in named if segment not in self.strays]
+        start_offset = min(max(first_offset, self._log_start), self._recovery_point)
+        while len(self.segments) > 1 and _base_of(self.segments[1]) <= start_offset:
+            del self.segments[0]  # It has only deleted records.
 
         epochs = directory.parse(
             self._path / checkpoints.LEADER_EPOCHS,
@@ -149,14 +178,48 @@ class LogCheck:
         )
         self.known_damage: tuple[DamagedRange, ...] = () if stored is None else stored.ranges
 
+    def _read_seals(self, segments: list[Segment]) -> dict[str, Seal | None]:
+        """Return the seals of the closed segments up to the recovery point, by their paths."""
+        is_clean = self._directory.is_stopped_cleanly
+        seals = {}
+        for segment, following in zip_longest(segments, segments[1:]):
+            end_offset = OFFSET_MAX if following is None else _base_of(following)
+            checksums = self._directory.parse(
+                Path(segment.path).with_suffix(CHECKSUMS_SUFFIX),
+                _parse_checksums,
+                is_synced=is_clean or end_offset < self._recovery_point,
+            )
+            if checksums is not None and end_offset <= self._recovery_point:
+                seals[segment.path] = checksums.seal
+        return seals
+
+    def lost_start(self) -> DamagedSegment | None:
+        """Return the hole before the first segment, if there is one."""
+        for hole in self._chain.holes:
+            if hole.stop == _base_of(self.segments[0]):
+                path = self._path / file_name(hole.start, LOG_SUFFIX)
+                return DamagedSegment(str(path), "the file is missing", self._undeleted([hole]))
+        return None
+
+    def breaks_chain(self, place: int) -> bool:
+        """True if this segment differs from its sealed size, or a hole follows it."""
+        base_offset, *next_bases = map(_base_of, self.segments[place : place + 2])
+        return any(link.base_offset == base_offset for link in self._chain.resized) or any(
+            hole.stop in next_bases for hole in self._chain.holes
+        )
+
     def _strays_among(self, segments: list[Segment]) -> list[Segment]:
-        """Return the empty segments that begin inside an earlier one. A start removes them."""
+        """Return the segments that begin inside an earlier one. A start sets them aside."""
+        leftovers = {link.base_offset for link in self._chain.leftovers}
         strays = []
         previous: Segment | None = None
         for segment in segments:
             # An empty segment at the known end of the log is valid, whatever the batches say.
             is_at_end = segment is segments[-1] and _base_of(segment) == self._recovery_point
-            if segment.size_bytes:
+            # A running node may have compacted the segment away since it was listed.
+            if _base_of(segment) in leftovers and os.path.exists(native_path(segment.path)):
+                strays.append(segment)
+            elif segment.size_bytes:
                 previous = segment
             elif previous is not None and not is_at_end and begins_inside(segment, previous):
                 strays.append(segment)
@@ -197,9 +260,6 @@ class LogCheck:
         segment = self.segments[place]
         is_last = place == len(self.segments) - 1
         is_synced = self._is_synced(place)
-        checksums = self._directory.parse(
-            Path(segment.path).with_suffix(CHECKSUMS_SUFFIX), _parse_checksums, is_synced=is_synced
-        )
         return ExpectedSegment(
             base_offset=_base_of(segment),
             end_offset=self._recovery_point if is_last else _base_of(self.segments[place + 1]),
@@ -208,7 +268,7 @@ class LogCheck:
             # After a clean stop, the log ends at its recovery point.
             is_closed=is_synced or not is_last,
             is_end_known=not is_last,
-            seal=None if is_last else (checksums or NO_CHECKSUMS).seal,
+            seal=None if is_last else self._seals.get(segment.path),
             may_be_compacted=self._may_be_compacted and not is_last,
         )
 

@@ -41,6 +41,7 @@ NOT_REPAIRED: Final = (
 )
 CORRECTED: Final = "No record is lost: the running node corrects the segment from its own bytes."
 STRAY: Final = "No record is lost. The next start removes the file."
+LEFTOVER: Final = "No record is lost. The next start sets the file aside."
 
 
 @dataclass
@@ -138,9 +139,10 @@ def _history_of(check: DirectoryCheck) -> DiskScrub:
 
 
 async def _damaged_segments(log: LogCheck, reading: _Reading) -> list[DamagedSegment]:
-    damaged = []
+    lost_start = log.lost_start()
+    damaged = [] if lost_start is None else [lost_start]
     for place, segment in enumerate(log.segments):
-        if not reading.takes(segment.size_bytes):
+        if not log.breaks_chain(place) and not reading.takes(segment.size_bytes):
             continue
         if found := await log.check_segment(place, Pace(reading.count)):
             damaged.append(found)
@@ -169,8 +171,11 @@ def _damages_of(
         yield Damage(text, meaning, path=files.path, is_problem=is_only_replica, others=(give_up,))
 
     for stray in log.strays:
-        text = f"{stray.path} is a stray file: it is empty, and begins inside an earlier segment"
-        yield Damage(text, STRAY, path=stray.path, is_problem=False)
+        if stray.size_bytes:
+            text = f"{stray.path} is a leftover: an earlier segment has replaced it"
+        else:
+            text = f"{stray.path} is a stray file: it is empty, and begins inside an earlier segment"
+        yield Damage(text, LEFTOVER if stray.size_bytes else STRAY, path=stray.path, is_problem=False)
 
     scrub = Fix(
         shell_command("raftlog", "cluster", "scrub", names=[log.name.topic]),

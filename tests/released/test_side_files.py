@@ -32,7 +32,7 @@ def test_the_inventory_of_a_directory():
 
 def test_the_numbers_of_segments():
     marks = checkpoints.read(
-        OsFiles(), str(SAMPLES / checkpoints.SEGMENT_COUNTS), checkpoints.parse_offsets
+        OsFiles(), str(SAMPLES / checkpoints.FIRST_SEGMENTS), checkpoints.parse_offsets
     )
     assert divmod(marks[TopicPartition("orders", 0)], COUNTS) == (26, 3)
 

@@ -24,7 +24,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.damage.ranges import DAMAGE_FILE
 from raftlog.storage.log.segment_replacement import RepairPostponed, SegmentReplacer
-from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
+from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, FIRST_SEGMENTS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import COMPACTED, COMPACTING, PLAIN, SETTINGS, Cluster, lived
@@ -406,7 +406,7 @@ def test_the_leader_epochs_show_a_first_segment_that_was_lost_in_a_crash(policy:
         stem = log.segments.holding(start_offset).path("")
         await cluster.kill(3)
         for path in cluster.disk(3):
-            if path.startswith(stem) or path.endswith(SEGMENT_COUNTS):
+            if path.startswith(stem) or path.endswith(FIRST_SEGMENTS):
                 cluster.disks[3].remove(path)
         cluster.start(3)
         await cluster.wait_until_ready()

@@ -7,8 +7,8 @@ terms, such as closed, doubtful and whole.
 service.py          connects the parts, and reports to the tools. Start here
 scrubber.py         reads all files regularly, or on request, to find damage
 epoch_starts.py     after a crash, compares the newest leader epochs with the other replicas
-scheduler.py           retries the repair of each damaged log until the log is whole
-attempt.py       the steps of one repair attempt
+scheduler.py        retries the repair of each damaged log until the log is whole
+attempt.py          the steps of one repair attempt
 hand_over.py        moves the leadership to an intact replica during the repair
 lost_markers.py     rewrites the transaction markers among offsets whose loss is accepted
 other_copies.py     gets intact batches from the other replicas and from the archive

@@ -1,8 +1,8 @@
 """One attempt to repair one log.
 
 1. Each suspected segment is inspected. An intact one is opened to readers again.
-2. A damaged segment is rewritten with its intact batches. The missing batches come from other
-   replicas or from the archive.
+2. A damaged segment is fetched from other replicas or from the archive, if they have all of it
+   without gaps. Otherwise it is rewritten with its intact batches, and only the others are fetched.
 3. A compacted log is copied whole, from one replica that has no damage. Replicas compact
    differently, so a mix of their batches could bring back a deleted key. A doubtful log is also
    copied whole.
@@ -24,7 +24,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
@@ -202,7 +204,21 @@ class RepairAttempt:
 
     async def _rewrite(self, segment: Segment, found: Inspection) -> list[range]:
         """Write the segment again, and return the offsets that are still missing."""
-        is_accepted = self._is_accepted(self.log.offsets_of(segment))
+        offsets = self.log.offsets_of(segment)
+        # The sources send only committed records that are not deleted.
+        is_offered = (
+            self.log.log_start_offset <= offsets.start
+            and offsets.stop <= self.partition.high_watermark
+        )
+        may_mix = not self._needs_whole_copy and self.log.expected(segment).is_dense
+        if found.problem is not None and self.sources.node_ids and is_offered and may_mix:
+            # Next to damage, the offsets and epochs of this replica's batches are only inferred.
+            copies = partial(self.sources.pieces, takes_gaps=False)
+            with suppress(RepairPostponed):
+                return await self.segments.replace(
+                    segment, Replacement(copies=copies, is_copied_whole=True, must_be_complete=True)
+                )
+        is_accepted = self._is_accepted(offsets)
         how = Replacement(
             copies=_no_copies if self._needs_whole_copy else self.sources.pieces,
             keeps_original=found.problem is not None,

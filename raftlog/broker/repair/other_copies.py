@@ -44,6 +44,7 @@ class RepairSources:
         self._reads = reads
         # The head of the partition's backup in the archive, if its topic is not tiered.
         self._head: Head | None = None
+        self._admitted: dict[Offset, bool] = {}  # The results of `_admits_gaps`, by end offset.
         state = hosted.image.partition(partition.name)
         # The members of the ISR are asked first.
         replicas = (
@@ -55,11 +56,11 @@ class RepairSources:
 
     # --- ranges of a log that is not compacted ---
 
-    async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
+    async def pieces(self, offsets: range, *, takes_gaps: bool = True) -> AsyncIterator[Piece]:
         """Yield the batches of these offsets from any source, and the ranges that no source has."""
         offset: Offset = offsets.start
         while offset < offsets.stop:
-            batches, next_offset = await self._first_batches(range(offset, offsets.stop))
+            batches, next_offset = await self._first_batches(range(offset, offsets.stop), takes_gaps=takes_gaps)
             if batches is None:
                 yield range(offset, next_offset)
             for batch in batches or ():
@@ -72,14 +73,11 @@ class RepairSources:
                 return True
         return False
 
-    async def _first_batches(self, offsets: range) -> tuple[list[Salvaged] | None, Offset]:
+    async def _first_batches(self, offsets: range, *, takes_gaps: bool) -> tuple[list[Salvaged] | None, Offset]:
         """Return the first batches that a source has, and the offset after them.
 
         If no source has the first offset, return None and the next offset that a source may have.
         """
-        log = self._partition.log
-        segment = log.segments.holding(offsets.start)
-        is_dense = log.expected(segment).is_dense and not segment.has_copied_gaps
         next_offset = offsets.stop
         for node_id in self.node_ids:
             found = await self._ask(node_id, offsets)
@@ -89,11 +87,15 @@ class RepairSources:
                 batches = await self._batches_of(node_id, found)
                 if batches is None:
                     continue
-                if not is_dense:
+                gapless = list(_up_to_gap(batches, offsets.start))
+                gapless_end = gapless[-1].header.end_offset if gapless else offsets.start
+                if gapless_end >= found.next_offset or (
+                    takes_gaps and await self._admits_gaps(offsets)
+                ):
                     return batches, found.next_offset
                 # This segment had no gaps. So a gap there means that the source lacks records.
-                if gapless := list(_up_to_gap(batches, offsets.start)):
-                    return gapless, min(gapless[-1].header.end_offset, offsets.stop)
+                if gapless:
+                    return gapless, gapless_end
                 gap_end = batches[0].header.base_offset if batches else found.next_offset
                 if gap_end > offsets.start:
                     next_offset = min(next_offset, gap_end)
@@ -102,6 +104,12 @@ class RepairSources:
         if archived := await self._from_archive(offsets):
             return archived, archived[-1].header.end_offset
         return None, next_offset
+
+    async def _admits_gaps(self, offsets: range) -> bool:
+        """Ask the log once for each missing range. It may have to read its active segment."""
+        if offsets.stop not in self._admitted:
+            self._admitted[offsets.stop] = await self._partition.log.admits_gaps(offsets.start)
+        return self._admitted[offsets.stop]
 
     async def _from_archive(self, offsets: range) -> list[Salvaged]:
         archive = self._hosted.archive

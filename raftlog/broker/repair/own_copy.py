@@ -12,8 +12,10 @@ With an error, `next_offset` is the first offset that this replica may have agai
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
+from raftlog.slices import others_run
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead
 from raftlog.core.log.placeholders import stands_for_damage
@@ -23,6 +25,8 @@ from raftlog.protocol.batches import iterate_headers
 from raftlog.storage.log.log import Log
 
 READ_BYTES: Final = 256 * 1024  # With the smallest batches, parsing the headers takes 3 ms.
+# A follower discards a fetch at each gap that is not verified. So one check covers many fetches.
+VERIFIED_BYTES: Final = 16 * 1024 * 1024
 
 
 async def answer(
@@ -42,7 +46,7 @@ async def answer(
         return _refusal(log, ErrorCode.offset_out_of_range, offsets.stop)
     try:
         if is_check_only:
-            next_offset = await _check(log, offsets.start)
+            next_offset = await _check(log, offsets)
             records = b""
         else:
             next_offset, records = await _read(
@@ -82,21 +86,39 @@ def _end_of_damage(log: Log, offset: Offset) -> Offset:
     return max(ends, default=log.offsets_of(log.segments.holding(offset)).stop)
 
 
-async def _check(log: Log, offset: Offset) -> Offset:
-    """Check the batches from `offset` on, and return how far they are intact."""
+async def _check(log: Log, offsets: range) -> Offset:
+    """Check the first batches of these offsets, and return how far they are intact."""
+    end_offset = min(offsets.stop, log.log_end_offset)
+    offset, checked_bytes = await _check_next(log, offsets)
+    with suppress(RecordsDamaged):  # The other replica gets the batches before the damage first.
+        while (
+            offset < end_offset
+            and checked_bytes < VERIFIED_BYTES
+            and log.segments.holding(offset).known_gaps_crc != 0
+        ):
+            offset, size_bytes = await _check_next(log, range(offset, offsets.stop))
+            checked_bytes += size_bytes or READ_BYTES
+            await others_run()
+    return offset
+
+
+async def _check_next(log: Log, offsets: range) -> tuple[Offset, int]:
+    """Check a segment or one read. Return the offset after it, and its size in bytes."""
+    offset = offsets.start
     segment = log.segments.holding(offset)
-    # The other replica has just found a gap, so an earlier inspection must not be trusted.
-    segment.gaps_checked_ms = None
+    whole = log.offsets_of(segment)
+    if segment.known_gaps_crc and whole.stop <= offsets.stop and not log.damage:
+        await log.segments.load_indexes(segment)
+        # Only an inspection compares the gaps with the seal. It is worth reading the whole segment
+        # if the other replica will copy most of it.
+        if segment.index.position_for(offset) <= segment.size_bytes // 3:
+            await log.require_intact(segment)
+            return whole.stop, segment.size_bytes
     batches = await log.read_checked(
         offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True
     )
-    next_offset = max((header.end_offset for _, header in iterate_headers(batches)), default=offset)
-    is_inspected = segment.gaps_checked_ms is not None
-    if is_inspected and segment is not log.segments.active and not segment.is_removed:
-        # The read has inspected the whole segment, so all its offsets are intact.
-        return max(next_offset, log.offsets_of(segment).stop)
-    return next_offset
-
+    ends = (header.end_offset for _, header in iterate_headers(batches))
+    return max(ends, default=offset), len(batches)
 
 async def _read(
     partition: Partition, offsets: range, high_watermark: Offset
@@ -104,6 +126,7 @@ async def _read(
     """Return the offset after the first committed batches of a range, and these batches."""
     log = partition.log
     rewind_count = partition.rewind_count
+    await log.check_before_copy(offsets.start)
     end_offset = min(high_watermark, log.log_end_offset)
     batches = await log.read_checked(
         offsets.start, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True

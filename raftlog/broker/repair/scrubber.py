@@ -97,6 +97,7 @@ class Scrubber:
         self._is_regular = False
         self._next_read_s = 0.0  # In the loop's time.
         self._saved_ms = 0
+        self._started_ms = self._clock.wall_ms()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -166,7 +167,14 @@ class Scrubber:
         age_ms = self._clock.wall_ms() - known.checked_ms
         # A time in the future comes from a wrong clock.
         is_recent = known.checked_ms >= 0 and 0 <= age_ms < interval_ms
-        return interval_ms > 0 and (known.position is not None or not is_recent)
+        # Each process makes one attempt to adopt the segments that have no seal.
+        must_adopt = known.checked_ms < self._started_ms and any(
+            segment.seal is None
+            for log in directory.logs.values()
+            if len(log.segments) > 1
+            for segment, _ in log.segments.rolled()
+        )
+        return interval_ms > 0 and (known.position is not None or not is_recent or must_adopt)
 
     # --- one scrub ---
 

@@ -22,6 +22,7 @@ from typing import Final, Protocol, TypeVar
 
 from msgspec import Struct
 
+from raftlog.storage.damage.inspection import Pace
 from raftlog.core.log.compaction import CompactionFilter, Joining, KeyOffsets
 from raftlog.environment import Buffer, Clock, Files
 from raftlog.errors import StorageError
@@ -29,10 +30,9 @@ from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import at_once, in_slices
 from raftlog.storage.log.log import Log
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, TIME_ENTRY_BYTES
+from raftlog.storage.segments.indexes import TIME_ENTRY_BYTES
 from raftlog.storage.segments.scanning import Found, Scan, chunks
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_checksums import Seal, with_gap
 from raftlog.storage.segments.segment_files import CLEANED
 from raftlog.storage.segments.unpacking import content_bytes_max, small_content
 
@@ -157,8 +157,6 @@ class CompactionRound:
             content_bytes_max=content_bytes_max(log.config),
         )
         self._batches_in_slice = 0
-        # The checksum of the gaps in the segment that is being filled.
-        self._gaps_crc = 0
         self._is_purging = False  # The segment that is being filled may lack tombstones or markers.
         # True if the round has kept tombstones or markers only because it may not purge.
         self.has_postponed = False
@@ -181,7 +179,7 @@ class CompactionRound:
         # A damaged offset would remove the wrong value of a key, and the new segment would hide the
         # damage.
         for segment, _ in self._covered():
-            await self._log.require_intact(segment)
+            await self._log.require_intact(segment, pace=Pace(self._pause, uses_cache=True))
             self._check()
 
         await self._read_keys()
@@ -268,7 +266,7 @@ class CompactionRound:
                 group is not None
                 and size_bytes <= size_bytes_max
                 and len(group) < SEGMENTS_REPLACED_MAX
-                and segment_end - group[0].base_offset <= RELATIVE_OFFSET_MAX
+                and segment_end < group[0].index_end
             ):
                 group.append(segment)
             else:
@@ -291,9 +289,7 @@ class CompactionRound:
                 return
             cleaned.complete()
             end_offset = log.offsets_of(group[-1]).stop
-            cleaned.seal = Seal(
-                size_bytes=cleaned.size_bytes, end_offset=end_offset, gaps_crc=self._gaps_crc
-            )
+            cleaned.seal = cleaned.seal_at(end_offset)
             await cleaned.sync_all()
             self._check()
             # Retention uses this time for a segment without timestamps.
@@ -321,8 +317,6 @@ class CompactionRound:
     ) -> bool:
         """Copy the records that stay. Return whether any batch has changed."""
         changed = self._is_purging = False
-        self._gaps_crc = 0
-        next_offset = cleaned.base_offset
         for segment in group:
             batch_filter.transactions.expect(
                 self._log.segments.aborted_in(segment.base_offset, segment.size_bytes)
@@ -340,31 +334,14 @@ class CompactionRound:
                         cleaned.aborted.append(transaction)
                     batch_filter.aborted.clear()
                     if kept is not None:
-                        self._write_batch(cleaned, header, kept, next_offset=next_offset)
-                        next_offset = header.end_offset
+                        cleaned.write((kept,))
+                        cleaned.added_batch(parse_header(kept))
                         await self._throttle.spend(len(kept))
         return changed
 
-    def _write_batch(
-        self, cleaned: Segment, header: BatchHeader, kept: Buffer, *, next_offset: Offset
-    ) -> None:
-        """Append what is left of the batch with this header, and note a gap before it.
-
-        `next_offset` is where the previous batch of `cleaned` ends.
-        """
-        if header.base_offset > next_offset:
-            self._gaps_crc = with_gap(
-                self._gaps_crc, start_offset=next_offset, end_offset=header.base_offset
-            )
-        cleaned.write((kept,))
-        kept_header = parse_header(kept)
-        cleaned.note_times(kept_header)
-        cleaned.has_empty_batches |= len(kept) == HEADER_BYTES
-        cleaned.added(
-            last_offset=header.last_offset,
-            max_timestamp_ms=kept_header.max_timestamp_ms,
-            size_bytes=len(kept),
-        )
+    async def _pause(self, size_bytes: int, _batch_count: int) -> None:
+        await self._throttle.spend(size_bytes)
+        await self._let_others_run()
 
     async def _batches(self, segment: Segment) -> AsyncGenerator[Found]:
         """Yield all batches of a segment. Raises RecordsDamaged, Abandoned.

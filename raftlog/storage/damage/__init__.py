@@ -1,9 +1,9 @@
 """Finds damage in the files of a log, and rewrites damaged segments.
 
 A segment is intact if each batch matches its CRC, does not overlap the previous one, and has the
-leader epoch that the log knows for its offsets. If the segment has a seal, its gaps must match
-that. Without a seal, gaps between batches are accepted, and a gap at the end is accepted only if
-Apache Kafka can have left it.
+leader epoch that the log knows for its offsets. Its size, end and gaps must match its seal.
+Without a seal, gaps between batches are accepted, and a gap at the end is accepted only if Apache
+Kafka can have left it. `docs/reference/damage-reference.md` states the fault model.
 
 A segment that is not intact is first closed to readers, and then replaced as a whole. It is never
 patched in place.
@@ -24,8 +24,10 @@ whole               A log is whole if it has no closed offsets, and needs no rep
 source              Another replica, or the archive, from which a repair fetches batches.
 obstacle            Why a repair attempt has stopped early, or could not ask a source.
 replay              Rebuilding the producer state and the aborted transactions from the batches.
-seal              The size, end offset and gaps of a segment: see
-                    `storage/segments/segment_checksums.py`.
+seal                The recorded size, end offset and gaps of a closed segment.
+chain, hole         See `storage/segments/chain.py`. A hole is a range that no segment has.
+adoption            The first inspection of a segment without a seal, which then gets one.
+salvage             To find the intact batches of a damaged segment. It changes no file.
 
 Suspected offsets are opened again, or become confirmed. Confirmed ones are repaired and opened, or
 become missing. Missing and doubtful ones stay closed until a source supplies their records, or the
@@ -35,12 +37,12 @@ of the ISR.
 ranges.py           the offsets of a log that are closed to readers. Start here
 batch_checks.py     checks the batches of one read
 inspection.py       decides quickly whether a segment and its indexes are intact
-intact_batches.py          finds the intact batches of a damaged segment
-segment_writer.py        writes the segment that replaces a damaged one
-startup_repair.py          repairs a segment at startup, when no other replica can be asked
+intact_batches.py   finds the intact batches of a damaged segment
+segment_writer.py   writes the segment that replaces a damaged one
+startup_repair.py   repairs a segment at startup, when no other replica can be asked
 epoch_scan.py       rebuilds the leader epochs from the batches
 replayed_aborts.py  collects the aborted transactions of a replay, even if batches are missing
 
-`storage/log/log_checks.py` and `storage/log/segment_replacement.py` use these on an open log. `broker/repair/`
-decides when, and gets the missing records from other replicas.
+`storage/log/log_checks.py` and `storage/log/segment_replacement.py` use these on an open log.
+`broker/repair/` decides when, and gets the missing records from other replicas.
 """

@@ -48,8 +48,9 @@ class BatchCheck:
     def __init__(self, batches: Buffer, start_offset: Offset, epochs: EpochCache) -> None:
         self.count = 0  # The number of batches that were checked.
         self.next_offset = start_offset
-        self.has_gaps = False
-        self._begins_early = False
+        # The first and the last place where a batch does not begin at the expected offset, each as
+        # that offset and the batch's own. Only batches outside the read can confirm these.
+        self.jumps: list[tuple[Offset, Offset]] = []
         self._view = memoryview(batches)
         self._position = 0
         self._epochs = epochs
@@ -59,14 +60,6 @@ class BatchCheck:
     @property
     def is_done(self) -> bool:
         return self._position >= len(self._view)
-
-    @property
-    def needs_next_batch(self) -> bool:
-        """True if the read has one batch, and that begins before the requested offset.
-
-        Only the next batch can then confirm its offsets.
-        """
-        return self._begins_early and self.count == 1
 
     def in_slices(self) -> Generator[None]:
         """Check all batches, and yield between slices so that other tasks can run."""
@@ -93,12 +86,9 @@ class BatchCheck:
             self.count += 1
 
     def _note_jump(self, base_offset: Offset) -> None:
-        if base_offset > self.next_offset:
-            self.has_gaps = True
-        elif self.count == 0:
-            self._begins_early = True
-        else:
+        if base_offset < self.next_offset and self.count:
             raise CorruptMessage(f"offset {base_offset} follows offset {self.next_offset - 1}")
+        self.jumps[1:] = [(self.next_offset, base_offset)]
 
     def _check_epoch(self, header: BatchHeader) -> None:
         if not has_known_epoch(header, self._epochs):

@@ -17,7 +17,7 @@ from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
 from raftlog.storage.segments.indexes import (
-    RELATIVE_OFFSET_MAX,
+    index_end,
     AbortedIndex,
     OffsetIndex,
     TimeIndex,
@@ -41,9 +41,10 @@ class Pace:
     pause: Callable[[int, int], Awaitable[None]]  # Called with the slice's bytes and batch count.
     slice_bytes: int = CHUNK_BYTES  # A larger batch is a slice of its own.
     slice_batches: int = BATCHES_PER_SLICE
+    uses_cache: bool = False  # If False, flushed segments are read from the disk itself.
 
 
-FULL_SPEED: Final = Pace(lambda _bytes, _batches: asyncio.sleep(0))
+FULL_SPEED: Final = Pace(lambda _bytes, _batches: asyncio.sleep(0), uses_cache=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,12 +61,11 @@ class ExpectedSegment:
     may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
     # A mirror leaves no gaps, and one lost batch of it can have more offsets than an index reaches.
     is_mirrored: bool = False
-    is_end_damaged: bool = False  # The last offset is closed, and the damage is confirmed.
 
     @property
     def is_dense(self) -> bool:
-        """True if the segment should have no gaps: it has no seal, and was not compacted."""
-        return not self.may_be_compacted and self.seal is None
+        """True if the segment should have no gaps: it was not compacted, and none is sealed."""
+        return not self.may_be_compacted and not (self.seal and self.seal.gaps_crc)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -92,7 +92,6 @@ class Inspection:
     # The offsets of placeholders that wait for a repair.
     missing: list[range] = field(default_factory=list)
     gaps_crc: int = 0
-    has_gaps: bool = False
     ends_early: bool = False  # The next segment begins later, after a gap or `missing` offsets.
     is_unreadable: bool = False  # The problem is a read error.
     is_old_format: bool = False  # The format is v0 or v1. That is not damage: keep the segment.
@@ -221,9 +220,8 @@ class _Walk:
     def _note_gap(self, end_offset: Offset) -> None:
         if end_offset < self.next_offset:
             raise CorruptMessage(f"offset {end_offset} follows offset {self.next_offset - 1}")
-        if not self.result.has_gaps:
+        if self._first_gap_position is None:
             self._first_gap_position = self.position
-        self.result.has_gaps = True
         self.result.gaps_crc = with_gap(
             self.result.gaps_crc, start_offset=self.next_offset, end_offset=end_offset
         )
@@ -266,32 +264,39 @@ class _Walk:
         if expected.is_end_known and self.next_offset > expected.end_offset:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
         rest = range(self.next_offset, expected.end_offset)
-        # A placeholder ends here if it begins with the segment, and else one offset later.
-        reach = expected.base_offset + RELATIVE_OFFSET_MAX
-        if expected.is_closed and rest and any(each.stop >= reach for each in self.result.missing):
-            # The placeholder could reach no further. A new segment here might split a batch.
-            self._note_missing(rest)
-            self.result.ends_early = True
-        elif expected.is_closed and rest:
-            self.result.ends_early = True
-            if self._is_last_offset_doubtful():
-                self.result.is_seal_wrong = True
-                raise CorruptMessage("the last batch has a gap on both sides, and no other one has")
-            if not self._may_end_early():
-                raise CorruptMessage(
-                    f"offsets {self.next_offset} to {expected.end_offset - 1} are missing"
-                )
-        seal = expected.seal
-        # With another size, the seal is outdated: Apache Kafka may have compacted the segment.
-        if (
-            seal is not None
-            and seal.size_bytes == self.position
-            and seal.gaps_crc not in (None, self.result.gaps_crc)
-        ):
-            self.result.is_seal_wrong = True
-            raise CorruptMessage("the offsets of the batches differ from their checksum")
+        self.result.ends_early = expected.is_closed and bool(rest)
+        if expected.seal is not None:
+            self._check_seal(expected.seal)
+        if self.result.ends_early:
+            self._check_rest(rest)
         if self._indexes is not None:
             self._indexes.finish(size_bytes=self.position, end_offset=self.next_offset)
+
+    def _check_seal(self, seal: Seal) -> None:
+        if self.position < seal.size_bytes and self.result.ends_early:
+            raise self._lacks_end()
+        # A file of another size may be an older version, from before a compaction.
+        if self.position != seal.size_bytes or seal.gaps_crc not in (None, self.result.gaps_crc):
+            self.result.is_seal_wrong = True
+            raise CorruptMessage("the offsets of the batches differ from their checksum")
+
+    def _check_rest(self, rest: range) -> None:
+        """Check the offsets between the last batch and the next segment."""
+        seal = self._expected.seal
+        if self.result.missing and self.result.missing[-1].stop == rest.start:
+            self._note_missing(rest)  # See `SegmentWriter.append_placeholder`.
+        elif seal is None and self._is_last_offset_doubtful():
+            self.result.is_seal_wrong = True
+            raise CorruptMessage("the last batch has a gap on both sides, and no other one has")
+        elif not (self._may_end_early() if seal is None else seal.end_offset >= rest.stop):
+            raise self._lacks_end()
+
+    def _lacks_end(self) -> CorruptMessage:
+        return CorruptMessage(
+            f"offsets {self.next_offset} to {self._expected.end_offset - 1} are missing"
+        )
+
+    # --- adoption: the guesses about a segment without a seal, which are made only once ---
 
     def _is_last_offset_doubtful(self) -> bool:
         """True if a segment that ends early has no gap except the one before its last batch.
@@ -300,9 +305,7 @@ class _Walk:
         it. But compaction often leaves a single batch, so a segment's only batch is suspected only
         if the time index disagrees with it.
         """
-        if self._expected.may_be_compacted or self._expected.seal is not None:
-            return False
-        if self._first_gap_position != self._last_position:
+        if self._expected.may_be_compacted or self._first_gap_position != self._last_position:
             return False
         is_contradicted = self._indexes is not None and self._indexes.has_time_entry_in_gap
         return self._last_position > 0 or is_contradicted or self._expected.is_mirrored
@@ -313,19 +316,12 @@ class _Walk:
         Only Apache Kafka leaves such gaps.
         """
         expected = self._expected
-        seal = expected.seal
-        if self.result.missing:
-            return False  # A repair ends a segment early only if its index reaches no further.
-        if seal is not None:
-            return seal.size_bytes == self.position and seal.end_offset == expected.end_offset
-        if expected.is_end_damaged:
-            return False  # A repair may have stopped between two of its new segments.
-        if self._indexes is not None and self._indexes.has_entries_left:
-            return False  # The indexes name batches that the file no longer has.
+        if self.result.missing or (self._indexes is not None and self._indexes.has_entries_left):
+            return False  # A repair has written the file, or the indexes name later batches.
         # Without a seal, nothing proves the end. Accept the gap if Kafka can have left it: by
         # compaction, or because the next offset does not fit into this segment's index.
-        is_out_of_reach = expected.end_offset - expected.base_offset > RELATIVE_OFFSET_MAX
-        may_be_kafkas = not expected.is_mirrored and (self.result.has_gaps or is_out_of_reach)
+        is_out_of_reach = expected.end_offset >= index_end(expected.base_offset)
+        may_be_kafkas = not expected.is_mirrored and (self.result.gaps_crc != 0 or is_out_of_reach)
         return expected.may_be_compacted or may_be_kafkas
 
 

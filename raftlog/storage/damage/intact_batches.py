@@ -30,7 +30,7 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.checksum import crc32c
 from raftlog.storage.damage.inspection import NEVER, ExpectedSegment, has_known_epoch
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
+from raftlog.storage.segments.indexes import index_end
 from raftlog.storage.segments.segment_reader import SegmentReader
 
 SEARCH_BYTES: Final = 64 * 1024  # Searched for a header in one turn of the event loop.
@@ -117,10 +117,7 @@ async def salvage(
 
 
 def _end_offset_max(expected: ExpectedSegment) -> Offset:
-    if expected.is_end_known:
-        return expected.end_offset
-    return expected.base_offset + RELATIVE_OFFSET_MAX + 1
-
+    return expected.end_offset if expected.is_end_known else index_end(expected.base_offset)
 
 def _is_inside(header: BatchHeader, next_offset: Offset, expected: ExpectedSegment) -> bool:
     """True if the batch lies between `next_offset` and the end of the segment."""
@@ -343,7 +340,7 @@ async def _is_length_true(
 def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
     """Return a pattern that finds headers by the high bytes of their offset and the magic byte."""
     high_parts = {
-        offset >> 32 for offset in (base_offset, min(base_offset + RELATIVE_OFFSET_MAX, NEVER))
+        offset >> 32 for offset in (base_offset, min(index_end(base_offset) - 1, NEVER))
     }
     either = b"|".join(re.escape(part.to_bytes(4, "big")) for part in sorted(high_parts))
     # The low half of the offset, the length and the epoch have 12 bytes. 44 follow the magic byte.

@@ -42,6 +42,8 @@ class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
     is_outdated: bool = False  # The range is doubtful because the disk is a stale clone.
     # An inspection has found the damage. Otherwise a read has only suspected it.
     is_confirmed: bool = False
+    # The range is doubtful because it is a gap: see `LogDamage.doubt_gaps_above`.
+    is_gap: bool | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def offsets(self) -> range:
@@ -72,15 +74,14 @@ class LogDamage:
     """The known damage of one log. The object is truthy if there is something to repair."""
 
     __slots__ = (
+        "deletion_marker",
         "has_no_copy",
-        "is_start_unexplained",
         "kept_names",
         "lost_start",
         "ranges",
         "rebuilt",
         "replay_offset",
         "stored",
-        "stray_indexes",
     )
 
     def __init__(self) -> None:
@@ -90,14 +91,12 @@ class LogDamage:
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All sources have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
-        self.is_start_unexplained = False  # See `segment_counts.has_unexplained_start`.
+        self.deletion_marker: str | None = None  # As startup found it. See `segments/chain.py`.
         # The oldest offsets, if their segments were gone at startup and there is no other replica.
         self.lost_start: range | None = None
         # The files that were rebuilt at startup. They are reported later.
         self.rebuilt: tuple[RebuiltFile, ...] = ()
         self.stored = NO_DAMAGE  # The content of the file, as last read or written.
-        # The index files that startup has found without a `.log` file.
-        self.stray_indexes: tuple[str, ...] = ()
 
     def __bool__(self) -> bool:
         return bool(self.ranges) or self.replay_offset is not None
@@ -159,7 +158,7 @@ class LogDamage:
         )
         self.replace(offsets, [confirmed])
 
-    def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False) -> None:
+    def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False, is_gap: bool = False) -> None:
         """Mark these offsets as doubtful: they stay closed until the log is copied whole.
 
         The producer state and the aborted transactions are then rebuilt from them.
@@ -171,6 +170,7 @@ class LogDamage:
                 reason=reason,
                 is_doubtful=True,
                 is_outdated=is_outdated,
+                is_gap=is_gap or msgspec.UNSET,
                 is_confirmed=True,
             )
         )
@@ -184,11 +184,11 @@ class LogDamage:
         """
         for found in self.ranges:
             if found.end_offset > offset and not found.is_confirmed:
-                self.doubt(found.offsets, UNEXPLAINED_GAP)
+                self.doubt(found.offsets, UNEXPLAINED_GAP, is_gap=True)
 
     def end_doubt_of_gaps(self) -> None:
         """Undo `doubt_gaps_above`."""
-        self._set(found for found in self.ranges if found.reason != UNEXPLAINED_GAP)
+        self._set(found for found in self.ranges if found.is_gap is not True)
 
     def add(self, found: DamagedRange) -> None:
         if found not in self.ranges:

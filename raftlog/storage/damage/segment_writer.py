@@ -16,12 +16,10 @@ from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.storage.damage.inspection import ExpectedSegment, inspect
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
+from raftlog.storage.segments.indexes import SEGMENT_BYTES_MAX, AbortedIndex, index_end
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_reader import SegmentReader
-
-SEGMENT_BYTES_MAX: Final = 2**31 - 1  # Kafka's indexes have positions of 32 bits.
 
 
 class SegmentWriter:
@@ -43,40 +41,38 @@ class SegmentWriter:
         segment = self.segment
         return (
             segment.size_bytes + header.size_bytes <= SEGMENT_BYTES_MAX
-            and header.last_offset - segment.base_offset <= RELATIVE_OFFSET_MAX
+            and header.last_offset < segment.index_end
         )
 
     def append(self, header: BatchHeader, batch: Buffer) -> None:
         assert header.base_offset >= self.end_offset
         self.segment.write((batch,))
-        self.segment.note_times(header)
-        self.segment.has_empty_batches |= not header.record_count
-        self.segment.added(
-            last_offset=header.last_offset,
-            max_timestamp_ms=header.max_timestamp_ms,
-            size_bytes=len(batch),
-        )
+        self.segment.added_batch(header)
         self.end_offset = header.end_offset
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
-        """Append placeholders for as many of `offsets` as fit. `end_offset` tells how many did."""
-        # A damaged batch may end with the last offset that the index can hold. If the placeholder
-        # ended earlier, the next segment would begin inside that batch.
-        index_end = self.segment.base_offset + RELATIVE_OFFSET_MAX + 1
-        batch_end = offsets.start + RELATIVE_OFFSET_MAX  # No batch has more offsets.
-        offsets = range(offsets.start, min(offsets.stop, index_end, batch_end))
-        if not offsets:
+        """Append placeholders for as many of `offsets` as fit. `end_offset` tells how many did.
+
+        A placeholder for missing offsets also stands for those that do not fit. A segment of their
+        own might begin inside a batch of the other replicas.
+        """
+        end_offset = min(offsets.stop, self.segment.index_end, index_end(offsets.start) - 1)
+        fitting = range(offsets.start, end_offset)
+        if not fitting:
             return
-        for batch in placeholders(kind, offsets, self._epochs, timestamp_ms=self._timestamp_ms):
+        for batch in placeholders(kind, fitting, self._epochs, timestamp_ms=self._timestamp_ms):
             self.append(parse_header(batch), batch)
         if kind is Placeholder.MISSING:
             self.missing.append(offsets)
+            self.end_offset = offsets.stop
 
-    async def finish(self, aborted: AbortedIndex, *, keeps_layout: bool) -> None:
-        """Sync the segment, read it back to verify it, and then write and sync its indexes.
+    async def finish(self, aborted: AbortedIndex, *, former: Seal | None = None) -> None:
+        """Sync the segment, read it back to verify it, and then write its indexes and its seal.
 
-        The segment takes the entries of `aborted` whose markers are within its offsets. Raises
-        StorageError if the new segment reads back damaged: no repair can work on such a disk.
+        The segment takes the entries of `aborted` whose markers are within its offsets. `former` is
+        the seal of the segment that it replaces.
+
+        Raises StorageError if the new segment reads back damaged: no repair can work on such a disk.
         """
         segment = self.segment
         for place in range(len(aborted)):
@@ -97,8 +93,7 @@ class SegmentWriter:
             raise StorageError(
                 f"{segment.path()} is damaged just after it was written: {found.problem}"
             )
-        if keeps_layout or found.has_gaps:
-            segment.seal = Seal(
-                size_bytes=segment.size_bytes, end_offset=self.end_offset, gaps_crc=found.gaps_crc
-            )
+        if self.missing and former is not None and former.gaps_crc != 0 and not segment.gaps_crc:
+            segment.gaps_crc = None  # The placeholders may cover all gaps of the damaged segment.
+        segment.seal = segment.seal_at(self.end_offset)
         await segment.sync_all()

@@ -146,7 +146,7 @@ class StartupRepair:
                 repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms()
             )
             await self._copy_intact(segment, expected, writer, torn_offset)
-            await writer.finish(segment.aborted, keeps_layout=segment.seal is not None)
+            await writer.finish(segment.aborted, former=segment.seal)
         except BaseException:
             repaired.remove()
             raise
@@ -169,7 +169,8 @@ class StartupRepair:
         torn_offset: Offset,
     ) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
-            is_dense = segment.seal is None and segment.base_offset >= self.cleaned_offset
+            has_gaps = segment.seal is not None and segment.seal.gaps_crc
+            is_dense = not has_gaps and segment.base_offset >= self.cleaned_offset
             async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
                 if isinstance(piece, Salvaged):
                     writer.append(piece.header, piece.content)

@@ -12,6 +12,5 @@ hung_disks.py              detects a disk that hangs
 These files detect logs that have lost records:
 
 removed_logs.py            tells a log that the node has removed from one that has vanished
-segment_counts.py          detects segments that were removed while the node was stopped
 log_trust.py               remembers how far each log can be trusted in an election
 """

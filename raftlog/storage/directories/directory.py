@@ -58,18 +58,12 @@ from raftlog.storage.directories.directory_names import (
 )
 from raftlog.storage.directories.new_logs import NewLogs
 from raftlog.storage.directories.removed_logs import RemovedLogs
-from raftlog.storage.directories.segment_counts import (
-    has_unexplained_start,
-    lacks_segments,
-    mark_by_stray_indexes,
-)
 from raftlog.storage.disk.file_systems import worth_syncing
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log.loading import sync_recovered
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.log_identity import LogIdentity, identify
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.stray_indexes import remove_stray_indexes
 from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.storage.side_files.checkpoints import MetaProperties
 
@@ -90,8 +84,8 @@ class _StoredOffsets:
 
     recovery_points: dict[TopicPartition, Offset]
     log_starts: dict[TopicPartition, Offset]
-    segment_counts: dict[TopicPartition, int]  # See segment_counts.py.
-    are_starts_intact: bool  # The file of the log starts exists, and is not damaged.
+    first_offsets: dict[TopicPartition, Offset]  # Where the first segment of each log begins.
+    are_starts_intact: bool  # The file of the log starts is not damaged.
 
 
 class _DeletedSegment(NamedTuple):
@@ -235,7 +229,6 @@ class LogDirectory(DirectoryCheckpoints):
     async def _open_logs(self) -> None:
         clean = self.was_closed_cleanly = self._take_clean_mark()
         stored = await self._read_stored_offsets()
-        self._recovery_points = stored.recovery_points
 
         names = self._files.list(self.path)
         found, futures = find_partitions(self._files, self.path, names)
@@ -243,7 +236,7 @@ class LogDirectory(DirectoryCheckpoints):
         # After a crash, the checkpoints may be older than the removal of a log.
         tags = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {})
         removed = RemovedLogs(self._files, self.path, () if clean else names, tags=tags)
-        is_taken_over = bool(found) and self._has_foreign_recovery_points()
+        is_taken_over = bool(found) and self._has_foreign_recovery_points(stored)
         if found and not clean:
             logger.info(
                 "%s was not closed cleanly: checking %d partitions above their recovery points",
@@ -280,35 +273,31 @@ class LogDirectory(DirectoryCheckpoints):
             if is_deleted(name):
                 self._background.spawn(self.remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
-        # Stray indexes are evidence of lost segments, so they stay until the checkpoint has that.
-        for log in self.logs.values():
-            if strays := log.damage.stray_indexes:
-                remove_stray_indexes(self._directory_of(log.topic_partition), strays)
+        for name, log in self.logs.items():
+            if log.damage.deletion_marker is not None:
+                self._directory_of(name).remove(log.damage.deletion_marker)
 
     async def _read_stored_offsets(self) -> _StoredOffsets:
         """Read the checkpoint files. This also fills `high_watermarks` and `cleaned_offsets`."""
         recovery_points = await self._read_checkpoint(checkpoints.RECOVERY_POINTS)
         rebuilt_count = len(self._checkpoints.rebuilt)
         log_starts = await self._read_checkpoint(checkpoints.LOG_STARTS)
-        has_starts = self._files.exists(self._path(checkpoints.LOG_STARTS))
-        are_starts_intact = has_starts and len(self._checkpoints.rebuilt) == rebuilt_count
+        are_starts_intact = len(self._checkpoints.rebuilt) == rebuilt_count
         self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
         self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
 
-        counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
+        firsts = await self._read_checkpoint(checkpoints.FIRST_SEGMENTS)
         if self.was_closed_cleanly and (
             self.inventory is None
             or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)
         ):
-            # Kafka or an earlier release has run since, so the counts may be outdated. They stay
+            # Kafka or an earlier release has run since, so the entries may be outdated. They stay
             # valid after a process that never registered, because it has removed nothing.
-            counts = {}
-        if not recovery_points:
-            counts = {}  # They are the numbers of segments below the recovery points.
+            firsts = {}
         return _StoredOffsets(
             recovery_points=recovery_points,
             log_starts=log_starts,
-            segment_counts=counts,
+            first_offsets={name: entry // checkpoints.FIRST_SEGMENT_FACTOR for name, entry in firsts.items()},
             are_starts_intact=are_starts_intact,
         )
 
@@ -330,8 +319,11 @@ class LogDirectory(DirectoryCheckpoints):
         had_start = name in stored.log_starts
         identity = self._identify(name, stored, was_replaced=name in removed)
         is_start_rejected = had_start and name not in stored.log_starts
-        # List the files first, because opening the log removes those of deleted segments.
-        files = None if clean else self._files.list(self._path(str(name)))
+        first_offset = stored.first_offsets.get(name)
+        if is_taken_over or name not in stored.recovery_points:
+            first_offset = None  # Kafka does not store a start at which a segment begins.
+        elif first_offset is None and stored.are_starts_intact and not is_start_rejected:
+            first_offset = 0
         directory = self._directory_of(name)
         log = await Log.open(
             directory,
@@ -342,6 +334,7 @@ class LogDirectory(DirectoryCheckpoints):
             log_start_offset=stored.log_starts.get(name, 0),
             clean_shutdown=clean,
             high_watermark=self.high_watermarks.get(name),
+            first_offset=first_offset,
             cleaned_offset=self.cleaned_offsets.get(name, 0),
             is_taken_over=is_taken_over,
             is_synced_later=file_system is not None and file_system.holds(directory.path),
@@ -350,24 +343,24 @@ class LogDirectory(DirectoryCheckpoints):
         )
         self._add(log)
 
-        point = stored.recovery_points.get(name, 0)
-        cleaned = self.cleaned_offsets.get(name, 0)
-        counts = stored.segment_counts
+        if is_taken_over:
+            await log.discard_seals()
         if is_taken_over and not clean:
-            log.damage.doubt_gaps_above(max(point, cleaned))
-        if name in counts and lacks_segments(
-            log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned
-        ):
-            self.logs_missing_segments[name] = counts[name]
-        elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
-            self.logs_missing_segments[name] = mark
-        if files is not None and stored.are_starts_intact and not is_start_rejected:
-            log.damage.is_start_unexplained = has_unexplained_start(log, files)
+            point = stored.recovery_points.get(name, 0)
+            log.damage.doubt_gaps_above(max(point, log.compacted_offset))
+        if first_offset is None or log.damage.deletion_marker is not None:
+            first_offset = stored.first_offsets[name] = log.segments.bases[0]
+        chain = log.check_chain(first_offset)
+        if chain.holes or chain.resized:
+            self.broken_chains[name] = stored.first_offsets.get(name)
+        # Without an entry, the log may be tiered, and then begins before its first segment.
+        if chain.holes and name in stored.first_offsets:
+            self.closed_in = NO_BROKER_EPOCH
         await asyncio.sleep(0)  # Other tasks run between two logs.
 
-    def _has_foreign_recovery_points(self) -> bool:
+    def _has_foreign_recovery_points(self, stored: _StoredOffsets) -> bool:
         """True if Apache Kafka or an earlier release has used the directory last."""
-        if not self._recovery_points:
+        if not stored.recovery_points:
             return self.inventory is None  # Otherwise the file is damaged, or the logs are new.
         return not any(self._checkpoints.read_tags[checkpoints.RECOVERY_POINTS].values())
 
@@ -410,17 +403,14 @@ class LogDirectory(DirectoryCheckpoints):
             checkpoints.LOG_STARTS: stored.log_starts,
             checkpoints.HIGH_WATERMARKS: self.high_watermarks,
             checkpoints.CLEANED_OFFSETS: self.cleaned_offsets,
-            checkpoints.SEGMENT_COUNTS: stored.segment_counts,
+            checkpoints.FIRST_SEGMENTS: stored.first_offsets,
         }
         for file in self._checkpoints.reject_others(
             name, identity.topic_id, is_damage=not was_replaced
         ):
             offset = offsets_by_file[file].pop(name, 0)
-            if file == checkpoints.RECOVERY_POINTS:
-                # The segment count is only valid together with its recovery point.
-                stored.segment_counts.pop(name, None)
-                if offset:
-                    self.exchanged.append(name)
+            if file == checkpoints.RECOVERY_POINTS and offset:
+                self.exchanged.append(name)
         return identity
 
     @property
@@ -491,7 +481,7 @@ class LogDirectory(DirectoryCheckpoints):
             log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset
             for log in self.logs.values()
         )
-        if self.vanished or self.untrusted_logs or self.logs_missing_segments or has_lost_topic_id:
+        if self.vanished or self.untrusted_logs or has_lost_topic_id:
             self.closed_in = NO_BROKER_EPOCH
 
     def _take_clean_mark(self) -> bool:
@@ -648,7 +638,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._checkpoints.freeze(name)
         self.high_watermarks.pop(name, None)
         self.cleaned_offsets.pop(name, None)
-        self.logs_missing_segments.pop(name, None)
+        self.broken_chains.pop(name, None)
         self._to_flush.discard(name)
         log.abandon()
         return log
@@ -675,7 +665,6 @@ class LogDirectory(DirectoryCheckpoints):
             directory = PartitionDirectory(self._handles, found)
             found = await Log.open(directory, topic_partition=name, config=config, clock=clock)
             self.futures[name] = found
-            remove_stray_indexes(directory, found.damage.stray_indexes)
         return found
 
     async def open_future(
@@ -895,7 +884,7 @@ class LogDirectory(DirectoryCheckpoints):
     async def _try_remove(self, segment: Segment) -> bool:
         """Remove a segment's files.
 
-        Return False if a file is locked, or if frozen checkpoints may still count the segment.
+        Return False if a file is locked, or if frozen checkpoints may still name the segment.
         """
         try:
             is_frozen = any(

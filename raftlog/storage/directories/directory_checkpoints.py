@@ -1,12 +1,12 @@
 """Writes the checkpoints of a log directory.
 
-They are the recovery points, segment counts, log start offsets, high watermarks, cleaned offsets,
+They are the recovery points, first segments, log start offsets, high watermarks, cleaned offsets,
 topic ids and the inventory.
 
-Invariant: a recovery point or a segment count is raised only after the log has that much on disk.
-After a crash, a value that is too high looks like lost records. A value that is too low only causes
-more checks. The entries of a vanished log, and the count of a log with missing segments, stay too
-high on purpose, so that the next startup finds the loss again.
+Invariant: a recovery point is raised only after the log has that much on disk. After a crash, a
+value that is too high looks like lost records. A value that is too low only causes more checks. The
+entries of a vanished log, and a first segment that is lost, stay on purpose, so that the next
+startup finds the loss again.
 
 Nothing is written after the directory has failed.
 """
@@ -18,7 +18,6 @@ from collections.abc import Mapping
 
 from raftlog.environment import Files
 from raftlog.ids import Offset, TopicPartition
-from raftlog.storage.directories.segment_counts import mark_of
 from raftlog.storage.log.log import Log
 from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.storage.side_files.checkpoints import OffsetCheckpoints, RebuiltFile, pause_if_many
@@ -38,15 +37,15 @@ class DirectoryCheckpoints:
         # loss is accepted.
         self.vanished: dict[TopicPartition, Offset] = {}
         self.inventory: inventory.Inventory | None = None  # As it is on disk.
-        # Logs with fewer segments than they had. The checkpoint keeps their former counts until the
-        # broker has decided what to do with them.
-        self.logs_missing_segments: dict[TopicPartition, int] = {}
+        # Logs that differ from their seals, or begin later than the checkpoints say. The value is
+        # the stored base offset of the first segment, or None if only the log start is stored. The
+        # checkpoint keeps it until the broker has decided what to do.
+        self.broken_chains: dict[TopicPartition, Offset | None] = {}
         self._files = files
         self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
         # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
         self._cuts = self._cuts_written = 0
         self._cuts_writing = asyncio.Lock()
-        self._recovery_points: Mapping[TopicPartition, Offset] = {}  # As on disk.
         self._checkpointing = asyncio.Lock()
 
     def _tags(self) -> dict[TopicPartition, str]:
@@ -79,33 +78,29 @@ class DirectoryCheckpoints:
         self._cuts_written = max(self._cuts_written, cuts)
 
     async def checkpoint_recovery_points(self) -> None:
-        """Write the recovery points, and the number of segments below each of them."""
+        """Write where the chain of each log begins, and then the recovery points."""
         async with self._checkpointing:
             await pause_if_many(len(self.logs))
             promised = {name: log.flusher.promised_offset for name, log in self.logs.items()}
             points = self.vanished | promised
-            # The two files can't be replaced together. So the counts are written twice: first
-            # those that hold for both the old and the new recovery points, then the final ones.
-            with self._checkpoints.pending(points):
-                await self._write_segment_counts(self._recovery_points)
+            firsts = self._first_segments()
+            with self._checkpoints.pending(points), self._checkpoints.pending(firsts):
+                await pause_if_many(len(self.logs))
+                await self._write(checkpoints.FIRST_SEGMENTS, firsts)
                 await self._write(checkpoints.RECOVERY_POINTS, points)
-            self._recovery_points = points
-            await pause_if_many(len(self.logs))
-            await self._write_segment_counts(points)
 
-    async def _write_segment_counts(self, points: Mapping[TopicPartition, Offset]) -> None:
-        counts = self._segment_counts(points)
-        with self._checkpoints.pending(counts):
-            await self._write(checkpoints.SEGMENT_COUNTS, counts)
-
-    def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
-        """Return the segment counts. Compacted logs have none, as compaction merges segments."""
-        counts = {}
-        for name, log in self.logs.items():
-            if len(log.segments) > 1 and not log.config.compacts:
-                recovery_point = min(points.get(name, 0), log.flusher.promised_offset)
-                counts[name] = mark_of(log, recovery_point)
-        return counts | self.logs_missing_segments
+    def _first_segments(self) -> dict[TopicPartition, int]:
+        """Return the entries of that checkpoint. A log that has never rolled needs none."""
+        firsts = {
+            name: log.segments.bases[0]
+            for name, log in self.logs.items()
+            if log.segments.active.base_offset
+        }
+        return {
+            name: offset * checkpoints.FIRST_SEGMENT_FACTOR
+            for name, offset in (firsts | self.broken_chains).items()
+            if offset is not None
+        }
 
     async def write_inventory(self, content: inventory.Inventory) -> None:
         """Write the inventory if it has changed. Raises StorageError."""

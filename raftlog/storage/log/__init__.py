@@ -9,7 +9,7 @@ reading.py              reads by offset
 removal.py              truncation, retention, and the replacement of compacted segments
 tiered.py               a log whose first records are only in the archive
 log_checks.py           checks stored batches, and closes damaged ranges to readers
-derived_files.py           rebuilds indexes, leader epochs and producer state
+derived_files.py        rebuilds indexes, leader epochs and producer state
 
 The other files have the parts that work for a log:
 
@@ -18,5 +18,5 @@ recovered_epochs.py     decides the leader epochs of the recovered batches
 log_identity.py         decides which topic id a log has if its files disagree
 flushing.py             syncs the files in a safe order, and moves the recovery point
 producer_snapshots.py   the `.snapshot` files
-segment_replacement.py              replaces a damaged segment with batches from other sources
+segment_replacement.py  replaces a damaged segment with batches from other sources
 """

@@ -44,7 +44,7 @@ from raftlog.protocol.batches import (
     whole_batch,
 )
 from raftlog.storage.log.log_state import LogState
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
+from raftlog.storage.segments.indexes import index_end
 from raftlog.storage.segments.log_segments import OFFSET_MAX
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.segment import Segment
@@ -230,7 +230,7 @@ class LogAppends(LogState):
             placed.append((header, base_offset, header.max_timestamp_ms, batch))
             base_offset += header.last_offset_delta + 1
             position += header.size_bytes
-        if base_offset - first_offset > RELATIVE_OFFSET_MAX:
+        if base_offset >= index_end(first_offset):
             raise InvalidRecord(
                 f"{base_offset - first_offset} records are too many for one segment"
             )
@@ -312,9 +312,8 @@ class LogAppends(LogState):
         epoch = self.epochs.latest_epoch
         is_verified = True
         group: list[_Placed] = []
-        # Batches whose header understates their largest timestamp, or that have no records.
-        unusual: list[BatchHeader] = []
-        after_gaps: list[Offset] = []
+        # Some batch follows a gap, understates its largest timestamp, or has no records.
+        is_unusual = False
         now_ms = self._clock.wall_ms()
 
         while (header := whole_batch(view, position)) is not None:
@@ -331,8 +330,7 @@ class LogAppends(LogState):
                 is_verified = base_offset + header[_LAST_OFFSET_DELTA] < verified_offset
                 if not is_verified:
                     break
-                if base_offset != next_offset:
-                    after_gaps.append(base_offset)
+                is_unusual = True
             next_offset = base_offset + header[_LAST_OFFSET_DELTA] + 1
 
             # Write the group if this batch can't be part of it.
@@ -340,30 +338,19 @@ class LogAppends(LogState):
                 header[_LEADER_EPOCH] != epoch
                 or position + size_bytes - group_start > self.config.segment_bytes
                 # Offsets can span this much after compaction, or with false record counts.
-                or next_offset - group[0][_PLACED_OFFSET] > RELATIVE_OFFSET_MAX
+                or next_offset >= index_end(group[0][_PLACED_OFFSET])
             ):
-                self._append(
-                    (view[group_start:position],), group, position - group_start, epoch, now_ms
-                )
+                self._append_group(view[group_start:position], group, epoch, now_ms, is_unusual)
                 group = []
                 group_start = position
             epoch = header[_LEADER_EPOCH]
             if header[_MAX_TIMESTAMP] < header[_BASE_TIMESTAMP] or not header[_RECORD_COUNT]:
-                unusual.append(BatchHeader(*header))
+                is_unusual = True
             batch = view[position : position + size_bytes]
             group.append((header, base_offset, header[_MAX_TIMESTAMP], batch))
             position += size_bytes
         if group:
-            self._append(
-                (view[group_start:position],), group, position - group_start, epoch, now_ms
-            )
-
-        for each in unusual:
-            segment = self.segments.holding(each.base_offset)
-            segment.note_times(each)
-            segment.has_empty_batches |= not each.record_count
-        for base_offset in after_gaps:
-            self.segments.holding(base_offset).has_copied_gaps = True
+            self._append_group(view[group_start:position], group, epoch, now_ms, is_unusual)
 
         if not is_verified:
             raise UnverifiedBatch(
@@ -375,6 +362,28 @@ class LogAppends(LogState):
             raise UnverifiedBatch(
                 f"the batch at offset {next_offset} of {self.topic_partition} is cut off"
             )
+
+    def _append_group(
+        self,
+        batches: memoryview,
+        group: list[_Placed],
+        epoch: LeaderEpoch,
+        now_ms: int,
+        is_unusual: bool,
+    ) -> None:
+        """Write batches of the leader, and note what is unusual before a roll seals them."""
+        next_offset = self.log_end_offset
+        self._append((batches,), group, len(batches), epoch, now_ms)
+        if is_unusual:
+            segment = self.segments.active
+            for fields, base_offset, _, _ in group:
+                header = BatchHeader(*fields)
+                segment.note_gap(
+                    start_offset=max(next_offset, segment.base_offset), end_offset=base_offset
+                )
+                segment.note_times(header)
+                segment.has_empty_batches |= not header.record_count
+                next_offset = header.end_offset
 
     def _append(
         self,
@@ -403,7 +412,7 @@ class LogAppends(LogState):
         ):
             # The new segment begins at the log end offset, even if the leader's compaction has left
             # a gap there. After a crash, a gap between segments would look like a loss.
-            within_reach = last_offset - self.log_end_offset <= RELATIVE_OFFSET_MAX
+            within_reach = last_offset < index_end(self.log_end_offset)
             self.roll(self.log_end_offset if within_reach else placed[0][_PLACED_OFFSET])
 
         kept = None

@@ -11,11 +11,11 @@ and its segment is repaired instead (see storage/damage/startup_repair.py).
 The steps are:
 
 1. Complete or undo an interrupted compaction.
-2. Find the segments and snapshots, and read the leader epochs.
+2. Find the segments and snapshots, set leftover segments aside, and read the leader epochs.
 3. Find the end of the trusted part, which needs no recovery. Repair the damaged segments after it
    that were completely on disk.
 4. Restore the producer state as of that offset.
-5. Recover the other segments: check their batches, and rebuild indexes, epochs and producers.
+5. Recover the other segments: check their batches, and rebuild indexes, seals, epochs and producers.
 6. After a crash, sync the active segment and the directory, unless the caller does that.
 
 A repair or a truncation can change batches that were already replayed. Then `SegmentRepaired` is
@@ -28,6 +28,7 @@ import logging
 from collections.abc import AsyncGenerator, Generator
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import pairwise
 from typing import Final, NamedTuple, NoReturn
 
 from msgspec import Struct
@@ -62,6 +63,8 @@ from raftlog.storage.segments.segment_files import (
     CHECKSUMS_SUFFIX,
     CLEANED,
     DELETED,
+    DERIVED_SUFFIXES,
+    base_of,
     INDEX_SUFFIX,
     LOG_SUFFIX,
     SUFFIXES,
@@ -70,7 +73,7 @@ from raftlog.storage.segments.segment_files import (
     file_name,
 )
 from raftlog.storage.segments.stepwise_reads import run_cold
-from raftlog.storage.segments.stray_indexes import stray_indexes_in
+from raftlog.storage.segments.chain import check_chain, deletion_marker
 from raftlog.storage.side_files import checkpoints, flush_marks
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS, RebuiltFile
 
@@ -121,6 +124,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
+    first_offset: Offset | None = None  # Where the checkpoints say that the first segment begins.
     cleaned_offset: Offset = 0  # The log is not known to be compacted beyond this offset.
     is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
     topic_id: TopicId = NO_UUID
@@ -150,8 +154,8 @@ class Loader:
         """
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
-        self._remove_stale_snapshots()
-        await self._remove_stray_segments()
+        await self._set_leftovers_aside()
+        self._find_snapshots(names)
         if DAMAGE_FILE in names:
             self.damage.load(self.directory)
         if not self.segments:
@@ -242,16 +246,22 @@ class Loader:
         undo_partial_deletions(self.directory)
         names = self.directory.names()
         stages = {
-            stage: [name for name in names if name.endswith(stage) and _base_of(name) >= 0]
+            stage: [name for name in names if name.endswith(stage) and base_of(name) >= 0]
             for stage in (CLEANED, DELETED, SWAP)
         }
-        usable_end = min((_base_of(name) for name in stages[CLEANED]), default=None)
-        swap_bases = {_base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
+        usable_end = min((base_of(name) for name in stages[CLEANED]), default=None)
+        swap_bases = {base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
         usable = {base for base in swap_bases if usable_end is None or base < usable_end}
-        unusable_swaps = [name for name in stages[SWAP] if _base_of(name) not in usable]
+        unusable_swaps = [name for name in stages[SWAP] if base_of(name) not in usable]
 
+        # The log directory removes this file when its checkpoint has the new first segment.
+        marker = self.damage.deletion_marker = deletion_marker(names, self.first_offset)
         for name in (*stages[CLEANED], *stages[DELETED], *unusable_swaps):
-            self.directory.remove(name)
+            if name != marker:
+                self.directory.remove(name)
+        if marker is not None and self.directory.files.size(self.directory.file(marker)):
+            # Only its name is needed, and the disk may be full.
+            checkpoints.replace_unsynced(self.directory.files, self.directory.file(marker), b"")
         for base_offset in sorted(usable):
             await self._finish_swap(base_offset, names)
         if stages[SWAP]:
@@ -274,32 +284,32 @@ class Loader:
         )
         is_begun = has_swap_begun(self.directory, base_offset)
         for name in names:
-            if is_begun and _base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
+            if is_begun and base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
                 continue  # The file belongs to the new segment.
-            if name.endswith(LOG_SUFFIX) and _base_of(name) == base_offset and DAMAGE_FILE in names:
+            if name.endswith(LOG_SUFFIX) and base_of(name) == base_offset and DAMAGE_FILE in names:
                 # The swap was part of a repair, which keeps the damaged file.
                 self._repairer.keep(name)
-            elif name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:
+            elif name.endswith(SUFFIXES) and base_offset <= base_of(name) < end_offset:
                 self.directory.remove(name)
         segment.enter("")
 
     def _find_files(self, names: set[str]) -> Generator[None]:
-        """List the segments and snapshots, and remove temporary files. Works in slices."""
-        snapshots = []
-        for name in names:
-            if name.endswith(".tmp"):
+        """List the segments, and read their seals. Works in slices.
+
+        Temporary files are removed. So are the side files of a segment that is gone. A later
+        segment with that base offset would use them, and a stale `.txnindex` would hide records.
+        """
+        for name in list(names):
+            stem, dot, ending = name.rpartition(".")
+            is_stray = stem + LOG_SUFFIX not in names and dot + ending in DERIVED_SUFFIXES
+            if ending == "tmp" or (is_stray and stem.isdecimal()):
                 self.directory.remove(name)
-            elif name.endswith(LOG_SUFFIX) and (stem := name.removesuffix(LOG_SUFFIX)).isdigit():
+                names.remove(name)
+            elif dot + ending == LOG_SUFFIX and stem.isdecimal():
                 self.segments.append(self._segment(int(stem)))
-            elif (
-                name.endswith(SNAPSHOT_SUFFIX)
-                and (stem := name.removesuffix(SNAPSHOT_SUFFIX)).isdigit()
-            ):
-                snapshots.append(int(stem))
         self.damage.kept_names = tuple(
             sorted(name for name in names if name.endswith(DAMAGED_SUFFIX))
         )
-        self.damage.stray_indexes = stray_indexes_in(names)
         self.segments.sort(key=lambda segment: segment.base_offset)
         for number, segment in enumerate(self.segments, 1):
             segment.stat()
@@ -307,46 +317,60 @@ class Loader:
                 self._read_checksums(segment)
             if number % SEGMENTS_PER_SLICE == 0:
                 yield
-        self.snapshots = ProducerSnapshots(self.directory, snapshots)
+
+    def _find_snapshots(self, names: set[str]) -> None:
+        """List the snapshots, and remove the needless and the stale ones.
+
+        A snapshot is stale if its open transactions may have lost their markers to the cleaner.
+        Kafka and earlier releases keep those. The topic's config is not known yet, so the cleaner's
+        checkpoint decides. A log that may be tiered keeps the snapshot of its archived batches.
+        """
+        stems = (n.removesuffix(SNAPSHOT_SUFFIX) for n in names if n.endswith(SNAPSHOT_SUFFIX))
+        self.snapshots = ProducerSnapshots(
+            self.directory, [int(stem) for stem in stems if stem.isdecimal()]
+        )
         self.snapshots.keep(
             {segment.base_offset for segment in self.segments},
             is_marked=flush_marks.FLUSH_MARK in names,
         )
-
-    def _remove_stale_snapshots(self) -> None:
-        """Remove the snapshots whose open transactions may have lost their markers to the cleaner.
-
-        Kafka and earlier releases keep them. The topic's config is not known yet, so the cleaner's
-        checkpoint decides. A log that may be tiered keeps the snapshot of its archived batches.
-        """
         first_offset = self.segments[0].base_offset if self.segments else 0
         pinned_offset = first_offset if self.log_start_offset < first_offset else None
         self.snapshots.remove_below(self.cleaned_offset, kept_offset=pinned_offset)
 
-    async def _remove_stray_segments(self) -> None:
-        """Remove empty segments that begin inside an earlier segment.
+    async def _set_leftovers_aside(self) -> None:
+        """Take the segments out of the log that compaction or retention had already removed.
 
-        Otherwise the earlier segment would seem to end there.
+        A copy in two passes leaves them beside the current ones. One that begins inside an earlier
+        segment would make that seem to end there. Without a seal, only an empty one is suspected.
         """
+        start_offset = min(max(self.log_start_offset, self.first_offset or 0), self.recovery_point)
+        leftovers = set(check_chain(self.segments).leftovers)
         previous: Segment | None = None
         for segment in list(self.segments):
-            if segment.size_bytes:
-                previous = segment
-                continue
+            offset = segment.base_offset
             # An empty last segment is normal. If it is a stray after a crash, recovery removes it.
-            is_new = segment is self.segments[-1] and segment.base_offset >= self.recovery_point
-            if (
-                previous is not None
-                and not is_new
-                and await self._reaches(previous, segment.base_offset)
-            ):
-                logger.warning(
-                    "%s is removed: it is empty, and %s has its offset",
-                    segment.path(),
-                    previous.path(),
-                )
-                segment.remove()
-                self.segments.remove(segment)
+            is_new = segment is self.segments[-1] and offset >= self.recovery_point
+            is_suspect = not is_new and (segment in leftovers or not segment.size_bytes)
+            if previous is not None and is_suspect and await self._reaches(previous, offset):
+                self._set_aside([segment], f"{previous.path()} has its offsets")
+            elif segment.size_bytes:
+                previous = segment
+
+        # Deleted records before a hole would give wrong producers, and look like damage.
+        deleted = [segment for segment in self.segments if segment.base_offset <= start_offset]
+        for segment, following in pairwise(deleted):
+            offset = following.base_offset
+            if not segment.is_sealed_at(offset) and not await self._reaches(segment, offset - 1):
+                earlier = self.segments[: self.segments.index(following)]
+                self._set_aside(earlier, f"the log begins at offset {start_offset}")
+
+    def _set_aside(self, leftovers: list[Segment], reason: str) -> None:
+        for segment in leftovers:
+            logger.warning("%s is a leftover, and is set aside: %s", segment.path(), reason)
+            if segment.size_bytes:
+                self._repairer.keep(file_name(segment.base_offset, LOG_SUFFIX))
+            segment.remove()
+            self.segments.remove(segment)
 
     async def _reaches(self, segment: Segment, offset: Offset) -> bool:
         """True if the segment has a batch that ends at or after `offset`."""
@@ -357,7 +381,9 @@ class Loader:
             await probe.load_indexes()
             if not any(header.last_offset >= offset for header, _ in probe.batches_from(offset)):
                 return False
-            return await self._repairer.reaches(probe, offset)  # No CRC covers that offset.
+            # No CRC covers that offset. The seal or the other batches must confirm it.
+            is_sealed = segment.seal is not None and segment.seal.end_offset > offset
+            return is_sealed or await self._repairer.reaches(probe, offset)
         except (StorageError, CorruptMessage):
             return False
         finally:
@@ -390,7 +416,6 @@ class Loader:
         )
 
     def _begin_at(self, offset: Offset) -> None:
-        self._segment(offset).remove()  # A lost segment may have left its indexes at this offset.
         segment = self._segment(offset)
         segment.create()
         self.segments.append(segment)
@@ -594,10 +619,11 @@ class Loader:
                 return number
             if stem + ABORTED_INDEX_SUFFIX in names or stem + CHECKSUMS_SUFFIX in names:
                 try:
-                    segment.load_aborted()
+                    segment.load_aborted(has_file=stem + ABORTED_INDEX_SUFFIX in names)
                 except (ValueError, StorageError) as error:
-                    # A crash explains a torn checksum file, so that is no sign of a bad disk.
-                    if self.clean_shutdown or not segment.has_damaged_checksums:
+                    # A crash explains a torn checksum file, and Apache Kafka an outdated one.
+                    is_torn = segment.has_damaged_checksums and not self.clean_shutdown
+                    if not is_torn and not (self.is_taken_over and segment.seal):
                         self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
                     return number
         return len(self.segments)
@@ -652,7 +678,6 @@ class Loader:
         problem = self.segments[number].end_problem(end_offset=end_offset, next_offset=next_offset)
         if problem is not None:
             self._suspect(number, end_offset, problem)
-            self.segments[number].note_lost_end(self.segments[number + 1])
 
     def _suspect(self, number: int, offset: Offset, problem: str) -> None:
         """Mark a segment as damaged from `offset` on. Its repair also replays the producers."""
@@ -722,10 +747,7 @@ class Loader:
 
             after = marked if number == first else None
             problem = await self._recover_segment(segment, epochs, names, after=after)
-            last_offset = segment.last_offset
-            end_offset = segment.base_offset if last_offset is None else last_offset + 1
-            self._drop_outdated_layout(number, end_offset)
-
+            end_offset = segment.end_offset
             # Each of these checks may raise SegmentRepaired, so they come before the truncation.
             if problem is not None:
                 await self._before_cut(number, end_offset)
@@ -770,31 +792,29 @@ class Loader:
         )
 
     async def _seal_recovered(self, number: int) -> None:
-        """Write the rebuilt indexes of a segment that is not the last one."""
+        """Seal a segment that is not the last one, and write its rebuilt indexes.
+
+        Its seal stays if the crash can't have outdated it, or if offsets are missing at the end.
+        """
         segment = self.segments[number]
         segment.complete()
         next_offset = self.segments[number + 1].base_offset
+        is_valid = segment.seal is not None and (
+            self.clean_shutdown or self._is_flushed_as_sealed(segment, next_offset)
+        )
+        if segment.end_offset != next_offset:
+            segment.gaps_crc = None
+        elif not is_valid:
+            segment.seal = segment.seal_at(next_offset)
         if next_offset < self.recovery_point or self.clean_shutdown:
             # An index was missing. Sync it here, because a flush begins at the recovery point.
             await segment.sync_all()
         else:
             segment.write_indexes()
 
-    def _drop_outdated_layout(self, number: int, end_offset: Offset) -> None:
-        """Drop a segment's seal if it is from before a truncation, and a crash lost the new one.
-
-        The seal stays if it shows that a flushed segment has lost its end. In a compacted log,
-        nothing else can tell such a loss from a gap.
-        """
-        segment = self.segments[number]
-        seal = segment.seal
-        if seal is None or seal.size_bytes == segment.size_bytes:
-            return
-        is_last = number == len(self.segments) - 1
-        is_followed = not is_last and self.segments[number + 1].base_offset == seal.end_offset
-        is_shorter = segment.size_bytes < seal.size_bytes and end_offset < seal.end_offset
-        if not (is_followed and is_shorter and seal.end_offset <= self._valid_gaps_end):
-            segment.seal = None
+    def _is_flushed_as_sealed(self, segment: Segment, end_offset: Offset) -> bool:
+        """False if the seal may be from before a truncation, and a crash has lost the new one."""
+        return segment.is_sealed_at(end_offset) and end_offset <= self._valid_gaps_end
 
     async def _before_cut(self, number: int, end_offset: Offset) -> None:
         """Save the intact bytes after the first bad batch, which is at `end_offset`.
@@ -944,6 +964,10 @@ class Loader:
             self.producers.clear()
             self.snapshots.truncate(-1)
             end_offset = start_offset
+        active = self.segments[-1]
+        if self._is_flushed_as_sealed(active, end_offset):
+            active.gaps_crc = active.known_gaps_crc
+        active.seal = None
         self.epochs.truncate_from_end(end_offset)
         self.epochs.truncate_from_start(self.log_start_offset)
         recovery_point = end_offset if self.clean_shutdown else min(self.recovery_point, end_offset)
@@ -979,7 +1003,3 @@ async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None
     await directory.sync_later()
 
 
-def _base_of(name: str) -> Offset:
-    """Return the base offset in the name of a segment's file, or -1."""
-    stem = name.partition(".")[0]
-    return int(stem) if stem.isdigit() else -1

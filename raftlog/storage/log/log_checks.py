@@ -8,9 +8,11 @@ delays readers briefly, but loses no data.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import Final
 
+from raftlog.storage.segments.chain import Chain, check_chain
 from raftlog.environment import Buffer
 from raftlog.errors import (
     ApiError,
@@ -22,7 +24,7 @@ from raftlog.errors import (
 )
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
-from raftlog.slices import in_slices
+from raftlog.slices import in_slices, others_run
 from raftlog.storage.damage.batch_checks import BatchCheck
 from raftlog.storage.damage.inspection import (
     FULL_SPEED,
@@ -41,11 +43,7 @@ from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from raftlog.storage.segments.segment_reader import SegmentReader
-from raftlog.storage.segments.stepwise_reads import run_blocking
-
-# How long the gaps of a segment are trusted after an inspection. So a reader causes one inspection
-# for each segment, not one for each read.
-GAPS_TRUSTED_MS: Final = 60_000
+from raftlog.storage.segments.stepwise_reads import Steps, run_blocking, run_cached, run_cold
 
 logger = logging.getLogger("raftlog.storage.log_checks")  # Operators set its level by this name.
 
@@ -109,8 +107,8 @@ class LogChecks(LogState):
     ) -> None:
         """Check the batches that a read of this range has returned, before anything uses them.
 
-        A gap between offsets causes an inspection of its whole segment, unless `checks_gaps` is
-        False. Raises RecordsDamaged, KafkaStorageError.
+        With `checks_gaps`, the headers around a gap are compared too. Only if they disagree is the
+        whole segment inspected. Raises RecordsDamaged, KafkaStorageError.
 
         If segments have changed since the read began, bad batches may raise nothing. So the caller
         must compare `segments.changes` and read again, as `read_checked` does.
@@ -119,26 +117,21 @@ class LogChecks(LogState):
         check = BatchCheck(batches, start_offset, self.epochs)
         try:
             await in_slices(check.in_slices())
-            # This damage looks like a gap, which an earlier inspection may have accepted.
             if check.count and check.next_offset > self.log_end_offset:
                 raise CorruptMessage(f"offset {check.next_offset - 1} is beyond the log's end")
-            if not checks_gaps:
-                return
-            has_gaps = check.has_gaps or not await self._is_end_confirmed(check, end_offset)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
             if changes == self.segments.changes:
                 raise self.suspect_read(start_offset, str(error)) from None
             return
 
-        is_nothing_found = not len(batches) and start_offset < min(end_offset, self.log_end_offset)
-        if not has_gaps and not is_nothing_found:
-            return
-        # A gap comes from compaction or from damage. Only the whole segment can tell which.
-        segment = self.segments.holding(start_offset)
-        next_offset = self.offsets_of(segment).stop
-        await self._require_valid_gaps(segment)
-        if len(batches) and parse_header(batches).base_offset >= next_offset:
-            await self._require_valid_gaps(self.segments.holding(next_offset))
+        if not len(batches) and start_offset < min(end_offset, self.log_end_offset):
+            check.jumps.append((start_offset, start_offset))
+        for segment, steps in self._order_checks(check) if checks_gaps else ():
+            with suppress(StorageError, CorruptMessage):
+                await self.segments.load_indexes(segment)
+                if changes != self.segments.changes or await run_cold(segment, steps):
+                    continue
+            await self.require_intact(segment)
 
     def check_at_once(
         self,
@@ -150,29 +143,27 @@ class LogChecks(LogState):
     ) -> int | None:
         """Return the number of batches if they are intact. Return None if only `check` can tell."""
         check = BatchCheck(batches, start_offset, self.epochs)
-        try:
+        with suppress(StorageError, CorruptMessage, UnsupportedForMessageFormat):
             check.advance(count_max)
-        except (CorruptMessage, UnsupportedForMessageFormat):
-            return None
-        if not check.is_done or (checks_gaps and (check.has_gaps or check.needs_next_batch)):
-            return None
-        return check.count
+            if check.is_done and (
+                not (checks_gaps and check.jumps)
+                or all(
+                    segment.is_index_loaded and run_cached(segment, steps)
+                    for segment, steps in self._order_checks(check)
+                )
+            ):
+                return check.count
+        return None
 
-    async def _is_end_confirmed(self, check: BatchCheck, end_offset: Offset) -> bool:
-        """Return False if the check needs the next batch, and that begins at another offset."""
-        offset = check.next_offset
-        if not check.needs_next_batch or offset in (end_offset, self.log_end_offset):
-            return True
-        try:
-            following = await self.segments.read_cold(offset, 1, None, True)
-            return len(following) > 0 and parse_header(following).base_offset == offset
-        except (EndsEarly, StorageError, CorruptMessage):
-            return False
+    def _order_checks(self, check: BatchCheck) -> Iterator[tuple[Segment, Steps[bool]]]:
+        """Yield a comparison of the headers around each jump. A gap may end in a later segment."""
+        for offset, base_offset in check.jumps:
+            for segment in dict.fromkeys(map(self.segments.holding, (offset, base_offset))):
+                yield segment, self._is_ordered(segment, max(offset, segment.base_offset))
 
-    async def _require_valid_gaps(self, segment: Segment) -> None:
-        checked_ms = segment.gaps_checked_ms
-        if checked_ms is None or self._clock.monotonic_ms() - checked_ms > GAPS_TRUSTED_MS:
-            await self.require_intact(segment)
+    def _is_ordered(self, segment: Segment, offset: Offset) -> Steps[bool]:
+        # The end is looked up at the first step, together with the size: the segment may grow.
+        return (yield from segment.is_ordered_at(offset, end_offset=self.offsets_of(segment).stop))
 
     def check_cut(self, offset: Offset) -> None:
         """Check the few batches that a truncation at `offset` reads to find its position.
@@ -224,32 +215,37 @@ class LogChecks(LogState):
             await segment.check_newest()
         except StorageError as error:
             raise self.suspect(segment.base_offset, str(error)) from error
-        await self._confirm_end(segment)
         if segment.is_removed or segment is self.segments.active:
             return
-        # Damage at the end of a segment may cover whole lost segments, with newer timestamps.
-        next_offset = self.offsets_of(segment).stop
-        if self.damage.closed_within(range(next_offset - 1, next_offset)):
-            segment.note_lost_end(self.segments.holding(next_offset))
-
-    async def _confirm_end(self, segment: Segment) -> None:
-        """Inspect a closed segment if its intact batches end before the next segment begins."""
+        offsets = self.offsets_of(segment)
         end_offset = segment.unconfirmed_end_offset
-        if end_offset is None or segment.is_removed or segment is self.segments.active:
-            return
-        if segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop):
+        if end_offset is not None and segment.end_problem(
+            end_offset=end_offset, next_offset=offsets.stop
+        ):
             with suppress(RecordsDamaged):  # The damaged offsets are closed then.
                 await self.require_intact(segment)
         segment.unconfirmed_end_offset = None
+        # The records at a damaged end may be newer than all others.
+        segment.has_understated_times |= self.damage.needs_inspection(offsets[-1:])
 
-    async def require_intact(self, segment: Segment) -> None:
+    async def require_intact(self, segment: Segment, *, pace: Pace = FULL_SPEED) -> None:
         """Inspect a segment now. Raises RecordsDamaged, KafkaStorageError."""
         try:
-            found = await self.inspect(segment)
+            found = await self.inspect(segment, pace=pace)
         except StorageError as error:
             raise KafkaStorageError(str(error)) from error
         if found is not None and self.is_new_damage(found):
             raise self.suspect(segment.base_offset, found.reason)
+
+    async def check_before_copy(self, offset: Offset) -> None:
+        """Inspect a segment with gaps if a copy of it begins at `offset`.
+
+        Only its seal shows a batch that has moved inside a gap, and the copy gets a new seal.
+        Raises RecordsDamaged, KafkaStorageError.
+        """
+        segment = self.segments.holding(offset)
+        if segment.known_gaps_crc and offset == max(segment.base_offset, self.log_start_offset):
+            await self.require_intact(segment)
 
     def is_new_damage(self, found: Inspection) -> bool:
         """True if an inspection has found damage that readers could still meet."""
@@ -262,11 +258,10 @@ class LogChecks(LogState):
         )
         return not all(self.damage.covers(offsets) for offsets in missing if offsets)
 
-    async def inspect(self, segment: Segment, *, pace: Pace | None = None) -> Inspection | None:
+    async def inspect(self, segment: Segment, *, pace: Pace = FULL_SPEED) -> Inspection | None:
         """Read and check a segment and its indexes. Return None if it has left the log.
 
-        With a `pace`, this bypasses the page cache where it can. Raises StorageError if a file
-        can't be opened.
+        An intact segment without a seal is adopted. Raises StorageError if a file can't be opened.
         """
         while not segment.is_removed and self._failure is None:
             cut_count = segment.cut_count
@@ -281,12 +276,12 @@ class LogChecks(LogState):
             is_active_again = was_closed and segment is self.segments.active
             is_truncated = segment.cut_count != cut_count or is_active_again
             if not is_truncated and not segment.is_removed:
-                self._note_valid_gaps(segment, expected, found)
+                self._adopt(segment, expected, found)
                 return found
         return None
 
     async def _inspect_once(
-        self, segment: Segment, pace: Pace | None
+        self, segment: Segment, pace: Pace
     ) -> tuple[ExpectedSegment, Inspection]:
         # The indexes are read first, so that they have no entries for batches that come later.
         indexes, are_files_whole = await self._stored_indexes(segment)
@@ -294,12 +289,12 @@ class LogChecks(LogState):
             raise StorageError(f"{segment.path()} was removed")
         expected = self.expected(segment)
         # Bypassing the cache would force unflushed records to disk, and stall the appends.
-        bypasses_cache = pace is not None and expected.end_offset <= self.flusher.recovery_point
+        bypasses_cache = not pace.uses_cache and expected.end_offset <= self.flusher.recovery_point
         reader = SegmentReader.open(
             self._directory.files, segment.path(), bypasses_cache=bypasses_cache
         )
         with closing(reader):
-            found = await inspect(reader, expected, indexes, pace or FULL_SPEED)
+            found = await inspect(reader, expected, indexes, pace)
         found.are_indexes_wrong |= not are_files_whole
         return expected, found
 
@@ -341,32 +336,54 @@ class LogChecks(LogState):
             size_bytes=segment.size_bytes,
             epochs=self.epochs,
             is_closed=is_closed,
-            seal=segment.seal if is_closed else None,
+            seal=segment.seal if is_closed else segment.seal_at(offsets.stop),
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
             is_mirrored=self.config.has_mirrored_records,
-            is_end_damaged=self.damage.confirmed_reason(offsets[-1:]) is not None,
         )
 
-    def _note_valid_gaps(
-        self, segment: Segment, expected: ExpectedSegment, found: Inspection
-    ) -> None:
-        """Accept the gaps of a segment that an inspection has found intact.
+    # --- seals ---
 
-        A closed segment also gets a checksum of its gaps, so that a later change is detected.
-        """
-        if found.problem is not None:
-            segment.gaps_checked_ms = None
+    def _adopt(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
+        """Seal what an inspection has found in an intact segment. A known fact never changes."""
+        if found.problem is not None or not expected.is_closed:
             return
-        has_gaps = found.has_gaps or (found.ends_early and not found.missing)
         segment.ends_early = found.ends_early
-        segment.gaps_checked_ms = self._clock.monotonic_ms() if has_gaps else None
-        if expected.is_closed and (has_gaps or self.config.compacts or segment.seal is not None):
-            segment.seal = Seal(
-                size_bytes=expected.size_bytes,
-                end_offset=expected.end_offset,
-                gaps_crc=found.gaps_crc,
-            )
+        if segment.seal is None or (segment.seal.gaps_crc is None and not found.missing):
+            segment.gaps_crc = found.gaps_crc
+            segment.seal = segment.seal_at(expected.end_offset)
             try:
                 segment.write_checksums()
             except StorageError as error:
-                logger.warning("the gaps of %s get no checksum: %s", segment.path(), error)
+                logger.warning("the seal of %s is not stored: %s", segment.path(), error)
+
+    def check_chain(self, first_offset: Offset) -> Chain:
+        """Compare the segments with their seals. The first one should begin at `first_offset`."""
+        return check_chain(
+            self.segments.from_offset(0),
+            first_offset=first_offset,
+            start_offset=self.earliest_offset,
+        )
+
+    async def discard_seals(self) -> None:
+        """Forget all seals, after a program that ignores them has run. Raises StorageError."""
+        sealed = [each for each in self.segments.from_offset(0) if each.checksums().seal]
+        for segment in sealed:
+            segment.discard_seal()
+            await others_run()
+        if sealed:
+            await self._directory.sync_later()
+
+    async def admits_gaps(self, offset: Offset) -> bool:
+        """True if compaction can explain another replica's gap at `offset`. Raises StorageError.
+
+        Compaction works on a prefix of the log, so a gap in any later segment counts. So does one
+        in the segment before, because a lost segment has lost its seal too.
+        """
+        damaged = self.segments.holding(offset)
+        if not self.expected(damaged).is_dense or (damaged.seal and damaged.seal.gaps_crc is None):
+            return True
+        for segment in self.segments.ending_at(damaged.base_offset):
+            found = await self.inspect(segment) if segment.known_gaps_crc is None else None
+            if segment.known_gaps_crc or (found and found.problem is None and found.gaps_crc):
+                return True
+        return False

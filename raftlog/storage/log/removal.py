@@ -344,13 +344,20 @@ class LogRemovals(LogChecks):
             if end_offset > high_watermark or segments.is_empty_active(segment):
                 break
             # Age counts only up to the first young segment, where `check_expired` has stopped.
-            is_old = is_old and segment.is_older_than(now_ms - config.retention_ms)
+            is_old = is_old and self._is_older(segment, end_offset, now_ms - config.retention_ms)
             is_surplus = deletes and has_size_limit and surplus_bytes >= segment.size_bytes
             if not (is_old or is_surplus or end_offset <= self.log_start_offset):
                 break
             surplus_bytes -= segment.size_bytes
             count += 1
         return count
+
+    def _is_older(self, segment: Segment, end_offset: Offset, time_ms: int) -> bool:
+        # Before adoption, a damaged end may cover whole lost segments, which were younger.
+        return segment.is_older_than(time_ms) and (
+            not self.damage.needs_inspection(range(end_offset - 1, end_offset))
+            or self.segments.holding(end_offset).modified_ms() < time_ms
+        )
 
     def _delete_oldest(self, count: int) -> None:
         # A log always has an active segment.

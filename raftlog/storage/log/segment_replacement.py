@@ -27,7 +27,7 @@ from raftlog.storage.damage.segment_writer import SegmentWriter
 from raftlog.storage.damage.intact_batches import Salvaged, salvage
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.log.log import Log
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
+from raftlog.storage.segments.indexes import AbortedIndex
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, file_name
 from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
@@ -113,7 +113,7 @@ class SegmentReplacer:
         self._require_unchanged(changes)
         writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment))
         try:
-            has_own_end = await self._fill(writer, segment, offsets, how, changes)
+            await self._fill(writer, segment, offsets, how, changes)
             rest = range(writer.end_offset, offsets.stop)
             if how.must_be_complete and (writer.missing or rest):
                 first = writer.missing[0] if writer.missing else rest
@@ -121,14 +121,11 @@ class SegmentReplacer:
                     f"offsets {first.start} to {first.stop - 1} can't be read, "
                     "and have no other copy"
                 )
-            # Placeholders may cover all valid gaps. The next attempt must still know of them.
-            had_gaps = segment.seal is not None or segment.has_copied_gaps
-            keeps_layout = log.config.compacts or (had_gaps and bool(writer.missing))
-            await writer.finish(segment.aborted, keeps_layout=keeps_layout)
+            await writer.finish(segment.aborted, former=segment.seal)
             self._require_unchanged(changes)
             # Retention uses this time for a segment without timestamps.
             modified_ms = self._files.modified_ms(segment.path())
-            if not has_own_end:  # The end may stand for whole lost segments, which were younger.
+            if not segment.is_sealed_at(offsets.stop):  # Younger segments may be lost after it.
                 modified_ms = max(modified_ms, log.segments.holding(offsets.stop).modified_ms())
             self._files.set_modified_ms(writer.segment.path(), modified_ms)
             may_lack_markers = how.is_copied_whole and log.config.compacts
@@ -146,18 +143,19 @@ class SegmentReplacer:
         await self._retire(segment, is_kept=how.keeps_original)
         # If the new segment has become full, the next attempt puts the rest into another one.
         if rest:
-            await self.insert_missing(rest, had_gaps=had_gaps)
+            await self.insert_missing(rest)
             return [*writer.missing, rest]
         return writer.missing
 
-    async def insert_missing(self, offsets: range, *, had_gaps: bool = False) -> None:
-        """Add a segment with a placeholder for offsets that no segment has."""
+    async def insert_missing(self, offsets: range) -> None:
+        """Add a segment with a placeholder for a hole. It is as old as the next segment."""
         changes = self._log.segments.changes
-        writer = self._begin(offsets, timestamp_ms=self._clock.wall_ms())
+        modified_ms = self._log.segments.holding(offsets.stop).modified_ms()
+        writer = self._begin(offsets, timestamp_ms=modified_ms)
         try:
             writer.append_placeholder(Placeholder.MISSING, offsets)
-            # With a seal, the repair accepts the gaps of another replica.
-            await writer.finish(AbortedIndex(), keeps_layout=had_gaps or self._log.config.compacts)
+            await writer.finish(AbortedIndex())
+            writer.segment.set_modified_ms(modified_ms)
             await writer.segment.wait_until_free()
             self._require_unchanged(changes)
             self._log.segments.insert(writer.segment)
@@ -187,45 +185,27 @@ class SegmentReplacer:
         offsets: range,
         how: Replacement,
         changes: int,
-    ) -> bool:
-        """Write batches and placeholders up to the end of `offsets`, or until `writer` is full.
-
-        Return True if the old segment had the last of these batches.
-        """
-        has_own_end = False
+    ) -> None:
+        """Write batches and placeholders up to the end of `offsets`, or until `writer` is full."""
         own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
         async for own_piece in own:
             self._require_unchanged(changes)
-            has_own_end = isinstance(own_piece, Salvaged)
             if isinstance(own_piece, Salvaged):
                 writer.append(own_piece.header, own_piece.content)
             elif not await self._fill_from_copies(writer, own_piece, how):
                 if own_piece.stop < offsets.stop:
                     raise RepairPostponed("the other copy is too large for this segment")
-                return False
+                return
         # A gap at the end is filled. Otherwise the segment would look as if it was cut short.
         writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
-        return has_own_end
 
     async def _own_pieces(self, segment: Segment) -> AsyncIterator[Piece]:
         """Yield this replica's intact batches, and the offsets that need another source."""
         expected = self._log.expected(segment)
-        limit = segment.base_offset + RELATIVE_OFFSET_MAX
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
             salvaged = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
-            pieces = (_offsets_if_missing(piece) async for piece in salvaged)
-            async for piece in pieces:
-                found = piece
-                while isinstance(found, range) and limit <= found.stop < expected.end_offset:
-                    # The index ends here, perhaps inside a missing batch. So these offsets are
-                    # requested together with the following ones.
-                    following = await anext(pieces)
-                    if isinstance(following, range):
-                        found = range(found.start, following.stop)
-                    else:
-                        yield found
-                        found = following
-                yield found
+            async for piece in _merged(salvaged):
+                yield piece
 
     async def _fill_from_copies(
         self, writer: SegmentWriter, offsets: range, how: Replacement
@@ -246,10 +226,6 @@ class SegmentReplacer:
                     Placeholder.COMPACTED, range(writer.end_offset, first_offset)
                 )
             if isinstance(piece, range):
-                is_out_of_reach = piece.stop - 1 - writer.segment.base_offset > RELATIVE_OFFSET_MAX
-                if is_out_of_reach and writer.segment.size_bytes:
-                    # A new segment should begin where a batch did, not where this index ends.
-                    return False
                 writer.append_placeholder(how.unfound, piece)
                 if piece and writer.end_offset < piece.stop:
                     return False  # Otherwise the rest would be filled like a gap from compaction.
@@ -282,12 +258,24 @@ class SegmentReplacer:
         await segment.remove_later()
 
 
-def _offsets_if_missing(piece: Piece) -> Piece:
-    """Replace a placeholder that waits for a repair with its offsets."""
-    if isinstance(piece, Salvaged) and is_missing(piece.header):
-        return range(piece.header.base_offset, piece.header.end_offset)
-    return piece
+async def _merged(pieces: AsyncIterator[Piece]) -> AsyncIterator[Piece]:
+    """Join the ranges and the placeholders that wait for a repair, where they follow each other.
 
+    A missing batch may reach across their borders.
+    """
+    missing = range(0)
+    async for piece in pieces:
+        if isinstance(piece, Salvaged) and is_missing(piece.header):
+            piece = range(piece.header.base_offset, piece.header.end_offset)
+        if isinstance(piece, range):
+            missing = range((missing or piece).start, piece.stop)
+            continue
+        if missing:
+            yield missing
+        missing = range(0)
+        yield piece
+    if missing:
+        yield missing
 
 async def _remove_unless_used(segment: Segment) -> None:
     """Remove a new segment that has not become part of the log.

@@ -36,7 +36,7 @@ from raftlog.protocol.batches import iterate_headers, verify
 from raftlog.protocol.checksum import extend
 from raftlog.slices import in_slices, others_run
 from raftlog.storage.log.log import Log
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
+from raftlog.storage.segments.indexes import index_end
 from raftlog.storage.segments.markers import end_marker
 
 READ_BYTES: Final = 128 * 1024  # Read in one slice, which takes about a tenth of a millisecond.
@@ -302,7 +302,7 @@ class _Scan:
                 self.max_timestamp_ms = header.max_timestamp_ms
                 self._max_timestamp_offset = last_offset
             is_entry_due = self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES
-            if is_entry_due and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX:
+            if is_entry_due and last_offset < index_end(self.start_offset):
                 self.offsets += OFFSET_ENTRY.pack(last_offset - self.start_offset, self.size_bytes)
                 self._indexed_bytes = self.size_bytes
                 self.note_time()
@@ -326,6 +326,6 @@ class _Scan:
     def note_time(self) -> None:
         """Add the largest timestamp so far to the time index."""
         relative_offset = self._max_timestamp_offset - self.start_offset
-        if self.max_timestamp_ms > self._noted_ms and relative_offset <= RELATIVE_OFFSET_MAX:
+        if self.max_timestamp_ms > self._noted_ms and relative_offset < index_end(0):
             self.times += TIME_ENTRY.pack(self.max_timestamp_ms, relative_offset)
             self._noted_ms = self.max_timestamp_ms

@@ -7,7 +7,8 @@ segment_checks.py       its base class, which checks index entries and flush mar
 segment_files.py        the base class of that one: the segment's files, and its state in memory
 indexes.py              the offset index, the time index and the index of aborted transactions
 index_checks.py         compares one index entry with its batch
-segment_checksums.py    a file with the facts about a segment that its batches can't prove
+segment_checksums.py    a file with a segment's seal, and other facts that its batches can't prove
+chain.py                compares the files of a log with their seals
 stepwise_reads.py       runs the same read from the page cache, in a thread, or blocking
 scanning.py             reads all batches of a file in order
 segment_reader.py       reads a file that may have unreadable blocks
@@ -15,5 +16,4 @@ unpacking.py            decompresses stored batches within limits of memory and 
 markers.py              reads the commit and abort markers of transactions
 old_formats.py          distinguishes the message formats v0 and v1 from damage
 interrupted_renames.py  interprets the file names that a crash between two renames leaves
-stray_indexes.py        index files whose `.log` file is gone
 """

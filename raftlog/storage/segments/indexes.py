@@ -24,12 +24,20 @@ from raftlog.ids import NO_TIMESTAMP, Offset
 OFFSET_ENTRY_BYTES: Final = 8  # Offset relative to the base offset, position; both uint32.
 TIME_ENTRY_BYTES: Final = 12  # Timestamp in ms, relative offset.
 ABORTED_ENTRY_BYTES: Final = 34  # Version, then the fields of an AbortedTransaction.
-RELATIVE_OFFSET_MAX: Final = 2**31 - 1
+SEGMENT_BYTES_MAX: Final = 2**31 - 1  # A position is an int32 in Kafka.
 
 _TIME_ENTRY: Final = struct.Struct(">qi")
 _ABORTED_ENTRY: Final = struct.Struct(">hqqqq")
 _ABORTED_VERSION: Final = 0
 _ABORTED_FIELDS: Final = 4
+
+
+def index_end(base_offset: Offset) -> Offset:
+    """Return the first offset that a segment can't hold: a relative offset is an int32 in Kafka.
+
+    No batch or append reaches this far from its own first offset either.
+    """
+    return base_offset + 2**31
 
 
 class OffsetIndex:

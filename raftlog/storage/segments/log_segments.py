@@ -23,13 +23,12 @@ from zlib import crc32
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.environment import Buffer, Clock
-from raftlog.errors import CorruptMessage
+from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
 from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.segment import BEHIND, Segment
-from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_files import CLEANED, DELETED, SWAP
 from raftlog.storage.segments.stepwise_reads import run_cached, run_cold
 
@@ -79,12 +78,6 @@ class LogSegments:
         self._swapping: Segment | None = None
         # Cache: segments with abort markers. None until needed.
         self._aborting: list[Segment] | None = None
-
-    def count_below(self, offset: Offset) -> int:
-        """Return how many segments begin below `offset` and are not empty."""
-        return sum(
-            segment.size_bytes > 0 for segment in self._segments[: bisect_left(self._bases, offset)]
-        )
 
     def __len__(self) -> int:
         return len(self._segments)
@@ -314,15 +307,13 @@ class LogSegments:
         old = self.active
         new = self.new_segment(base_offset)
         old.complete()
-        # A compacted log records the size and the end of the segment. Otherwise lost batches at its
-        # end would look like a gap that Apache Kafka's cleaner has left.
-        old.seal = (
-            Seal(size_bytes=old.size_bytes, end_offset=base_offset)
-            if self.config.compacts
-            else None
-        )
-        old.write_indexes()
-        self._begin(new)
+        old.seal = old.seal_at(base_offset)
+        try:
+            old.write_indexes()
+            self._begin(new)
+        except StorageError:
+            old.seal = None
+            raise
         self._keep_indexes(old)
 
     def _begin(self, segment: Segment) -> None:
@@ -359,6 +350,12 @@ class LogSegments:
     def start_at(self, offset: Offset) -> None:
         """Remove all segments and begin an empty one."""
         self.discard_swap()
+        if offset > self._bases[0] and self.on_deleted is not None:
+            # After a crash, this empty file shows that no segment was lost. See chain.py.
+            marker = self.new_segment(offset - 1)
+            marker.stage = DELETED
+            self._directory.files.open(marker.path(), create=True).close()
+            self.on_deleted(marker, 0)
         while self._segments:
             self._take_out(len(self._segments) - 1).remove()
         self._begin(self.new_segment(offset))

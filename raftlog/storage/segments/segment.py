@@ -30,13 +30,12 @@ from raftlog.storage.segments import index_checks
 from raftlog.storage.segments.indexes import (
     ABORTED_ENTRY_BYTES,
     OFFSET_ENTRY_BYTES,
-    RELATIVE_OFFSET_MAX,
     TIME_ENTRY_BYTES,
     AbortedIndex,
 )
 from raftlog.storage.segments.scanning import Found, Scan, batches_between, chunks
 from raftlog.storage.segments.segment_checks import SEARCH_BYTES, CheckedSegment
-from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums
+from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums, with_gap
 from raftlog.storage.segments.segment_files import (
     ABORTED_INDEX_SUFFIX,
     CHECKSUMS_SUFFIX,
@@ -67,7 +66,7 @@ class Segment(CheckedSegment):
 
     def fits(self, last_offset: Offset, *, size_bytes: int, index_bytes_max: int) -> bool:
         """True if the indexes have room for `size_bytes` of batches that end with `last_offset`."""
-        if last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
+        if last_offset >= self.index_end:
             return False
         if self._bytes_since_entry + size_bytes <= self.index_interval_bytes:
             # No index entry is due, as for nearly all small batches. Returning here saves 1 µs.
@@ -103,6 +102,23 @@ class Segment(CheckedSegment):
         if len(ends) > RECENT_BATCHES_MAX:
             del ends[: RECENT_BATCHES_MAX // 2], self._recent_positions[: RECENT_BATCHES_MAX // 2]
         self.size_bytes = position + size_bytes
+
+    def added_batch(self, header: BatchHeader) -> None:
+        """As `added`, and note all that the checksum file and retention need to know."""
+        self.note_gap(start_offset=self.end_offset, end_offset=header.base_offset)
+        self.note_times(header)
+        self.has_empty_batches |= not header.record_count
+        self.added(
+            last_offset=header.last_offset,
+            max_timestamp_ms=header.max_timestamp_ms,
+            size_bytes=header.size_bytes,
+        )
+
+    def note_gap(self, *, start_offset: Offset, end_offset: Offset) -> None:
+        if start_offset < end_offset and self.gaps_crc is not None:
+            self.gaps_crc = with_gap(
+                self.gaps_crc, start_offset=start_offset, end_offset=end_offset
+            )
 
     # --- durability -------------------------------------------------------------------------------
 
@@ -180,10 +196,18 @@ class Segment(CheckedSegment):
 
     def checksums(self) -> SegmentChecksums:
         return SegmentChecksums(
-            seal=self.seal,
+            seal=self.seal or (self.seal_at(self.end_offset) if self.gaps_crc else None),
             aborted_crc=self.aborted.checksum(),
             has_empty_batches=self.has_empty_batches or UNSET,
         )
+
+    def discard_seal(self) -> None:
+        """Forget the seal. That is durable once the directory is synced."""
+        self.seal = None
+        self.gaps_crc = None
+        self._directory.files.remove(self.path(CHECKSUMS_SUFFIX))
+        self._written_checksums = NO_CHECKSUMS
+        self.write_checksums()
 
     def adopt_indexes(self, rebuilt: Segment) -> None:
         """Take the offset and time index of a segment with the same batches.
@@ -253,6 +277,7 @@ class Segment(CheckedSegment):
         self.file.truncate(size_bytes)
         self.cut_count += 1
         self.has_stale_index_files = True
+        self.gaps_crc = 0 if self.known_gaps_crc == 0 or size_bytes == 0 else None
         self.seal = None
         self.ends_early = False
         self.size_bytes = size_bytes
@@ -301,15 +326,18 @@ class Segment(CheckedSegment):
         The file stays closed, and the indexes stay on disk, until they are needed.
         """
         self.size_bytes = self._directory.files.size(self.path())
+        self.gaps_crc = None if self.size_bytes else 0
         self._index = self._time_index = None
         self._is_newest_known = self._is_newest_checked = False
 
-    def load_aborted(self) -> None:
+    def load_aborted(self, *, has_file: bool) -> None:
         """Read the `.txnindex`, if there is one. Raises ValueError if it is damaged.
 
         If the segment has a checksum file, call `load_checksums` first.
         """
-        aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
+        aborted = self.aborted
+        if has_file:
+            aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
         written = self._written_checksums
         if written is None and len(aborted):
             raise ValueError("the file with its checksum is damaged")
@@ -326,7 +354,7 @@ class Segment(CheckedSegment):
         self._written_checksums = None
         # If this raises, the value stays None, which marks the file as damaged.
         self._written_checksums = checked_json.decode(
-            self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums
+            self._directory.files.read(self.path(CHECKSUMS_SUFFIX)), SegmentChecksums
         )
         self.seal = self._written_checksums.seal
         self.has_empty_batches = self._written_checksums.has_empty_batches is True
@@ -352,9 +380,7 @@ class Segment(CheckedSegment):
         batches below `forgotten_offset` are not checked.
         """
         if after is None:
-            seal = self.seal
             self._reset()
-            self.seal = seal
         self.has_stale_index_files = True
         self._may_be_reserved = True  # The crashed process may have reserved room.
         self.index.is_file_longer = self.time_index.is_file_longer = True
@@ -373,7 +399,7 @@ class Segment(CheckedSegment):
             for count, (_, header, _) in enumerate(found):
                 if (
                     header.base_offset < next_offset
-                    or header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX
+                    or header.last_offset >= self.index_end
                 ):
                     on_batches(found[:count])
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
@@ -388,13 +414,7 @@ class Segment(CheckedSegment):
                         )
                     epoch = header.leader_epoch
                 next_offset = header.end_offset
-                self.note_times(header)
-                self.has_empty_batches |= not header.record_count
-                self.added(
-                    last_offset=header.last_offset,
-                    max_timestamp_ms=header.max_timestamp_ms,
-                    size_bytes=header.size_bytes,
-                )
+                self.added_batch(header)
             on_batches(found)
         return scan.problem
 

@@ -14,7 +14,7 @@ from zlib import crc32
 from raftlog.compiled import mypyc_attr
 from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header, size_at
 from raftlog.storage.segments import index_checks
 from raftlog.storage.segments.indexes import (
     ABORTED_ENTRY_BYTES,
@@ -36,6 +36,7 @@ from raftlog.storage.segments.stepwise_reads import Steps, run_blocking, run_col
 from raftlog.storage.side_files.flush_marks import FlushMark
 
 SEARCH_BYTES: Final = 16 * 1024  # Read at once to find a batch between two index entries.
+HEADERS_BYTES: Final = 1024  # Read at once where only the headers matter.
 
 # Operators set its level by this name.
 logger = logging.getLogger("raftlog.storage.segment_checks")
@@ -77,12 +78,37 @@ class CheckedSegment(SegmentFiles):
         A file that was cut between two batches looks intact. Code that rebuilds producer state from
         it must notice the gap, because a lost batch may have ended a transaction.
         """
-        if end_offset >= next_offset or self.ends_early:
-            return None
-        seal = self.seal
-        if seal and seal.size_bytes == self.size_bytes and seal.end_offset == next_offset:
+        if end_offset >= next_offset or self.ends_early or self.is_sealed_at(next_offset):
             return None
         return f"offsets {end_offset} to {next_offset - 1} are missing"
+
+    def is_ordered_at(self, offset: Offset, *, end_offset: Offset) -> Steps[bool]:
+        """Compare the first batch that reaches `offset` with its neighbours. Works in steps.
+
+        No CRC covers a base offset, and a wrong one looks like a gap. But unless the batch stays
+        inside a true gap, it overlaps a neighbour or `end_offset`, where the segment ends. Only a
+        few headers are read. Raises CorruptMessage.
+        """
+        size_bytes = self.size_bytes
+        start = position = data_position = yield from self.start_for(offset - 1)
+        data = memoryview(b"")
+        next_offset = self.base_offset
+        while position < size_bytes:
+            if position + HEADER_BYTES > data_position + len(data):
+                data = memoryview((yield position, min(HEADERS_BYTES, size_bytes - position)))
+                data_position = position
+            header = parse_header(data, position - data_position)
+            may_follow_gap = self.known_gaps_crc != 0 or 0 < position == start
+            is_next = header.base_offset == next_offset or (
+                header.base_offset > next_offset and may_follow_gap
+            )
+            if not is_next or header.end_offset > end_offset:
+                return False
+            if next_offset > offset:
+                return True
+            next_offset = header.end_offset
+            position = position + size_at(data, position - data_position)
+        return next_offset == end_offset or self.ends_early
 
     def offset_behind(self, offset: Offset, size_bytes: int) -> Offset | None:
         """Return an offset after the `size_bytes` of batches that begin with `offset`.
@@ -281,6 +307,7 @@ class CheckedSegment(SegmentFiles):
         # The checksum file has this. Recovery does not read the batches before the mark.
         has_empty_batches = self.has_empty_batches
         self._reset()
+        self.gaps_crc = None
         self.has_empty_batches = has_empty_batches
         self._index = index
         self._time_index = time_index

@@ -1,14 +1,13 @@
 """`OFFSET.raftlog-checksums`: the facts about a segment that its batches can't prove.
 
-The batches of most segments prove everything: each has a CRC, and each begins where the one before
-it ends. Such a segment has no checksum file. It gets one for any of these reasons:
+The file has the segment's seal, a checksum of its `.txnindex`, and whether it has batches without
+records, which must be left out of the responses to consumers.
 
-- Its offsets may have gaps, because the log is compacted. The file then has the segment's seal.
-- It has aborted transactions. The file then has a checksum of the `.txnindex`.
-- It has batches without records, which must be left out of the responses to consumers.
+Every closed segment has a seal: see chain.py. The active segment has one only if it has gaps. That
+describes it as of the last flush, and counts only while the segment has the same size and end.
 
-Apache Kafka and earlier releases ignore the file, and may change the segment. So a seal counts
-only while the segment has the size that it names, and a `.txnindex` that differs is built again.
+Apache Kafka and releases before 0.2.0 ignore the file, and may change the segment. So the seals are
+discarded after they have run, and a `.txnindex` that differs is built again.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ _GAP: Final = struct.Struct(">qq")
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """A closed segment as it was when it was known to be intact."""
+    """A segment as it was written, or as its first inspection has found it."""
 
     size_bytes: int
     end_offset: Offset  # Where the next segment began.
-    gaps_crc: int | None = None  # Made by `with_gap`. None until the segment is first inspected.
+    gaps_crc: int | None = None  # Made by `with_gap`. 0 means no gaps, and None unknown ones.
 
 
 class SegmentChecksums(msgspec.Struct, frozen=True, kw_only=True):

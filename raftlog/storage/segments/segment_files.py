@@ -15,7 +15,7 @@ from raftlog.ids import NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.handles import PartitionDirectory
-from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex, index_end
 from raftlog.storage.segments.scanning import read_warm
 from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, Seal, SegmentChecksums
 
@@ -59,6 +59,12 @@ def file_name(base_offset: Offset, suffix: str) -> str:
     return f"{base_offset:020d}{suffix}"
 
 
+def base_of(name: str) -> Offset:
+    """Return the base offset in the name of a segment's file, or -1."""
+    stem = name.partition(".")[0]
+    return int(stem) if stem.isdecimal() else -1
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SegmentFiles:
     """The files and the state of the segment that begins at `base_offset`.
@@ -76,7 +82,6 @@ class SegmentFiles:
         "_is_damage_reported",
         "_is_newest_checked",
         "_is_newest_known",
-        "_lost_end_ms",
         "_may_be_reserved",
         "_recent_ends",
         "_recent_positions",
@@ -89,8 +94,8 @@ class SegmentFiles:
         "cut_count",
         "ends_early",
         "first_timestamp_ms",
-        "gaps_checked_ms",
-        "has_copied_gaps",
+        "gaps_crc",
+        "index_end",
         "has_empty_batches",
         "has_stale_index_files",
         "has_understated_times",
@@ -121,6 +126,7 @@ class SegmentFiles:
         Next, call `create` for a new file, or `stat`, `recover` or `load_tail` for an existing one.
         """
         self.base_offset = base_offset
+        self.index_end = index_end(base_offset)
         self.stage = ""  # CLEANED, SWAP or DELETED; empty for a segment in use.
         self.index_interval_bytes = index_interval_bytes
         self.created_ms = now_ms
@@ -138,6 +144,7 @@ class SegmentFiles:
         self._written_checksums: SegmentChecksums | None = NO_CHECKSUMS
         self.cut_count = 0  # How often the file was truncated.
         self._is_damage_reported = False
+        self.seal: Seal | None = None  # None while the segment is active, or not adopted yet.
         self._reset()
 
     def _reset(self) -> None:
@@ -148,7 +155,6 @@ class SegmentFiles:
         self._is_newest_known = True  # If False, the two values above are in the time index.
         # If False, they rely on the time index, which may be damaged.
         self._is_newest_checked = True
-        self._lost_end_ms = 0  # The latest time at which lost later batches were written.
         # If True, records may be newer than these values and the time index say.
         self.has_understated_times = False
         # Where the batches ended when these values were checked. The log compares it with the next
@@ -159,13 +165,10 @@ class SegmentFiles:
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
-        self.seal: Seal | None = None
         self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
-        # This follower has copied gaps from its leader. An inspection records them in `seal`.
-        self.has_copied_gaps = False
+        # The gaps that were written, for the seal. None unless all batches were seen.
+        self.gaps_crc: int | None = 0
         self.ends_early = False  # An inspection has found a valid gap before the next segment.
-        # The monotonic time of the last inspection that has found valid gaps.
-        self.gaps_checked_ms: int | None = None
         self._bytes_since_entry = 0
         self._recent_ends = array("q")  # The last offset of each recent batch ...
         self._recent_positions = array("I")  # ... and where the batch begins.
@@ -235,7 +238,7 @@ class SegmentFiles:
                 files.rename(path, self.path(suffix))
 
     def remove(self) -> None:
-        """Remove the files. The `.log` file goes last, which stray_indexes.py relies on."""
+        """Remove the files. The `.log` file goes last."""
         self.close()
         self.is_removed = True
         for suffix in SUFFIXES:
@@ -255,9 +258,27 @@ class SegmentFiles:
             self.release()
 
     @property
-    def last_offset(self) -> Offset | None:
-        """The last offset of the segment, or None if it is empty or that is not known."""
-        return self._recent_ends[-1] if self._recent_ends else None
+    def known_gaps_crc(self) -> int | None:
+        """The checksum of the gaps. 0 means no gaps, and None unknown ones."""
+        return self.gaps_crc if self.seal is None else self.seal.gaps_crc
+
+    def seal_at(self, end_offset: Offset) -> Seal:
+        """Return the seal for what was written so far."""
+        return Seal(size_bytes=self.size_bytes, end_offset=end_offset, gaps_crc=self.gaps_crc)
+
+    def is_sealed_at(self, end_offset: Offset) -> bool:
+        """True if the segment has a seal with its size and this end."""
+        seal = self.seal
+        return (
+            seal is not None
+            and seal.size_bytes == self.size_bytes
+            and seal.end_offset == end_offset
+        )
+
+    @property
+    def end_offset(self) -> Offset:
+        """The end of the last batch, while the segment is written or recovered."""
+        return self._recent_ends[-1] + 1 if self._recent_ends else self.base_offset
 
     @property
     def index(self) -> OffsetIndex:
@@ -335,15 +356,7 @@ class SegmentFiles:
         timestamp_ms, _ = self.newest()
         if timestamp_ms >= 0 and not self.has_understated_times:
             return timestamp_ms
-        return max(timestamp_ms, self.modified_ms(), self._lost_end_ms)
-
-    def note_lost_end(self, following: SegmentFiles) -> None:
-        """Note that whole segments may be lost between this one and `following`.
-
-        Their records may be as new as the last write to `following`.
-        """
-        self.has_understated_times = True
-        self._lost_end_ms = following.modified_ms()
+        return max(timestamp_ms, self.modified_ms())
 
     def modified_ms(self) -> int:
         """Return when the `.log` file was last written.

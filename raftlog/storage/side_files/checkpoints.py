@@ -50,8 +50,10 @@ RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
-# Only raftlog has this file. It has the same format: see `storage/directories/segment_counts.py`.
-SEGMENT_COUNTS: Final = "raftlog-segments-checkpoint"
+# Only raftlog has this file. It has the base offset of each log's first segment, times the factor.
+# Earlier releases add a number of segments, which is ignored.
+FIRST_SEGMENTS: Final = "raftlog-segments-checkpoint"
+FIRST_SEGMENT_FACTOR: Final = 1_000_000
 # Only raftlog has this file. It repeats the topic id of each `partition.metadata`, as a number.
 TOPIC_IDS: Final = "raftlog-topic-ids-checkpoint"
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"

@@ -410,7 +410,7 @@ def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy:
     config = config_of(cleanup_policy=(policy,))
     log = open_log(files, config=config, recovery_point=20, clean_shutdown=True)
     found = run(log.inspect(log.segments.holding(0)))
-    assert found.is_layout_wrong == (policy == "delete")
+    assert found.is_seal_wrong == (policy == "delete")
 
 
 @pytest.mark.parametrize(
@@ -502,7 +502,7 @@ def test_the_time_index_tells_whether_the_only_batch_has_a_false_offset(is_flipp
 
     log = open_log(files, recovery_point=20, clean_shutdown=True)
     found = run(log.inspect(log.segments.holding(0)))
-    assert found.is_layout_wrong == is_flipped
+    assert found.is_seal_wrong == is_flipped
 
 
 def test_a_log_that_was_cut_below_its_start_keeps_that_start() -> None:

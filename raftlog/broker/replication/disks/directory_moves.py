@@ -341,6 +341,7 @@ class DirectoryMoves(OccasionalWork):
             "minimum_one_batch": True,
         }
         try:
+            await log.check_before_copy(start_offset)
             # New records are in the page cache. Reading them without yielding to the event loop
             # lets the copy catch up with any producer.
             records = log.read(start_offset, **limits)

@@ -20,15 +20,15 @@ from raftlog.errors import StorageError
 from raftlog.ids import NO_UUID, RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
-from raftlog.storage.directories.segment_counts import first_offset_in, may_end_before
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.segment_replacement import SegmentReplacer
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
+from raftlog.storage.segments.indexes import index_end
 from raftlog.storage.side_files import checkpoints
 
 # The bits in two characters of an id. Two random ids differ in about 60 bits.
 FLIPPED_BITS_MAX: Final = 12
 REMOVED: Final = "segments were removed while the node was stopped"
+UNLIKE_SEAL: Final = "the segment differs from its recorded size or end"
 SHORTENED: Final = "the end of the log was lost while the node was stopped"
 FALSE_EPOCH: Final = "the last batch has a leader epoch that the partition has not had"
 OUTDATED: Final = (
@@ -57,33 +57,6 @@ def correct_topic_id(log: Log, topic_id: TopicId) -> None:
         and log.topic_id.int >= RESERVED_UUIDS_MAX
     ):
         log.restore_topic_id(topic_id)
-
-
-def forget_layouts(log: Log) -> None:
-    """Forget the stored seals of the rolled segments. Raises StorageError.
-
-    Call this after Apache Kafka or an earlier release has run: it may have compacted the segments
-    without updating their seals.
-    """
-    for segment, _ in log.segments.rolled():
-        if segment.seal is not None:
-            segment.seal = None
-            segment.write_checksums()
-
-
-def doubt_exchanged(log: Log) -> None:
-    """Mark segments as damaged that are larger than their checksum files say.
-
-    They may be older versions, from before a compaction. Shorter segments are found by an
-    inspection.
-    """
-    for segment, end_offset in log.segments.rolled():
-        if segment.seal is not None and segment.seal.size_bytes < segment.size_bytes:
-            reason = (
-                f"{segment.path()} has {segment.size_bytes} bytes, "
-                f"and had {segment.seal.size_bytes} when the node stopped"
-            )
-            log.damage.doubt(range(segment.base_offset, end_offset), reason)
 
 
 def close_false_epoch(log: Log, *, leader_epoch: LeaderEpoch) -> None:
@@ -118,11 +91,7 @@ def close_false_epoch(log: Log, *, leader_epoch: LeaderEpoch) -> None:
 def may_have_lost(directory: LogDirectory, log: Log) -> bool:
     """True if the log may have lost records at its start, at its end or in between."""
     name = log.topic_partition
-    return (
-        name in directory.logs_missing_segments
-        or name in directory.former_ends
-        or log.earliest_offset < log.log_start_offset
-    )
+    return name in directory.broken_chains or name in directory.former_ends
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -139,66 +108,51 @@ class LostSegments:
     is_only_replica: bool
     can_be_repaired: bool  # All other replicas can send intact batches.
 
-    async def close_lost_segments(self) -> None:
-        """Mark the missing offsets before the last segment as damaged."""
+    async def close_broken_chain(self) -> None:
+        """Close the segments that differ from their seals, and give each hole a segment."""
         log = self.log
-        if self.config.compacts:  # The seal of each segment says where the next one begins.
-            # After a crash, the stored start may be older than a deletion by the retention.
-            if self.directory.was_closed_cleanly or not self.config.deletes:
-                await self._close_lost_start(log.earliest_offset)
+        first_offset = self.directory.broken_chains.get(log.topic_partition, log.segments.bases[0])
+        if first_offset is None:
+            is_tiered = self.config.remote_storage_enable
+            first_offset = log.segments.bases[0] if is_tiered else log.earliest_offset
+        chain = log.check_chain(first_offset)
+        for hole in chain.holes:
+            if self._is_empty(hole):
+                await self._close_hole(hole)
             else:
-                await self._close_unexplained_start()
-        elif log.topic_partition in self.directory.logs_missing_segments:
-            self._suspect_short_segments()
-            await self._close_lost_start(
-                first_offset_in(self.directory.logs_missing_segments[log.topic_partition])
-            )
-        else:
-            await self._close_unexplained_start()
+                log.suspect(hole.start, UNLIKE_SEAL)
+        for link in chain.resized:
+            log.suspect(link.base_offset, UNLIKE_SEAL)
 
-    async def _close_unexplained_start(self) -> None:
-        """Mark first segments as lost that no checkpoint counts, but the leader epochs show."""
-        if self.is_only_replica or self.config.remote_storage_enable:
-            return
-        start_offset = self.log.epochs.start_offset
-        if self.log.damage.is_start_unexplained and start_offset is not None:
-            await self._close_lost_start(start_offset)
+    def _is_empty(self, hole: range) -> bool:
+        """False if batches may reach into the hole. A new segment there would cut them off."""
+        if hole.stop == self.log.segments.bases[0]:
+            return True
+        try:
+            _, end_offset = self.log.segments.holding(hole.start).locate_end(hole.stop)
+        except StorageError:  # A bad block is damage to one log, and no failure of the whole disk.
+            return False
+        return end_offset <= hole.start
 
-    def _suspect_short_segments(self) -> None:
-        """Mark segments as damaged that may end before the next one. This reads the end of each."""
-        for segment, end_offset in self.log.segments.rolled():
-            if may_end_before(segment, end_offset):
-                self.log.damage.add(
-                    DamagedRange(
-                        start_offset=segment.base_offset, end_offset=end_offset, reason=REMOVED
-                    )
-                )
-                # Their aborted transactions may be gone, too.
-                self.log.damage.replay_from(segment.base_offset)
-
-    async def _close_lost_start(self, start_offset: Offset) -> None:
+    async def _close_hole(self, offsets: range) -> None:
         log = self.log
-        offsets = range(start_offset, log.segments.bases[0])
-        if not offsets or log.earliest_offset >= offsets.stop:
-            return
         # Operators remove the oldest segments to free a disk, and readers then begin later.
-        if self.is_only_replica:
+        if self.is_only_replica and offsets.stop == log.segments.bases[0]:
             logger.error(
                 "%s: %s, and there is no other replica: offsets %d to %d are lost",
                 log.topic_partition,
                 REMOVED,
-                start_offset,
+                offsets.start,
                 offsets.stop - 1,
             )
             log.damage.lost_start = offsets
             return
-        log.log_start_offset = max(start_offset, log.earliest_offset)
+        log.log_start_offset = min(log.log_start_offset, max(offsets.start, log.earliest_offset))
         log.damage.confirm(offsets, REMOVED)
         log.damage.replay_from(offsets.start)
         await log.save_damage()
-        await SegmentReplacer(log, self.environment.files, self.environment.clock).insert_missing(
-            offsets
-        )
+        replacer = SegmentReplacer(log, self.environment.files, self.environment.clock)
+        await replacer.insert_missing(offsets)
 
     async def close_lost_end(self) -> bool:
         """Fill a lost end of the log with placeholders, and mark it as damaged.
@@ -213,7 +167,7 @@ class LostSegments:
         log = self.log
         name = self.log.topic_partition
         end_offset = self.directory.former_ends.get(name)
-        if end_offset is None or end_offset - log.log_end_offset > RELATIVE_OFFSET_MAX:
+        if end_offset is None or end_offset >= index_end(log.log_end_offset):
             return False
         is_committed = (
             self.directory.was_closed_cleanly

@@ -122,8 +122,8 @@ class MissingLogs(OccasionalWork):
                 "its replicas do not lead before they have caught up",
                 directory.path,
             )
-        had_missing_segments = any(
-            directory.logs_missing_segments for directory in self._logs.directories
+        had_broken_chains = any(
+            directory.broken_chains for directory in self._logs.directories
         )
         for directory in self._logs.online:
             await self._check_logs(
@@ -133,7 +133,7 @@ class MissingLogs(OccasionalWork):
         await in_slices(self._find_gone(image, stale_clones, gone))
         if self._log_trust.is_accepted():
             await self._log_trust.accept(gone)
-        if stale_clones or had_missing_segments:
+        if stale_clones or had_broken_chains:
             await self._logs.checkpoint_recovery_points()
             self._log_trust.old_copies.clear()
         await self._log_trust.save()
@@ -160,12 +160,11 @@ class MissingLogs(OccasionalWork):
             try:
                 await self._check_topic_id(directory, log, image.topics[name.topic].topic_id)
                 if not self._kept_checksums:
-                    lost_segments.forget_layouts(log)
+                    await log.discard_seals()
                 if log.damage.is_doubtful:
                     config = TopicConfig.resolve(settings, image.topic_configs(name.topic))
                     if not config.compacts or len(state.replicas) == 1:
                         log.damage.end_doubt_of_gaps()  # An inspection finds all that can be known.
-                lost_segments.doubt_exchanged(log)
                 if log.topic_id == image.topics[name.topic].topic_id:
                     lost_segments.close_false_epoch(log, leader_epoch=state.leader_epoch)
                 if is_old_copy or lost_segments.may_have_lost(directory, log):
@@ -174,7 +173,7 @@ class MissingLogs(OccasionalWork):
                     )
             except (StorageError, KafkaStorageError) as error:
                 directory.fail(error)
-        directory.logs_missing_segments = {}
+        directory.broken_chains = {}
 
     async def _check_topic_id(self, directory: LogDirectory, log: Log, topic_id: TopicId) -> None:
         found_id = log.topic_id
@@ -216,7 +215,7 @@ class MissingLogs(OccasionalWork):
         )
         # Apache Kafka and the first releases leave the checkpoints out of date.
         if self._kept_inventories:
-            await lost.close_lost_segments()
+            await lost.close_broken_chain()
         if await lost.close_lost_end() and not is_old_copy:
             # The log records what it lacks, so it may lead without an unclean election.
             self._log_trust.untrusted.discard(name)
