@@ -9,7 +9,6 @@ from pathlib import Path
 from raftlog.ids import TopicPartition
 from raftlog.local.up.last_start import read_last_start
 from raftlog.quorum.repair.recovered import Recovery
-from raftlog.storage.directories.segment_counts import COUNTS
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files import checkpoints, inventory
 
@@ -34,7 +33,7 @@ def test_the_numbers_of_segments():
     marks = checkpoints.read(
         OsFiles(), str(SAMPLES / checkpoints.FIRST_SEGMENTS), checkpoints.parse_offsets
     )
-    assert divmod(marks[TopicPartition("orders", 0)], COUNTS) == (26, 3)
+    assert divmod(marks[TopicPartition("orders", 0)], checkpoints.FIRST_SEGMENT_FACTOR) == (26, 3)
 
 
 def test_the_recovery_of_a_quorum():

@@ -11,7 +11,6 @@ from raftlog.broker.replication.leader import fetch_service
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
 from raftlog.storage.damage import batch_checks
-from raftlog.storage.log.log_checks import GAPS_TRUSTED_MS
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
 
@@ -172,7 +171,6 @@ async def test_a_compacted_log_does_not_hold_up_a_followers_other_partitions(sce
         return await inspect(*arguments, **options)
 
     log.inspect = inspect_slowly
-    await asyncio.sleep(GAPS_TRUSTED_MS / 1000 + 1)
     moving = asyncio.create_task(scene.move_to(1, 2))
     await is_inspecting.wait()
     start_s = scene.cluster.loop.time()

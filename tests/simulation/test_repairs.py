@@ -78,6 +78,12 @@ def harm_newest_batch(cluster: Cluster, node_id: int, *, place: int) -> None:
     segment.file.write_at(positions[place] + 62, (b"damage",))
 
 
+def inherit(cluster: Cluster, node_id: int, path: str, content: bytes) -> None:
+    """Give a stopped node a segment of an earlier release, which has no seal."""
+    cluster.disks[node_id].replace(path, content)
+    cluster.disks[node_id].remove(path.replace(".log", ".raftlog-checksums"))
+
+
 def open_damage(cluster: Cluster, node_id: int):
     return cluster.broker(node_id).repairs.report().damage
 
@@ -202,6 +208,23 @@ def test_replicas_that_are_damaged_in_different_places_of_one_segment_repair_eac
         harm(cluster, 3, PLAIN, "emptied")
         await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
         await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
+def test_a_segment_with_two_false_offsets_is_fetched_whole() -> None:
+    """Two batches between destroyed ones have moved together, so each confirms the other."""
+
+    async def scenario(cluster: Cluster) -> None:
+        segment = cluster.log(3, PLAIN).segments.from_offset(0)[1]
+        content = cluster.disks[3].read(segment.path())
+        batches = list(iterate_headers(content))
+        for position, header in batches[2:4]:
+            segment.file.write_at(position, ((header.base_offset - 1).to_bytes(8),))
+        for position, _ in (*batches[:2], batches[4]):
+            segment.file.write_at(position + 62, (b"damage",))
+        assert not (await cluster.scrub(3)).damage
+        assert cluster.disks[3].read(segment.path().removesuffix(".deleted")) == content
 
     with_cluster(scenario)
 
@@ -399,7 +422,7 @@ def test_the_removed_first_segment_of_a_compacted_log_comes_back(ending: str) ->
 
 
 @pytest.mark.parametrize("policy", ["delete", "compact,delete"])
-def test_the_leader_epochs_show_a_first_segment_that_was_lost_in_a_crash(policy: str) -> None:
+def test_the_stored_start_shows_a_first_segment_that_was_lost_in_a_crash(policy: str) -> None:
     async def scenario(cluster: Cluster) -> None:
         log = cluster.log(3, PLAIN)
         start_offset = log.log_start_offset
@@ -803,7 +826,7 @@ def test_a_repair_does_not_copy_a_gap_while_another_replica_has_the_records() ->
         batches = list(iterate_headers(content))[2:-1]
         position, header = next(each for each in batches if each[1].producer_id < 0)
         await cluster.stop(2)
-        cluster.disks[2].replace(path, content[:position] + content[position + header.size_bytes :])
+        inherit(cluster, 2, path, content[:position] + content[position + header.size_bytes :])
         cluster.start(2)
         await cluster.wait_until_ready()
         await until(cluster.is_settled)
@@ -826,7 +849,7 @@ def test_a_lost_first_segment_is_not_repaired_with_the_gap_of_another_replica() 
         position, header = next(each for each in batches if each[1].producer_id < 0)
         await cluster.stop_all()
         with_gap = content[:position] + content[position + header.size_bytes :]
-        cluster.disks[2].replace(paths[2], with_gap)
+        inherit(cluster, 2, paths[2], with_gap)
         await cluster.start_all()
         await until(cluster.is_settled)
         await cluster.scrub(2)
@@ -855,7 +878,7 @@ def test_a_destroyed_batch_is_a_loss_even_if_all_other_replicas_have_a_gap_there
         await cluster.stop_all()
         for node_id in (2, 3):
             with_gap = content[:position] + content[position + header.size_bytes :]
-            cluster.disks[node_id].replace(paths[node_id], with_gap)
+            inherit(cluster, node_id, paths[node_id], with_gap)
         await cluster.start_all()
         await until(cluster.is_settled)
         for node_id in (2, 3):
@@ -922,7 +945,7 @@ def test_a_gap_of_all_other_replicas_in_a_removed_first_segment_is_reported() ->
         with_gap = content[:position] + content[position + header.size_bytes :]
         await cluster.stop_all()
         for node_id in (2, 3):
-            cluster.disks[node_id].replace(paths[node_id], with_gap)
+            inherit(cluster, node_id, paths[node_id], with_gap)
         cluster.disks[1].remove(paths[1])
         await cluster.start_all()
         await asyncio.sleep(100)

@@ -40,7 +40,7 @@ from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, In
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.segment_replacement import Piece, RepairPostponed, Replacement, SegmentReplacer
+from raftlog.storage.log.segment_replacement import no_copies, RepairPostponed, Replacement, SegmentReplacer
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS
@@ -220,7 +220,8 @@ class RepairAttempt:
                 )
         is_accepted = self._is_accepted(offsets)
         how = Replacement(
-            copies=_no_copies if self._needs_whole_copy else self.sources.pieces,
+            # A log that is copied whole must not mix in batches.
+            copies=no_copies if self._needs_whole_copy else self.sources.pieces,
             keeps_original=found.problem is not None,
             # A read error may be temporary. Without other replicas, the file stays in use until
             # the operator accepts its loss.
@@ -434,7 +435,3 @@ class RepairAttempt:
         )
 
 
-async def _no_copies(offsets: range) -> AsyncIterator[Piece]:
-    """Report all offsets as not found. A log that is copied whole must not mix in batches."""
-    if offsets:
-        yield offsets

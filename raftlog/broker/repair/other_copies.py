@@ -7,7 +7,7 @@ had the same records up to that offset.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Final
 
 from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
@@ -152,12 +152,10 @@ class RepairSources:
 
         A reader of the archive skips placeholders, so a gap there proves nothing.
         """
-        for batch in _verified(batches):
-            header = batch.header
-            is_gap = header.base_offset > offset or stands_for_damage(header)
-            if is_gap or not has_known_epoch(header, self._partition.log.epochs):
+        epochs = self._partition.log.epochs
+        for batch in _up_to_gap(_verified(batches), offset):
+            if stands_for_damage(batch.header) or not has_known_epoch(batch.header, epochs):
                 return
-            offset = header.end_offset
             yield batch
 
     # --- a whole log ---
@@ -337,7 +335,7 @@ class WholeLogReader:
             offset = response.next_offset
 
 
-def _up_to_gap(batches: list[Salvaged], offset: Offset) -> Iterator[Salvaged]:
+def _up_to_gap(batches: Iterable[Salvaged], offset: Offset) -> Iterator[Salvaged]:
     """Yield the batches that follow `offset` without a gap."""
     for batch in batches:
         if batch.header.base_offset > offset:

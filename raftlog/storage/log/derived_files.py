@@ -94,13 +94,9 @@ class DerivedFiles(LogReads):
         async for found in segment.chunks(scan):
             if segment.is_removed or segment.cut_count != cut_count:
                 return False
-            for _, header, batch in found:
+            for _, header, _ in found:
                 segment.note_times(header)
-                rebuilt.added(
-                    last_offset=header.last_offset,
-                    max_timestamp_ms=header.max_timestamp_ms,
-                    size_bytes=len(batch),
-                )
+                rebuilt.added_batch(header)
         if segment.is_removed or segment.cut_count != cut_count or scan.problem is not None:
             return False
         rebuilt.complete()
@@ -237,8 +233,7 @@ class DerivedFiles(LogReads):
 
     async def snapshot_before(self, offset: Offset) -> tuple[ProducerStates, Offset]:
         """Return the producers of the last snapshot up to `offset`, and where a replay begins."""
-        reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=offset)
-        producers, next_offset = await in_slices(reading)
+        producers, next_offset = await self._begin_replay(offset)
         return producers, max(next_offset, self.log_start_offset)
 
     async def replay_from(self, offset: Offset) -> bool:

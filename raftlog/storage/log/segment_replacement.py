@@ -187,7 +187,7 @@ class SegmentReplacer:
         changes: int,
     ) -> None:
         """Write batches and placeholders up to the end of `offsets`, or until `writer` is full."""
-        own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
+        own = no_copies(offsets) if how.is_copied_whole else self._own_pieces(segment)
         async for own_piece in own:
             self._require_unchanged(changes)
             if isinstance(own_piece, Salvaged):
@@ -297,5 +297,8 @@ def _is_cancelled() -> bool:
     return task is None or task.cancelling() > 0
 
 
-async def _all_missing(offsets: range) -> AsyncIterator[Piece]:
-    yield offsets
+async def no_copies(offsets: range) -> AsyncIterator[Piece]:
+    """Report all offsets as not found."""
+    if offsets:
+        yield offsets
+

@@ -10,7 +10,7 @@ A method that "works in steps" is a generator that does no I/O itself: see stepw
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
@@ -308,11 +308,9 @@ class Segment(CheckedSegment):
                 if len(self.time_index)
                 else 0
             )
-            scan = Scan(position, self.size_bytes, crc=False)
-            while (wanted := scan.wanted()) is not None:
-                self._see_timestamps(scan.feed(self.file.read_at(*wanted)))
+            self._see_timestamps(batches_between(self.file, position, self.size_bytes))
 
-    def _see_timestamps(self, found: list[Found]) -> None:
+    def _see_timestamps(self, found: Iterable[Found]) -> None:
         for _, header, _ in found:
             if header.max_timestamp_ms > self.max_timestamp_ms:
                 self.max_timestamp_ms = header.max_timestamp_ms

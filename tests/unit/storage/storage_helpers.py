@@ -101,6 +101,13 @@ def open_log(
     )
 
 
+def forget_seals(files: Files, directory: str = "/data/flights-3") -> None:
+    """Leave a closed log as Apache Kafka would have written it."""
+    for name in files.list(directory):
+        if name.endswith(".raftlog-checksums"):
+            files.remove(f"{directory}/{name}")
+
+
 async def read_whole(log: Log, *, size_bytes_max: int = 1 << 20) -> bytes:
     """Read the whole log, in as many reads as it takes."""
     out = b""

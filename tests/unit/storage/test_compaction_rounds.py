@@ -578,8 +578,8 @@ def test_a_block_that_fails_during_a_round_is_damage(monkeypatch: pytest.MonkeyP
     log = filled(files)
     require_intact = Log.require_intact
 
-    async def fail_after_inspection(log: Log, segment: Any) -> None:
-        await require_intact(log, segment)
+    async def fail_after_inspection(log: Log, segment: Any, **options: Any) -> None:
+        await require_intact(log, segment, **options)
         files._names[segment.path()].unreadable = range(1)
 
     monkeypatch.setattr(Log, "require_intact", fail_after_inspection)

@@ -361,7 +361,6 @@ def test_a_read_from_a_gap_between_segments_closes_the_damaged_one(damaged_byte:
     limits = {"size_bytes_max": 1000, "end_offset": log.log_end_offset}
     assert parse_header(run(log.read_checked(1, **limits))).base_offset == 5
 
-    log.segments.holding(5).gaps_checked_ms = None
     log.segments.holding(5).file.write_at(damaged_byte, (b"\x01",))
     with pytest.raises(RecordsDamaged):
         run(log.read_checked(1, **limits))

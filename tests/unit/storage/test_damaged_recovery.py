@@ -16,6 +16,7 @@ from storage_helpers import (
     run,
 )
 
+from storage_helpers import forget_seals
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
@@ -396,7 +397,8 @@ def test_a_snapshot_is_not_used_without_the_batches_that_followed_it() -> None:
 
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
-def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy: str) -> None:
+@pytest.mark.parametrize("is_sealed", [True, False], ids=["sealed", "inherited"])
+def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy: str, is_sealed: bool) -> None:
     files = MemoryFiles()
     log = new_log(files)
     for offset in range(20):
@@ -406,11 +408,13 @@ def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy:
     run(log.close())
     files.remove(f"{DIRECTORY}/{2:020}.log")
     flip(files, SIZE + OFFSET_END - 1, bit=3)
+    if not is_sealed:
+        forget_seals(files)
 
     config = config_of(cleanup_policy=(policy,))
     log = open_log(files, config=config, recovery_point=20, clean_shutdown=True)
     found = run(log.inspect(log.segments.holding(0)))
-    assert found.is_seal_wrong == (policy == "delete")
+    assert found.is_seal_wrong == (is_sealed or policy == "delete")
 
 
 @pytest.mark.parametrize(
@@ -496,6 +500,7 @@ def test_the_time_index_tells_whether_the_only_batch_has_a_false_offset(is_flipp
     run(log.close())
     files.remove(f"{DIRECTORY}/{1:020}.log")
     flip(files, OFFSET_END - 1, bit=3)
+    forget_seals(files)
     if not is_flipped:
         path = f"{DIRECTORY}/{0:020}.timeindex"
         files.replace(path, files.read(path)[:8] + (8).to_bytes(4, "big"))

@@ -189,7 +189,7 @@ def test_deleted_segments_stay_until_the_checkpoint_has_the_new_start() -> None:
 
         manager = await restarted(manager, files)
         assert manager.logs[NAME].log_end_offset == 4
-        assert manager.directories[0].logs_missing_segments == {}
+        assert manager.directories[0].broken_chains == {}
 
     virtual_time.run(main())
 

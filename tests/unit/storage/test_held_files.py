@@ -184,7 +184,7 @@ async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_as
         directory = manager.directories[0]
         log = manager.logs[NAME]
         assert list(log.segments.bases) == [0, 2, 3]
-        assert directory.logs_missing_segments.pop(NAME)
+        assert directory.broken_chains.pop(NAME) == 0
         hold(files, log.segments.active.path())
         directory.keep_as(log, set_aside_logs.path_for(log, b""))
         directory.vanished[NAME] = 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from raftlog.core.log.transactions import AbortedTransaction
-from raftlog.storage.directories.segment_counts import lacks_segments, mark_of, may_end_before
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.segment_files import CHECKSUMS_SUFFIX
@@ -50,14 +49,10 @@ def test_a_lost_first_segment_is_noticed_if_the_rest_is_empty() -> None:
     async def main() -> None:
         files = MemoryFiles()
         log = await filled(files, 0, 0, 0, 0)
-        mark = mark_of(log, 4)
         files.remove(log.segments.holding(0).path())
         log.segments.active.file.truncate(0)
         reopened = await after_a_crash(files, log, recovery_point=4)
-        assert lacks_segments(reopened, mark, recovery_point=4, names=[])
-        assert lacks_segments(reopened, mark, recovery_point=3, names=[])
-        # This follower had ended at offset 2, and has begun again at the leader's start.
-        assert not lacks_segments(reopened, mark, recovery_point=2, names=[])
+        assert reopened.check_chain(0).holes == [range(3)]
 
     run(main())
 
@@ -101,18 +96,6 @@ def test_checksums_that_a_crash_has_torn_cause_no_report_about_the_txnindex() ->
         files.replace(log.segments.holding(0).path(CHECKSUMS_SUFFIX), bytes(8))
         reopened = await after_a_crash(files, log, recovery_point=2)
         assert not reopened.damage.rebuilt
-
-    run(main())
-
-
-def test_a_segment_whose_end_is_unreadable_may_end_early() -> None:
-    async def main() -> None:
-        files = MemoryFiles()
-        log = await filled(files, 0, 0, 0, 0)
-        segment = log.segments.holding(0)
-        assert not may_end_before(segment, 3)
-        files._names[segment.path()].unreadable = range(segment.size_bytes - 1, segment.size_bytes)
-        assert may_end_before(segment, 3)
 
     run(main())
 

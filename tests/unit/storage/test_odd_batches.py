@@ -120,7 +120,8 @@ def test_a_placeholder_reaches_as_far_as_a_batch() -> None:
     writer = SegmentWriter(log.segments.begin_cleaned(0), files, log.epochs, timestamp_ms=0)
     writer.append_placeholder(Placeholder.COMPACTED, range(2**31 - 4))
     writer.append_placeholder(Placeholder.MISSING, range(2**31 - 4, 2**31 + 9))
-    assert writer.missing == [range(2**31 - 4, 2**31)]
+    assert writer.segment.end_offset == 2**31
+    assert writer.missing == [range(2**31 - 4, 2**31 + 9)]
 
 
 @pytest.mark.parametrize("end_offset", [2**31, 2**31 + 9])

@@ -19,7 +19,6 @@ from raftlog.storage.segments.segment_files import (
     SUFFIXES,
     file_name,
 )
-from raftlog.storage.segments.stray_indexes import lost_bases_of
 
 
 def fill_segment(log: Log, *, is_aborted: bool) -> None:
@@ -95,6 +94,3 @@ def test_a_move_between_disks_does_not_keep_stray_files(tmp_path: Path) -> None:
     run(main())
 
 
-@pytest.mark.parametrize("suffix", [ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX])
-def test_files_that_earlier_releases_leave_prove_no_loss(suffix: str) -> None:
-    assert lost_bases_of([file_name(3, suffix)]) == []

@@ -1,3 +1,5 @@
+"""A start compares each log with its seals, and with its stored first segment."""
+
 from asyncio import ensure_future, run, sleep
 from bisect import bisect_left
 from itertools import combinations
@@ -7,11 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 from storage_helpers import TOPIC_ID
-from test_manager import CLUSTER, NAME, fill, manager_in
+from test_manager import CLUSTER, NAME, fill, manager_in, opened
 
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
 from raftlog.storage.directories.directory import _DeletedSegment
-from raftlog.storage.directories.segment_counts import first_offset_in, lacks_segments, mark_of
+from raftlog.storage.segments.chain import check_chain, deletion_marker
+from raftlog.storage.segments.segment_checksums import Seal
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.side_files.checkpoints import FIRST_SEGMENTS
+from raftlog.errors import StorageError
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files.checkpoints import (
     CLEAN_SHUTDOWN,
@@ -27,51 +33,39 @@ from raftlog.storage.side_files.checkpoints import (
 from raftlog.storage.side_files.inventory import INVENTORY
 
 
-def log_with(*bases, start=0, end=50):
-    return SimpleNamespace(
-        log_start_offset=start,
-        log_end_offset=end,
-        segments=SimpleNamespace(
-            bases=bases,
-            size_bytes=1,
-            count_below=lambda offset: bisect_left(bases, offset),
-            rolled=list,
-        ),
-    )
+def link(base_offset, end_offset=None, *, size_bytes=100):
+    seal = None if end_offset is None else Seal(size_bytes=100, end_offset=end_offset)
+    return SimpleNamespace(base_offset=base_offset, size_bytes=size_bytes, seal=seal)
 
 
 @pytest.mark.parametrize(
-    ("log", "deleted", "lacks"),
+    ("links", "start_offset", "holes", "resized", "leftovers"),
     [
-        pytest.param(log_with(10, 20, 30, 40), (), False, id="complete"),
-        pytest.param(log_with(20, 30, 40), (), True, id="first-removed"),
-        pytest.param(log_with(10, 30, 40), (), True, id="middle-removed"),
-        # The node has deleted it just before a crash.
-        pytest.param(log_with(20, 30, 40), (10,), False, id="deleted-before-a-crash"),
-        # The mark already allows for this one.
-        pytest.param(log_with(20, 30, 40), (0,), True, id="deleted-before-the-mark"),
-        pytest.param(log_with(10, 20, end=30), (), False, id="shortened"),  # Only shortened.
-        pytest.param(log_with(20, end=30), (), True, id="shortened-and-first-removed"),
+        pytest.param([link(10, 20), link(20, 30), link(30)], 10, [], [], [], id="whole"),
+        pytest.param([link(20, 30), link(30)], 15, [range(10, 20)], [], [], id="first lost"),
+        pytest.param([link(10, 20), link(30)], 10, [range(20, 30)], [], [], id="middle lost"),
+        pytest.param([link(20, 30), link(30)], 25, [], [], [], id="only deleted records lost"),
+        pytest.param([link(10), link(30)], 10, [], [], [], id="no seal"),
+        pytest.param([link(10, 20, size_bytes=9), link(30)], 10, [], [10], [], id="cut"),
+        pytest.param([link(10, 30), link(20, 25), link(30)], 10, [], [], [20], id="leftover"),
+        pytest.param([link(10, 30, size_bytes=9), link(20)], 10, [], [10], [], id="false seal"),
     ],
 )
-def test_removed_segments_are_noticed(log, deleted, lacks):
-    mark = mark_of(log_with(10, 20, 30, 40), 50)
-    names = [f"{base:020}.log.deleted" for base in deleted] + [
-        f"{base:020}.log" for base in log.segments.bases
-    ]
-    assert lacks_segments(log, mark, recovery_point=50, names=names) == lacks
+def test_where_a_chain_is_broken(links, start_offset, holes, resized, leftovers):
+    chain = check_chain(links, first_offset=10, start_offset=start_offset)
+    assert chain.holes == holes
+    assert [each.base_offset for each in chain.resized] == resized
+    assert [each.base_offset for each in chain.leftovers] == leftovers
 
 
 @pytest.mark.parametrize(
-    ("log", "lacks"),
-    [(log_with(10, 20, 30, end=40), False), (log_with(10, 30, end=40), True)],
-    ids=["one-missing", "two-missing"],
+    ("deleted_offset", "explains"),
+    [(0, False), (10, True), (20, False)],
+    ids=["before the checkpoint", "after the checkpoint", "by a compaction"],
 )
-def test_after_a_clean_stop_a_lost_end_explains_only_one_segment(log, lacks):
-    assert (
-        lacks_segments(log, mark_of(log_with(10, 20, 30, 40), 50), recovery_point=50, names=None)
-        == lacks
-    )
+def test_only_a_new_deletion_explains_a_later_start(deleted_offset, explains):
+    names = [f"{deleted_offset:020}.log.deleted", f"{20:020}.log"]
+    assert deletion_marker(names, 10) == (names[0] if explains else None)
 
 
 @pytest.mark.parametrize(
@@ -81,13 +75,13 @@ def test_a_start_without_a_registration_does_not_forget_a_hole(tmp_path, damage)
     async def start_and_stop(broker_epoch):
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        logs_missing_segments = set(manager.directories[0].logs_missing_segments)
+        broken_chains = set(manager.directories[0].broken_chains)
         if broker_epoch != NO_BROKER_EPOCH:
             await fill(manager)
             manager.log_trust.broker_epoch = broker_epoch
             await manager.log_trust.save()
         await manager.close(broker_epoch=broker_epoch)
-        return logs_missing_segments
+        return broken_chains
 
     assert run(start_and_stop(7)) == set()
     damage(sorted((tmp_path / str(NAME)).glob("*.log"))[1])
@@ -107,6 +101,7 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
         if gap:
             segments[1].unlink()
         if gap == "compacted":
+            segments[0].with_suffix(".raftlog-checksums").unlink()
             (tmp_path / CLEANED_OFFSETS).write_text(
                 f"0\n1\n{NAME.topic} {NAME.partition} {int(segments[2].stem)}\n"
             )
@@ -115,7 +110,7 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
         assert manager.directories[0].shortened == [NAME]
-        assert bool(manager.directories[0].logs_missing_segments) == (gap == "removed")
+        assert bool(manager.directories[0].broken_chains) == (gap == "removed")
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())
@@ -150,7 +145,7 @@ def test_every_choice_of_lost_segments_is_noticed(tmp_path, is_clean, is_rolled,
         await manager.open(CLUSTER, 1)
         directory = manager.directories[0]
         damage = manager.logs[NAME].damage
-        has_hole = bool(directory.logs_missing_segments or damage or damage.is_start_unexplained)
+        has_hole = bool(directory.broken_chains or damage)
         manager.abandon()
         return has_hole, bool(directory.shortened)
 
@@ -220,35 +215,12 @@ def test_a_crash_does_not_cut_a_log_at_the_gaps_of_kafkas_cleaner(tmp_path, writ
     run(main())
 
 
-@pytest.mark.parametrize("is_lost", [False, True], ids=["deleted", "lost"])
-def test_indexes_show_a_lost_start_that_no_checkpoint_counts(tmp_path, is_lost):
-    async def start_and_crash():
-        manager = manager_in(tmp_path)
-        await manager.open(CLUSTER, 1)
-        marks = dict(manager.directories[0].logs_missing_segments)
-        manager.abandon()
-        return {name: first_offset_in(mark) for name, mark in marks.items()}
+@pytest.mark.parametrize("lost_file", [None, LOG_STARTS, FIRST_SEGMENTS])
+@pytest.mark.parametrize("cause", ["lost", "deleted", "deleted and removed", "started again"])
+def test_only_a_start_that_no_deletion_explains_is_a_hole(tmp_path, monkeypatch, cause, lost_file):
+    async def fail(_directory):
+        raise StorageError("the power is gone")
 
-    async def fill_and_crash():
-        manager = manager_in(tmp_path)
-        await manager.open(CLUSTER, 1)
-        await fill(manager)
-        if not is_lost:
-            manager.logs[NAME].segments.delete_oldest(1)
-        manager.abandon()
-
-    run(fill_and_crash())
-    first = tmp_path / str(NAME) / f"{0:020}.log"
-    if is_lost:
-        first.unlink()
-    expected = {NAME: 0} if is_lost else {}
-    assert run(start_and_crash()) == expected
-    assert not list(first.parent.glob(f"{first.stem}.*index"))
-    assert run(start_and_crash()) == expected
-
-
-@pytest.mark.parametrize("cause", ["lost", "deleted", "deleted and removed", "no checkpoint"])
-def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
     async def main():
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
@@ -256,42 +228,52 @@ def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
         log = manager.logs[NAME]
         directory = manager.directories[0]
         await log.flush()
-        (tmp_path / LOG_STARTS).write_text("0\n0\n")
+        await manager.checkpoint_recovery_points()
+        directory._background.cancel()  # The next checkpoint is late.
+        await directory._background.wait()
+        log.segments.on_deleted = lambda segment, _: directory._deleted(segment, 0)
         if cause.startswith("deleted"):
-            log.on_start_moved = None  # The checkpoint in the background is late.
-            log.segments.on_deleted = lambda segment, _: directory._to_remove.append(
-                _DeletedSegment(0, 0, segment)
-            )
             log._delete_oldest(1)
         if cause == "deleted and removed":
             await directory._remove_due()
+        if cause == "started again":
+            log.truncate_fully_and_start_at(30)
         manager.abandon()
-        if not cause.startswith("deleted"):
+        if cause == "lost":
             for path in (tmp_path / str(NAME)).glob(f"{0:020}.*"):
                 path.unlink()
-        if cause == "no checkpoint":
-            (tmp_path / LOG_STARTS).unlink()
+        if lost_file:
+            (tmp_path / lost_file).unlink(missing_ok=True)
 
-        manager = manager_in(tmp_path)
-        await manager.open(CLUSTER, 1)
-        assert manager.logs[NAME].damage.is_start_unexplained == (cause == "lost")
-        manager.abandon()
+        with monkeypatch.context() as patch:
+            patch.setattr(LogDirectory, "_checkpoint_logs", fail)
+            with pytest.raises(StorageError):
+                await manager_in(tmp_path).open(CLUSTER, 1)
+        for _ in range(2):
+            manager = manager_in(tmp_path)
+            await manager.open(CLUSTER, 1)
+            assert (NAME in manager.directories[0].broken_chains) == (cause == "lost")
+            assert not list(tmp_path.glob("*/*.deleted"))
+            manager.abandon()
 
     run(main())
 
 
-@pytest.mark.parametrize(
-    ("log", "lacks"),
-    [(log_with(30, 40), False), (log_with(10, 20, 40), True)],
-    ids=["only-deleted-records", "live-records"],
-)
-def test_segments_with_only_deleted_records_may_be_removed(log, lacks):
-    assert (
-        lacks_segments(
-            log, mark_of(log_with(10, 20, 30, 40, start=35), 50), recovery_point=50, names=None
-        )
-        == lacks
-    )
+def test_the_seals_are_discarded_after_kafka_has_run(tmp_path):
+    async def main():
+        async with opened(tmp_path) as manager:
+            await fill(manager)
+        first, second, third, *_ = sorted((tmp_path / str(NAME)).glob("*.log"))
+        second.write_bytes(second.read_bytes() + third.read_bytes())
+        first.unlink()
+        third.unlink()
+        (tmp_path / RECOVERY_POINTS).write_text(f"0\n1\n{NAME.topic} {NAME.partition} 30\n")
+        for _ in range(2):
+            async with opened(tmp_path) as manager:
+                assert not manager.directories[0].broken_chains
+                assert not manager.logs[NAME].damage
+
+    run(main())
 
 
 def test_a_log_that_is_forgotten_during_the_pause_of_a_large_checkpoint_stays_forgotten(tmp_path):

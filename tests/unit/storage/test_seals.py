@@ -1,0 +1,220 @@
+"""Each writer seals what it has written, and the guards cost a healthy log little."""
+
+from __future__ import annotations
+
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+from storage_helpers import (
+    T0,
+    ManualClock,
+    batch,
+    config_of,
+    forget_seals,
+    last_end_offset,
+    new_log,
+    open_log,
+    read_all,
+    run,
+)
+from test_compaction_rounds import DIRECTORY, NoPace, clean, filled
+
+from raftlog.broker.repair import own_copy
+from raftlog.errors import ErrorCode, RecordsDamaged
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.segment_checksums import Seal, with_gap
+from raftlog.testing.simulation.memory_files import MemoryFile, MemoryFiles
+
+VALUE = bytes(4000)
+SIZE = len(batch(VALUE))
+FETCH_BYTES = 64 * 1024
+
+
+def copy(log: Log, *offsets: int) -> Log:
+    log.append_as_follower(b"".join(batch(VALUE, base_offset=n, leader_epoch=0) for n in offsets))
+    return log
+
+
+def restarted(files: MemoryFiles, log: Log, *, is_clean: bool = True, **options) -> Log:
+    run(log.close() if is_clean else log.flush())
+    log.abandon()
+    return open_log(files, recovery_point=log.log_end_offset, clean_shutdown=is_clean, **options)
+
+
+@pytest.fixture
+def read(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Count the bytes that are read from files."""
+    counts = Counter[str]()
+    read_at = MemoryFile.read_at
+
+    def counting(file: MemoryFile, position: int, size_bytes: int) -> bytes:
+        data = read_at(file, position, size_bytes)
+        counts["bytes"] += len(data)
+        return data
+
+    monkeypatch.setattr(MemoryFile, "read_at", counting)
+    return counts
+
+
+# --- what a seal records ---
+
+
+def test_a_follower_seals_the_gaps_of_each_segment_that_one_fetch_fills() -> None:
+    log = copy(new_log(MemoryFiles(), segment_bytes=2 * SIZE), 0, 1, 4, 5, 9)
+    assert [segment.seal for segment in log.segments.from_offset(0)] == [
+        Seal(size_bytes=2 * SIZE, end_offset=2, gaps_crc=0),
+        Seal(size_bytes=2 * SIZE, end_offset=6, gaps_crc=with_gap(0, start_offset=2, end_offset=4)),
+        None,
+    ]
+
+
+@pytest.mark.parametrize("is_clean", [True, False], ids=["clean stop", "crash"])
+def test_a_restart_keeps_the_gaps_of_the_active_segment(is_clean: bool) -> None:
+    files = MemoryFiles()
+    log = copy(restarted(files, copy(new_log(files), 0, 4, 5), is_clean=is_clean), 6)
+    log.roll()
+    assert log.segments.holding(0).seal.gaps_crc == with_gap(0, start_offset=1, end_offset=4)
+
+
+def test_a_truncation_leaves_no_false_seal() -> None:
+    log = copy(new_log(MemoryFiles()), 0, 2, 4)
+    log.roll()
+    log.truncate_to(3)
+    copy(log, 3).roll()
+    assert run(log.inspect(log.segments.holding(0))).problem is None
+    assert log.segments.holding(0).seal.gaps_crc == with_gap(0, start_offset=1, end_offset=2)
+
+
+def test_a_segment_is_adopted_once() -> None:
+    """Its gap stays valid when the policy that has explained it changes."""
+    files = MemoryFiles()
+    log = copy(new_log(files), 0, 1)
+    log.roll(5)
+    run(copy(log, 5).close())
+    forget_seals(files)
+    compacted = config_of(cleanup_policy=("compact",))
+    log = open_log(files, config=compacted, recovery_point=6, clean_shutdown=True)
+    content = read_all(log)
+    assert read_all(restarted(files, log)) == content
+
+
+@pytest.mark.parametrize("is_clean", [True, False], ids=["clean stop", "crash"])
+def test_a_lost_segment_does_not_pass_for_compaction_that_was_switched_on(is_clean: bool) -> None:
+    files = MemoryFiles()
+    run(copy(new_log(files, segment_bytes=SIZE), 0, 1, 2).close())
+    for name in files.list(DIRECTORY):
+        if name.startswith(f"{1:020}"):
+            files.remove(f"{DIRECTORY}/{name}")
+    compacted = config_of(cleanup_policy=("compact",))
+    log = open_log(files, config=compacted, recovery_point=3, clean_shutdown=is_clean)
+    assert log.check_chain(0).holes == [range(1, 2)]
+    with pytest.raises(RecordsDamaged):
+        read_all(log)
+
+
+@pytest.mark.parametrize(
+    ("offsets", "admits"),
+    [((0, 1, 2, 3), False), ((0, 1, 3, 4), True), ((0, 1, 2, 4), True)],
+    ids=["no gaps", "in a later segment", "in the active segment"],
+)
+@pytest.mark.parametrize("is_inherited", [False, True], ids=["sealed", "inherited"])
+def test_a_later_gap_shows_that_a_first_segment_was_compacted(offsets, admits, is_inherited):
+    files = MemoryFiles()
+    run(copy(new_log(files, segment_bytes=SIZE), *offsets).close())
+    if is_inherited:
+        forget_seals(files)
+    log = open_log(files, recovery_point=offsets[-1] + 1, clean_shutdown=True)
+    assert run(log.admits_gaps(0)) == admits
+
+
+# --- leftovers ---
+
+
+@pytest.mark.parametrize("remover", ["compaction", "retention"])
+def test_the_leftovers_of_a_copy_in_two_passes_are_set_aside(remover: str) -> None:
+    files = MemoryFiles()
+    log = filled(files)
+    # The second segment was still growing during the first pass.
+    paths = [segment.path() for segment in log.segments.from_offset(0)[:2]]
+    first_pass = {paths[0]: files.read(paths[0]), paths[1]: files.read(paths[1])[:200]}
+    if remover == "compaction":
+        clean(log, files)
+    else:
+        log.advance_log_start(log.segments.bases[4])
+        log.delete_old_segments(T0, log.log_end_offset)
+    content = read_all(log)
+    leftovers = [path for path in first_pass if not files.exists(path)]
+    assert leftovers
+    for path in leftovers:
+        files.replace(path, first_pass[path])
+
+    log = restarted(files, log, log_start_offset=log.log_start_offset)
+    assert not log.damage
+    assert read_all(log) == content
+    kept = [files.read(f"{DIRECTORY}/{name}") for name in log.damage.kept_names]
+    assert kept == [first_pass[path] for path in leftovers]
+
+
+# --- reads ---
+
+
+@pytest.mark.parametrize("size_bytes", [1, 2 * SIZE, FETCH_BYTES])
+@pytest.mark.parametrize("claimed_offset", [0, 4, 12, 14, 99])
+def test_a_read_notices_a_batch_that_has_left_its_gap(size_bytes: int, claimed_offset: int) -> None:
+    log = copy(new_log(MemoryFiles()), 0, 4, 8, 12, 16)
+    log.segments.active.file.write_at(2 * SIZE, (claimed_offset.to_bytes(8),))
+    log.roll()
+    log.segments.holding(0).forget_indexes()
+    with pytest.raises(RecordsDamaged):
+        run(log.read_checked(5, size_bytes_max=size_bytes, end_offset=17, minimum_one_batch=True))
+
+
+def with_gaps(state: str, clock: ManualClock) -> Log:
+    """Return a log whose first segment has 2 MB, with a gap after each batch."""
+    files = MemoryFiles()
+    log = copy(new_log(files), *range(0, 1000, 2))
+    if state != "active":
+        log.roll()
+    run(log.close())
+    if state == "inherited":
+        forget_seals(files)
+    return open_log(files, clock=clock, recovery_point=999, clean_shutdown=True)
+
+
+@pytest.mark.parametrize("state", ["sealed", "active", "inherited"])
+def test_a_checked_read_costs_about_what_it_returns(state: str, read: Counter[str]) -> None:
+    clock = ManualClock()
+    log = with_gaps(state, clock)
+    for offset in (0, 501, 501):
+        read.clear()
+        batches = run(log.read_checked(offset, size_bytes_max=FETCH_BYTES, end_offset=999))
+        assert last_end_offset(batches) > offset
+        assert len(batches) <= read["bytes"] < 1.5 * len(batches)
+        clock.now_ms += 3_600_000
+
+
+@pytest.mark.parametrize("state", ["sealed", "active", "inherited"])
+@pytest.mark.parametrize("offset", [1, 901], ids=["new replica", "late follower"])
+def test_one_pass_verifies_the_gaps_for_a_follower(state, offset, read: Counter[str]) -> None:
+    partition = SimpleNamespace(log=with_gaps(state, ManualClock()))
+    read.clear()
+    offsets = range(offset, 2**63 - 1)
+    found = run(own_copy.answer(partition, offsets, high_watermark=0, is_check_only=True))
+    assert (found.error_code, found.next_offset) == (ErrorCode.none, 999)
+    assert 0 < read["bytes"] < 1.5 * SIZE * (999 - offset) / 2
+
+
+def test_the_cleaner_counts_its_inspections_for_its_limit(monkeypatch, read: Counter[str]) -> None:
+    async def spend(_: NoPace, size_bytes: int) -> None:
+        read["spent"] += size_bytes
+
+    monkeypatch.setattr(NoPace, "spend", spend)
+    monkeypatch.setattr("raftlog.storage.segments.segment.Segment.read_index", no_index)
+    files = MemoryFiles()
+    clean(filled(files), files)
+    assert read["spent"] >= read["bytes"] > 0
+
+
+async def no_index(*_: object) -> None:
+    """Leave the indexes out of a count of bytes. With tiny batches, they are a large part."""
