@@ -9,6 +9,8 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
+from raftlog.storage.segments.segment_checksums import Seal, SegmentChecksums
+from raftlog.storage.side_files import checked_json
 from raftlog.core.log.checkpoint_text import format_checkpoint, with_checksum
 from raftlog.doctor import partition_files
 from raftlog.doctor.checks import examine
@@ -236,6 +238,36 @@ def test_an_emptied_segment_and_a_new_one_are_no_strays(node: Path) -> None:
     assert texts(node) == []
     change(node / ACTIVE, lambda _: b"")
     assert not any("is a stray file" in text for text in texts(node))
+
+
+@pytest.fixture
+def sealed(node: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The same directory with a seal. Only the chain is checked, because no budget is left."""
+    monkeypatch.setattr(partition_files, "READ_BYTES_MAX", 0)
+    name = TopicPartition("orders", 0)
+    tags = {name: checkpoints.tag_of(UUID(int=1001))}
+    for file, offset in ((checkpoints.RECOVERY_POINTS, 10), (checkpoints.FIRST_SEGMENTS, 0)):
+        (node / file).write_bytes(checkpoints.format_offsets({name: offset}, tags))
+    seal = Seal(size_bytes=5 * BATCH_BYTES, end_offset=5, gaps_crc=0)
+    content = checked_json.encode(SegmentChecksums(seal=seal))
+    (node / CLOSED).with_suffix(".raftlog-checksums").write_bytes(content)
+    assert texts(node) == []
+    return node
+
+
+@pytest.mark.parametrize(("lost", "text"), [(CLOSED, "0 to 4"), (ACTIVE, "5 to 9")])
+def test_a_hole_in_the_chain_is_named(sealed: Path, lost: str, text: str) -> None:
+    (sealed / f"orders-0/{10:020}.log").touch()
+    (sealed / lost).unlink()
+    (found,) = texts(sealed)
+    assert found.startswith(f"offsets {text} in")
+
+
+def test_a_leftover_is_no_loss(sealed: Path) -> None:
+    leftover = sealed / f"orders-0/{2:020}.log"
+    leftover.write_bytes(batch_at(2))
+    (found,) = texts(sealed, scrub=True)
+    assert found.startswith(f"{leftover} is a leftover")
 
 
 def test_an_unfinished_write_is_no_damage(node: Path) -> None:

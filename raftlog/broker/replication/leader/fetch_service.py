@@ -409,6 +409,11 @@ class FetchService:
                 return None
             if len(file_range):
                 return self._fetched(partition, limits, file_range)
+        if limits.replica_id >= 0 and leading is not None:
+            # The batches of earlier epochs may be too many to check here. Do not read them twice.
+            earlier_count = leading.epoch_start_offset - target.fetch_offset
+            if earlier_count > CHECKED_AT_ONCE_MAX:
+                return None
         records = partition.read(
             target,
             limits,
