@@ -164,8 +164,8 @@ class LogCheck:
         )
         self.strays = self._strays_among(named)
         self.segments = [segment for segment in named if segment not in self.strays]
-        start_offset = min(max(first_offset, self._log_start), self._recovery_point)
-        while len(self.segments) > 1 and _base_of(self.segments[1]) <= start_offset:
+        start_offset = max(first_offset, self._log_start)
+        while len(self.segments) > 1 and _base_of(self.segments[1]) <= start_offset <= self._recovery_point:
             del self.segments[0]  # It has only deleted records.
 
         epochs = directory.parse(

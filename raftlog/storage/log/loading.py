@@ -343,7 +343,6 @@ class Loader:
         A copy in two passes leaves them beside the current ones. One that begins inside an earlier
         segment would make that seem to end there. Without a seal, only an empty one is suspected.
         """
-        start_offset = min(max(self.log_start_offset, self.first_offset or 0), self.recovery_point)
         leftovers = set(check_chain(self.segments).leftovers)
         previous: Segment | None = None
         for segment in list(self.segments):
@@ -356,7 +355,10 @@ class Loader:
             elif segment.size_bytes:
                 previous = segment
 
-        # Deleted records before a hole would give wrong producers, and look like damage.
+        # Deleted records before a hole would give wrong producers, and look like damage. A start
+        # above the recovery point may be that of a former topic.
+        starts = (0, self.log_start_offset, self.first_offset or 0)
+        start_offset = max(offset for offset in starts if offset <= max(self.recovery_point, 0))
         deleted = [segment for segment in self.segments if segment.base_offset <= start_offset]
         for segment, following in pairwise(deleted):
             offset = following.base_offset

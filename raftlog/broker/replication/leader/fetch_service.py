@@ -556,7 +556,7 @@ class FetchService:
         """
         log = partition.log
         leading = self._require(partition, limits, target)
-        if limits.takes_ranges:
+        if limits.takes_ranges and not _needs_batches(partition, limits, target.fetch_offset):
             committed_end = min(partition.high_watermark, partition.readable_end(limits))
             await zero_copy.load(
                 log,
@@ -783,6 +783,13 @@ def _may_change_epoch(partition: Partition, offset: Offset) -> bool:
     return leading.epoch_start_offset > 0  # Otherwise the log has no earlier epoch.
 
 
+def _needs_batches(partition: Partition, limits: FetchLimits, offset: Offset) -> bool:
+    """True if the broker checks or filters this read, so that it can't use zero-copy."""
+    if limits.replica_id >= 0:
+        return _may_change_epoch(partition, offset)
+    return _is_checked(partition, limits) or _may_have_empty_batches(partition, offset)
+
+
 def _read_zero_copy(
     partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int
 ) -> Records | None:
@@ -792,11 +799,7 @@ def _read_zero_copy(
     """
     offset = target.fetch_offset
     end_offset = partition.readable_end(limits)
-    if limits.replica_id < 0 and (
-        _is_checked(partition, limits) or _may_have_empty_batches(partition, offset)
-    ):
-        return b""
-    if limits.replica_id >= 0 and _may_change_epoch(partition, offset):
+    if _needs_batches(partition, limits, offset):
         return b""
     file_range = zero_copy.read_range(
         partition.log,
