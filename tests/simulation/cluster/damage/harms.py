@@ -18,6 +18,8 @@ CUT: Final = "cut file"
 MISSING: Final = "missing file"
 UNREADABLE: Final = "unreadable block"
 KINDS: Final = (FLIP, ZEROS, CUT, MISSING, UNREADABLE)
+CHANGES: Final = (FLIP, ZEROS)  # A read succeeds, and returns wrong bytes.
+GONE: Final = "loss of all files"  # Only a segment has several.
 
 BLOCK_BYTES: Final = 128  # The segments are small, too.
 HEADER_BYTES: Final = 61
@@ -56,13 +58,19 @@ class Harm:
     def strikes(self, batch: Batch) -> bool:
         return batch.position < self.positions.stop and self.positions.start < batch.end_position
 
+    def removed_paths(self, disk: MemoryFiles, path: str) -> list[str]:
+        if self.kind == GONE:
+            return [other for other in disk._names if other.rpartition(".")[0] + ".log" == path]
+        return [path] if self.kind == MISSING else []
+
     def do(self, disk: MemoryFiles, path: str) -> None:
         """Damage the file, in the page cache and on the disk."""
         inode = disk._names[path]
         start = self.positions.start
         stop = self.positions.stop
-        if self.kind == MISSING:
-            disk._set_name(path, None)
+        if self.kind in (MISSING, GONE):
+            for removed in self.removed_paths(disk, path):
+                disk._set_name(removed, None)
         elif self.kind == FLIP:
             inode.content[start] ^= 1 << self.bit
         elif self.kind == ZEROS:
@@ -100,7 +108,7 @@ def flip_in(batch: Batch, field: str, rng: random.Random) -> Harm:
 
 def of_segment(batches: list[Batch], rng: random.Random) -> Harm:
     """Draw a harm for a segment with these batches."""
-    kind = rng.choice((*KINDS, FLIP, FLIP, FLIP))
+    kind = rng.choice((*KINDS, GONE, FLIP, FLIP, FLIP))
     batch = rng.choice((batches[0], batches[-1], rng.choice(batches), rng.choice(batches)))
     if kind == FLIP:
         return flip_in(batch, rng.choice(TARGETS), rng)
@@ -117,8 +125,8 @@ def of_file(size_bytes: int, rng: random.Random, *, kind: str = "") -> Harm:
         return Harm(FLIP, range(position, position + 1), rng.randrange(8))
     if kind == CUT:
         return Harm(CUT, range(position, size_bytes))
-    if kind == MISSING:
-        return Harm(MISSING, range(size_bytes))
+    if kind in (MISSING, GONE):
+        return Harm(kind, range(size_bytes))
     start = position - position % BLOCK_BYTES
     if kind == UNREADABLE:
         # The whole block is bad, also behind the end of the file. An append to it writes it again.
