@@ -19,6 +19,7 @@ from raftlog.server.node import Node
 from raftlog.storage.log.log import Log
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.records import Seen, committed_of, end_of, last_sequences
+from tests.simulation.cluster.tables import is_compacted
 
 LOOK_EVERY_S: Final = 0.02
 PROBLEMS_MAX: Final = 20
@@ -475,7 +476,7 @@ class Watch:
             log = node.logs.get(name)
             assert log is not None
             logs[node_id] = log
-        if "compact" in self._latest.topic_configs(name.topic).get("cleanup.policy", ""):
+        if is_compacted(self._latest, name.topic):
             # Read each replica up to its own high watermark: a replica may have removed a value
             # because of a newer one that another replica has not committed yet.
             self._compare_records(

@@ -9,7 +9,7 @@ The checks follow what Kafka promises in KIP-107:
   between may start at a lower offset until it learns the new one from a leader. If it becomes
   leader itself, the partition starts at the lower offset again.
 - The leader stores that offset twice: in the checkpoint, and as the start of its first leader
-  epoch. Either file is enough. A node that has damage in both at once may forget the deletion.
+  epoch. Either file is enough.
 - No log starts above the requested offset or above the highest high watermark. So no other record
   is lost, and the check for lost writes can ignore everything below.
 - A fetch below the log start offset returns OFFSET_OUT_OF_RANGE.
@@ -30,7 +30,7 @@ from raftlog.server.node import Node
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.log_segments import OFFSET_MAX
 from tests.simulation.cluster.clients import EARLIEST, Client, Consumer, Gone, OutOfRange
-from tests.simulation.cluster.damage.wounds import Wound, Wounds
+from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.fragile import FragileCluster, second_disk
 from tests.simulation.cluster.history import Recorder
 
@@ -66,7 +66,6 @@ class LogStarts:
         self._cluster = cluster
         self._recorder = recorder
         self._wounds = wounds
-        wounds.after_harm.append(self._harmed)
         # The log start offset of each running process. It never moves back.
         self._seen: dict[int, tuple[Node, Log, int]] = {}
         # The offset that each node has acknowledged, which survives a crash.
@@ -205,15 +204,6 @@ class LogStarts:
                 f"after a crash of node {node_id} it would start at {on_disk}"
             )
         self._written[node_id] = max(offset, self._written.get(node_id, 0))
-
-    def _harmed(self, wound: Wound) -> None:
-        if self._lacks_both_copies(wound.node_id):
-            self._written.pop(wound.node_id, None)
-
-    def _lacks_both_copies(self, node_id: int) -> bool:
-        directory = self._directory_of(node_id)
-        paths = (f"{directory}/{CHECKPOINT}", f"{directory}/{EPOCHS}")
-        return all(map(self._wounds.is_file_damaged, paths))
 
     def _directory_of(self, node_id: int) -> str:
         """Return the log directory that has the node's replica, or an empty string."""

@@ -28,7 +28,7 @@ from tests.simulation.cluster.configs import Configurer
 from tests.simulation.cluster.consumers import ConsumerMember
 from tests.simulation.cluster.copies import Copying
 from tests.simulation.cluster.damage import plans as damage_plans
-from tests.simulation.cluster.damage import stored
+from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.consent import consenting
 from tests.simulation.cluster.damage.watch import DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
@@ -61,7 +61,7 @@ from tests.simulation.cluster.share_workers import Sharing
 from tests.simulation.cluster.strict_readers import DoublingReader, StayingReader
 from tests.simulation.cluster.tables import CONFIGS as TABLE_CONFIGS
 from tests.simulation.cluster.tables import TOPIC as TABLE
-from tests.simulation.cluster.tables import Ledger, TableNoise, TableReader, TableWriter
+from tests.simulation.cluster.tables import Ledger, PolicySwitcher, TableNoise, TableReader, TableWriter
 from tests.simulation.cluster.topics import TOPIC as CHURN
 from tests.simulation.cluster.topics import TopicChurn
 
@@ -451,6 +451,8 @@ class Run:
             reader(*self._client("strict")).run(until_s=until_s)
             for reader in (StayingReader, DoublingReader)
         ]
+        if self._plan.damage:
+            work.append(PolicySwitcher(*self._client("policy")).run(until_s=until_s))
         return work + [member.run(until_s=until_s) for member in (*members, *others)]
 
     def _data_path(self, until_s: float) -> list[Coroutine[Any, Any, None]]:
@@ -576,12 +578,14 @@ class _Oracle:
             on_disk = (
                 batch for _, whole in self._wounds.whole_segments(node_id, name) for batch in whole
             )
-            if any(
+            # Changed bytes can lead an unchecked read past a batch. Lost bytes must not.
+            are_only_losses = all(wound.harm.kind not in harms.CHANGES for wound in wounds)
+            if are_only_losses or any(
                 batch.is_placeholder and offset < batch.end_offset < batches[-1].end_offset
                 for batch in on_disk
             ):
                 self._cluster.failures.append(
-                    f"missing records skipped: node {node_id} has passed a placeholder of {name} "
+                    f"missing records skipped: node {node_id} has passed a gap in {name} "
                     f"from offset {offset}"
                 )
             return False

@@ -13,12 +13,14 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.messages import ApiKey
 from tests.simulation.cluster.clients import LATEST, Client, Gone, Producer, Refused
+from tests.simulation.cluster.configs import SET, TOPIC_RESOURCE
 from tests.simulation.cluster.records import Seen, committed_in
 from tests.simulation.cluster.transactional import ABORTED_SHARE, TransactionalProducer
 
@@ -26,6 +28,7 @@ TOPIC: Final = "table"
 CONFIGS: Final = {
     "cleanup.policy": "compact",
     "min.insync.replicas": "2",
+    "retention.ms": "-1",
     "segment.bytes": "1024",
     "min.cleanable.dirty.ratio": "0.2",
     "delete.retention.ms": "600000",  # Longer than any read, so that no reader misses a tombstone.
@@ -33,6 +36,12 @@ CONFIGS: Final = {
 KEYS: Final = 6
 TOMBSTONE_PROBABILITY: Final = 0.15
 NEW_PRODUCER_PROBABILITY: Final = 0.05
+POLICY_MS_MAX: Final = 5_000
+
+
+def is_compacted(image: MetadataImage, topic: str) -> bool:
+    """True if compaction may have left gaps. TOPIC keeps them while its policy is switched."""
+    return topic == TOPIC or "compact" in image.topic_configs(topic).get("cleanup.policy", "")
 
 
 @dataclass(slots=True)
@@ -174,6 +183,28 @@ class TableNoise(Producer):
                 ]
             )
         )
+
+
+class PolicySwitcher(Client):
+    """Switches compaction off and on again."""
+
+    async def run(self, *, until_s: float) -> None:
+        while asyncio.get_running_loop().time() < until_s:
+            for policy in ("delete", "compact"):
+                await self.pause(POLICY_MS_MAX)
+                while not await self._switch(policy):
+                    await self.pause()
+
+    async def _switch(self, policy: str) -> bool:
+        config = {"name": "cleanup.policy", "value": policy, "config_operation": SET}
+        resource = {"resource_type": TOPIC_RESOURCE, "resource_name": TOPIC, "configs": [config]}
+        try:
+            answer = await self.ask_anyone(
+                ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [resource], "validate_only": False}
+            )
+        except Gone:
+            return False
+        return not answer.responses[0].error_code
 
 
 class TableReader(Client):

@@ -1,7 +1,7 @@
 """Damage to stored files, as one more fault of the simulation.
 
 plans.py     when it strikes. Start here
-wounds.py    what it strikes: never the last copy of a committed record
+wounds.py    what it strikes: the fault model
 harms.py     what it does to a file
 stored.py    reads the files of a disk, without raftlog's code
 consent.py   the unclean election that the operator has to ask for

@@ -1,6 +1,7 @@
 """Scripted runs, one for each rule of the repair. They have the checks of the random runs.
 
 Node 1 is the only controller. FIRST, SECOND and THIRD have the replicas, and FIRST leads.
+Some scenes go beyond the fault model, and damage one replica twice.
 """
 
 from __future__ import annotations

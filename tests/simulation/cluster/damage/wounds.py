@@ -1,10 +1,12 @@
 """Damages files, and remembers what it has done.
 
-It never takes the last copy of a committed record.
+The fault model is that of the manual: one damage for each replica of a log, plus any crashes. A
+replica is struck again only after it has healed. A checkpoint belongs to all logs of its node.
+
+A repair also needs an intact copy, and one listed limit is avoided:
 
 - Only committed batches are damaged, and only if another replica has them on its disk.
 - No two replicas are damaged at the same offsets. Of a compacted log, only one replica is damaged.
-- A replica does not lose both its batches and the files that would prove that loss.
 - No flipped bit moves the start of a leader epoch that is not flushed. After a crash, only a
   comparison with other replicas shows that, and the manual says when none is made. Scenes do it.
 """
@@ -23,13 +25,14 @@ from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.harms import Harm
 from tests.simulation.cluster.damage.stored import Batch
 from tests.simulation.cluster.fragile import FragileCluster, second_disk
+from tests.simulation.cluster.tables import is_compacted
 from tests.simulation.cluster.windows import WindowsMounts
 
 OFFSET_MAX: Final = 2**63 - 1
 EPOCH_MAX: Final = 31  # A leader epoch rarely passes this in one run.
 SEGMENTS_PER_FAULT: Final = 4  # Tries. Some would take a last copy.
 SIDE_FILES_PER_FAULT: Final = 2
-CHECKPOINT_SHARE: Final = 0.3  # Share of faults that also damage a checkpoint of a log directory.
+CHECKPOINT_SHARE: Final = 0.3  # Share of faults that first try to damage a checkpoint.
 
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
@@ -42,8 +45,14 @@ CHECKPOINTS: Final = (
     "raftlog-segments-checkpoint",
 )
 DAMAGE_FILE: Final = "raftlog-damage.json"
-PROOFS: Final = (".raftlog-checksums", "leader-epoch-checkpoint")
-SIDE_FILES: Final = (".index", ".timeindex", ".txnindex", ".snapshot", *PROOFS)
+SIDE_FILES: Final = (
+    ".index",
+    ".timeindex",
+    ".txnindex",
+    ".snapshot",
+    ".raftlog-checksums",
+    "leader-epoch-checkpoint",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +77,7 @@ class Wound:
 
 
 class Wounds:
-    """`kinds` counts the harms. `before_harm` and `after_harm` are called around each of them."""
+    """`kinds` counts the harms. `before_harm` is called before each of them."""
 
     def __init__(self, cluster: FragileCluster, kinds: Counter[str]) -> None:
         self.all: list[Wound] = []
@@ -77,7 +86,6 @@ class Wounds:
         self.outdated: set[tuple[int, TopicPartition]] = set()
         self.given_up: set[TopicPartition] = set()  # Partitions whose loss a scene has accepted.
         self.before_harm: list[Callable[[], object]] = []
-        self.after_harm: list[Callable[[Wound], object]] = []
         self._cluster = cluster
         self._kinds = kinds
 
@@ -94,7 +102,7 @@ class Wounds:
     def is_in_place(self, wound: Wound) -> bool:
         """True if the damaged file has not been replaced, written again or deleted."""
         inode = self._cluster.disks[wound.node_id]._names.get(wound.path)
-        if wound.harm.kind == harms.MISSING:
+        if wound.harm.kind in (harms.MISSING, harms.GONE):
             return inode is None
         if wound.harm.kind == harms.UNREADABLE:
             return inode is wound.inode and bool(inode.unreadable)
@@ -128,14 +136,14 @@ class Wounds:
         return bytes(inode.content[wound.batches[-1].end_position :])
 
     def is_compacted(self, name: TopicPartition) -> bool:
-        return "compact" in self._cluster.newest.topic_configs(name.topic).get("cleanup.policy", "")
+        return is_compacted(self._cluster.newest, name.topic)
 
     def can_mislead(self, name: TopicPartition, node_id: int) -> bool:
         """True if a plain fetch from this replica may have undetectable wrong offsets or gaps."""
         changed = [
             wound
             for wound in self.of(name, node_id)
-            if wound.harm.kind in (harms.FLIP, harms.ZEROS) and self.is_in_place(wound)
+            if wound.harm.kind in harms.CHANGES and self.is_in_place(wound)
         ]
         return any(
             self.is_compacted(name) or wound.harm.field in ("", "base offset") for wound in changed
@@ -176,17 +184,34 @@ class Wounds:
             for number, partition in topic.partitions.items()
             if set(node_ids) <= set(partition.replicas)
         ]
+        if rng.random() < CHECKPOINT_SHARE:
+            self._strike_checkpoint(node_ids[0], rng)
         for name in rng.choices(names, k=SEGMENTS_PER_FAULT) if names else ():
             for node_id in node_ids:
                 self._strike_segment(node_id, name, rng)
         for _ in range(SIDE_FILES_PER_FAULT):
             self._strike_side_file(node_ids[0], names, rng)
-        if rng.random() < CHECKPOINT_SHARE:
-            self._strike_checkpoint(node_ids[0], rng)
+
+    def may_strike(self, node_id: int, name: TopicPartition | None) -> bool:
+        """True if the fault model allows a damage to this log, or with None to a checkpoint."""
+        return all(
+            self._is_healed(wound)
+            for wound in self.all
+            if wound.node_id == node_id and (name is None or wound.name in (None, name))
+        )
+
+    def _is_healed(self, wound: Wound) -> bool:
+        if self.is_in_place(wound):
+            return False
+        if wound.name is None or not wound.batches:
+            return True
+        if self.is_damaged(wound.path.rpartition("/")[0]):
+            return False
+        return self.is_compacted(wound.name) or not self._is_open(wound)
 
     def _strike_segment(self, node_id: int, name: TopicPartition, rng: random.Random) -> None:
         segments = list(self.whole_segments(node_id, name))
-        if not segments or self._lacks_proofs(node_id, name):
+        if not segments or not self.may_strike(node_id, name):
             return
         path, batches = rng.choice(segments)
         harm = harms.of_segment(batches, rng)
@@ -269,16 +294,11 @@ class Wounds:
     ) -> None:
         suffix = rng.choice(SIDE_FILES)
         disk = self._cluster.disks[node_id]
-        spared = {
-            name
-            for name in names
-            if suffix in PROOFS and any(map(self._is_open, self.of(name, node_id)))
-        }
         files = [
             (name, path)
             for name in names
             for path, inode in stored.files_of(disk, name).items()
-            if path.endswith(suffix) and inode.content and name not in spared
+            if path.endswith(suffix) and inode.content and self.may_strike(node_id, name)
         ]
         if files:
             name, path = rng.choice(files)
@@ -288,11 +308,7 @@ class Wounds:
         path = f"{rng.choice((f'/node-{node_id}', second_disk(node_id)))}/{rng.choice(CHECKPOINTS)}"
         if path not in self._cluster.disks[node_id]._names:
             path = f"/node-{node_id}/{stored.name_of(path)}"
-        has_damage = any(
-            wound.node_id == node_id and wound.batches and self.is_in_place(wound)
-            for wound in self.all
-        )
-        if not has_damage:
+        if self.may_strike(node_id, None):
             self._strike_file(node_id, None, path, rng)
 
     def _strike_file(
@@ -302,37 +318,15 @@ class Wounds:
         if inode is None or not inode.content:
             return
         harm = harms.of_file(len(inode.content), rng)
-        if self._is_possible(node_id, path, harm) and not self._hides_aborts(node_id, path, harm):
+        if self._is_possible(node_id, path, harm):
             self.harm(node_id, name, path, harm)
-
-    def _hides_aborts(self, node_id: int, path: str, harm: Harm) -> bool:
-        """True if a `.txnindex` would be damaged while the file with its checksum is missing.
-
-        Such a segment looks like one of Apache Kafka. Only a scrub can notice the damage.
-        """
-        stem, _, suffix = path.rpartition(".")
-        if suffix == "txnindex":
-            return not self._cluster.disks[node_id].exists(f"{stem}.raftlog-checksums")
-        loses_checksum = suffix == "raftlog-checksums" and harm.kind == harms.MISSING
-        return loses_checksum and self.is_file_damaged(f"{stem}.txnindex")
-
-    def _lacks_proofs(self, node_id: int, name: TopicPartition) -> bool:
-        proofs = (
-            wound
-            for wound in self.all
-            if wound.name is None or (wound.name == name and wound.path.endswith(PROOFS))
-        )
-        return any(wound.node_id == node_id and self.is_in_place(wound) for wound in proofs)
 
     def _is_possible(self, node_id: int, path: str, harm: Harm) -> bool:
         """On Windows, nobody can remove a file that a running node has open."""
         disk = self._cluster.disks[node_id]
-        is_open = (
-            isinstance(disk, WindowsMounts)
-            and node_id in self._cluster.running
-            and disk.opened[disk._names[path]] > 0
-        )
-        return harm.kind != harms.MISSING or not is_open
+        if not isinstance(disk, WindowsMounts) or node_id not in self._cluster.running:
+            return True
+        return not any(disk.opened[disk._names[each]] for each in harm.removed_paths(disk, path))
 
     def harm(
         self,
@@ -378,8 +372,6 @@ class Wounds:
             else ""
         )
         self._cluster.note(f"damage on node {node_id}: {path}: {harm}{held}")
-        for look_at in self.after_harm:
-            look_at(wound)
 
 
 def _epoch_of(batch: bytes | bytearray) -> int:
