@@ -108,12 +108,9 @@ async def _check_next(log: Log, offsets: range) -> tuple[Offset, int]:
     segment = log.segments.holding(offset)
     whole = log.offsets_of(segment)
     if segment.known_gaps_crc and whole.stop <= offsets.stop and not log.damage:
-        await log.segments.load_indexes(segment)
-        # Only an inspection compares the gaps with the seal. It is worth reading the whole segment
-        # if the other replica will copy most of it.
-        if segment.index.position_for(offset) <= segment.size_bytes // 3:
-            await log.require_intact(segment)
-            return whole.stop, segment.size_bytes
+        # Only an inspection compares the gaps with the seal, and the copy will get a new seal.
+        await log.require_intact(segment)
+        return whole.stop, segment.size_bytes
     batches = await log.read_checked(
         offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True
     )

@@ -238,7 +238,8 @@ class Loader:
         Return the names of the files afterwards.
 
         A `.swap` segment is complete, and replaces the segments that it covers. As in Kafka, it is
-        discarded if it begins at or above a `.cleaned` file.
+        discarded if it begins at or above a `.cleaned` file. It is also discarded after this
+        node's clean shutdown: the old segments are whole then, and it may be a copy's leftover.
         """
         names = self.directory.names()
         if not any(name.endswith((CLEANED, DELETED, SWAP)) for name in names):
@@ -249,9 +250,11 @@ class Loader:
             stage: [name for name in names if name.endswith(stage) and base_of(name) >= 0]
             for stage in (CLEANED, DELETED, SWAP)
         }
-        usable_end = min((base_of(name) for name in stages[CLEANED]), default=None)
+        usable_end = min(map(base_of, stages[CLEANED]), default=OFFSET_MAX)
+        if self.clean_shutdown and not self.is_taken_over:
+            usable_end = 0
         swap_bases = {base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
-        usable = {base for base in swap_bases if usable_end is None or base < usable_end}
+        usable = {base for base in swap_bases if base < usable_end}
         unusable_swaps = [name for name in stages[SWAP] if base_of(name) not in usable]
 
         # The log directory removes this file when its checkpoint has the new first segment.

@@ -80,6 +80,7 @@ class LogState:
         self._clock = clock
         self._flushing = asyncio.Lock()
         self._replaying = asyncio.Lock()
+        self._inspecting_end = asyncio.Lock()
         # Why nothing can be appended any more: the disk failed, or the log is closed.
         self._failure: str | None = None
         # True while the log is copied to another disk. Compaction waits meanwhile: it could remove

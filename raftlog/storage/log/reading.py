@@ -96,7 +96,9 @@ class LogReads(LogChecks):
     async def _require_valid_end(self, early: EndsEarly) -> None:
         """Inspect a segment that ends before the next one begins. Raise if the gap is damage."""
         changes = self.segments.changes
-        await self.require_intact(early.segment)
+        async with self._inspecting_end:  # Readers that arrive together share one inspection.
+            if not early.segment.ends_early:
+                await self.require_intact(early.segment)
         if changes == self.segments.changes and not early.segment.ends_early:
             raise self.suspect(early.segment.base_offset, str(early))
 

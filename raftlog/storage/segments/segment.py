@@ -381,6 +381,7 @@ class Segment(CheckedSegment):
             self._reset()
         self.has_stale_index_files = True
         self._may_be_reserved = True  # The crashed process may have reserved room.
+        self._unsynced.append(CHECKSUMS_SUFFIX)  # Its seal may be only in the page cache.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
         next_offset = self.base_offset if after is None else after.end_offset
