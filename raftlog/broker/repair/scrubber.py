@@ -16,7 +16,7 @@ from typing import Final
 
 from raftlog.background import lasting
 from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.healer import Healer
+from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.history import ScrubHistory, ScrubPosition
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
@@ -71,7 +71,7 @@ class Scrubber:
         *,
         logs: LogManager,
         hosted: HostedPartitions,
-        healer: Healer,
+        scheduler: RepairScheduler,
         epoch_starts: EpochStarts,
         history: ScrubHistory,
     ) -> None:
@@ -89,7 +89,7 @@ class Scrubber:
         self._settings = settings
         self._logs = logs
         self._hosted = hosted
-        self._healer = healer
+        self._scheduler = scheduler
         self._epoch_starts = epoch_starts
         self._history = history
         self._requests: deque[Selection] = deque()
@@ -97,6 +97,7 @@ class Scrubber:
         self._is_regular = False
         self._next_read_s = 0.0  # In the loop's time.
         self._saved_ms = 0
+        self._started_ms = self._clock.wall_ms()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -166,7 +167,14 @@ class Scrubber:
         age_ms = self._clock.wall_ms() - known.checked_ms
         # A time in the future comes from a wrong clock.
         is_recent = known.checked_ms >= 0 and 0 <= age_ms < interval_ms
-        return interval_ms > 0 and (known.position is not None or not is_recent)
+        # Each process makes one attempt to adopt the segments that have no seal.
+        must_adopt = known.checked_ms < self._started_ms and any(
+            segment.seal is None
+            for log in directory.logs.values()
+            if len(log.segments) > 1
+            for segment, _ in log.segments.rolled()
+        )
+        return interval_ms > 0 and (known.position is not None or not is_recent or must_adopt)
 
     # --- one scrub ---
 
@@ -187,7 +195,7 @@ class Scrubber:
             await self._scrub_node_files()
 
         if not self._is_regular:
-            await self._healer.settled(
+            await self._scheduler.settled(
                 [name for directory in directories for name in names[directory]]
             )
         if is_complete:
@@ -259,7 +267,7 @@ class Scrubber:
             if rebuilt or log.flusher.are_epochs_unknown:
                 await log.flush()
         await self._epoch_starts.confirm(partition)
-        self._healer.wake(name)
+        self._scheduler.wake(name)
 
     async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:
         """Check one segment. Return False if it was replaced, so its successor is unchecked."""

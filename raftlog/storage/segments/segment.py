@@ -10,7 +10,7 @@ A method that "works in steps" is a generator that does no I/O itself: see stepw
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
@@ -30,13 +30,12 @@ from raftlog.storage.segments import index_checks
 from raftlog.storage.segments.indexes import (
     ABORTED_ENTRY_BYTES,
     OFFSET_ENTRY_BYTES,
-    RELATIVE_OFFSET_MAX,
     TIME_ENTRY_BYTES,
     AbortedIndex,
 )
 from raftlog.storage.segments.scanning import Found, Scan, batches_between, chunks
 from raftlog.storage.segments.segment_checks import SEARCH_BYTES, CheckedSegment
-from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums
+from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums, with_gap
 from raftlog.storage.segments.segment_files import (
     ABORTED_INDEX_SUFFIX,
     CHECKSUMS_SUFFIX,
@@ -67,7 +66,7 @@ class Segment(CheckedSegment):
 
     def fits(self, last_offset: Offset, *, size_bytes: int, index_bytes_max: int) -> bool:
         """True if the indexes have room for `size_bytes` of batches that end with `last_offset`."""
-        if last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
+        if last_offset >= self.index_end:
             return False
         if self._bytes_since_entry + size_bytes <= self.index_interval_bytes:
             # No index entry is due, as for nearly all small batches. Returning here saves 1 µs.
@@ -104,9 +103,26 @@ class Segment(CheckedSegment):
             del ends[: RECENT_BATCHES_MAX // 2], self._recent_positions[: RECENT_BATCHES_MAX // 2]
         self.size_bytes = position + size_bytes
 
+    def added_batch(self, header: BatchHeader) -> None:
+        """As `added`, and note all that the checksum file and retention need to know."""
+        self.note_gap(start_offset=self.end_offset, end_offset=header.base_offset)
+        self.note_times(header)
+        self.has_empty_batches |= not header.record_count
+        self.added(
+            last_offset=header.last_offset,
+            max_timestamp_ms=header.max_timestamp_ms,
+            size_bytes=header.size_bytes,
+        )
+
+    def note_gap(self, *, start_offset: Offset, end_offset: Offset) -> None:
+        if start_offset < end_offset and self.gaps_crc is not None:
+            self.gaps_crc = with_gap(
+                self.gaps_crc, start_offset=start_offset, end_offset=end_offset
+            )
+
     # --- durability -------------------------------------------------------------------------------
 
-    def seal(self) -> None:
+    def complete(self) -> None:
         """Complete the time index and free preallocated space, after the last append."""
         self.time_index.append(self.max_timestamp_ms, self.max_timestamp_offset)
         self.unconfirmed_end_offset = None
@@ -180,10 +196,18 @@ class Segment(CheckedSegment):
 
     def checksums(self) -> SegmentChecksums:
         return SegmentChecksums(
-            layout=self.layout,
+            seal=self.seal or (self.seal_at(self.end_offset) if self.gaps_crc else None),
             aborted_crc=self.aborted.checksum(),
             has_empty_batches=self.has_empty_batches or UNSET,
         )
+
+    def discard_seal(self) -> None:
+        """Forget the seal. That is durable once the directory is synced."""
+        self.seal = None
+        self.gaps_crc = None
+        self._directory.files.remove(self.path(CHECKSUMS_SUFFIX))
+        self._written_checksums = NO_CHECKSUMS
+        self.write_checksums()
 
     def adopt_indexes(self, rebuilt: Segment) -> None:
         """Take the offset and time index of a segment with the same batches.
@@ -253,7 +277,8 @@ class Segment(CheckedSegment):
         self.file.truncate(size_bytes)
         self.cut_count += 1
         self.has_stale_index_files = True
-        self.layout = None
+        self.gaps_crc = 0 if self.known_gaps_crc == 0 or size_bytes == 0 else None
+        self.seal = None
         self.ends_early = False
         self.size_bytes = size_bytes
         if size_bytes < self.marked_bytes:
@@ -283,11 +308,9 @@ class Segment(CheckedSegment):
                 if len(self.time_index)
                 else 0
             )
-            scan = Scan(position, self.size_bytes, crc=False)
-            while (wanted := scan.wanted()) is not None:
-                self._see_timestamps(scan.feed(self.file.read_at(*wanted)))
+            self._see_timestamps(batches_between(self.file, position, self.size_bytes))
 
-    def _see_timestamps(self, found: list[Found]) -> None:
+    def _see_timestamps(self, found: Iterable[Found]) -> None:
         for _, header, _ in found:
             if header.max_timestamp_ms > self.max_timestamp_ms:
                 self.max_timestamp_ms = header.max_timestamp_ms
@@ -301,15 +324,18 @@ class Segment(CheckedSegment):
         The file stays closed, and the indexes stay on disk, until they are needed.
         """
         self.size_bytes = self._directory.files.size(self.path())
+        self.gaps_crc = None if self.size_bytes else 0
         self._index = self._time_index = None
         self._is_newest_known = self._is_newest_checked = False
 
-    def load_aborted(self) -> None:
+    def load_aborted(self, *, has_file: bool) -> None:
         """Read the `.txnindex`, if there is one. Raises ValueError if it is damaged.
 
         If the segment has a checksum file, call `load_checksums` first.
         """
-        aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
+        aborted = self.aborted
+        if has_file:
+            aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
         written = self._written_checksums
         if written is None and len(aborted):
             raise ValueError("the file with its checksum is damaged")
@@ -326,9 +352,9 @@ class Segment(CheckedSegment):
         self._written_checksums = None
         # If this raises, the value stays None, which marks the file as damaged.
         self._written_checksums = checked_json.decode(
-            self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums
+            self._directory.files.read(self.path(CHECKSUMS_SUFFIX)), SegmentChecksums
         )
-        self.layout = self._written_checksums.layout
+        self.seal = self._written_checksums.seal
         self.has_empty_batches = self._written_checksums.has_empty_batches is True
 
     def chunks(self, scan: Scan) -> AsyncIterator[list[Found]]:
@@ -352,11 +378,10 @@ class Segment(CheckedSegment):
         batches below `forgotten_offset` are not checked.
         """
         if after is None:
-            layout = self.layout
             self._reset()
-            self.layout = layout
         self.has_stale_index_files = True
         self._may_be_reserved = True  # The crashed process may have reserved room.
+        self._unsynced.append(CHECKSUMS_SUFFIX)  # Its seal may be only in the page cache.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
         next_offset = self.base_offset if after is None else after.end_offset
@@ -373,7 +398,7 @@ class Segment(CheckedSegment):
             for count, (_, header, _) in enumerate(found):
                 if (
                     header.base_offset < next_offset
-                    or header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX
+                    or header.last_offset >= self.index_end
                 ):
                     on_batches(found[:count])
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
@@ -388,13 +413,7 @@ class Segment(CheckedSegment):
                         )
                     epoch = header.leader_epoch
                 next_offset = header.end_offset
-                self.note_times(header)
-                self.has_empty_batches |= not header.record_count
-                self.added(
-                    last_offset=header.last_offset,
-                    max_timestamp_ms=header.max_timestamp_ms,
-                    size_bytes=header.size_bytes,
-                )
+                self.added_batch(header)
             on_batches(found)
         return scan.problem
 
