@@ -18,7 +18,9 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
-TRUSTED_AFTER_MS: Final = 3_600_000  # The period of `JumpDelay`.
+TRUSTED_AFTER_MS: Final = 3_600_000  # Deletion by age ignores a jump ahead for this long.
+ANY_AGE_MS: Final = 2**63 - 1
+PAST_LEADS_MAX: Final = 32
 HEAD_BYTES: Final = 64  # Enough for the header of a record batch.
 
 
@@ -26,31 +28,47 @@ class Timer(Protocol):
     def cancel(self) -> None: ...
 
 
-class JumpDelay(NamedTuple):
-    """Delays the forward jumps of a wall clock.
+class PastLead(NamedTuple):
+    """A lead that a wall clock had until the monotonic time `until_ms`."""
 
-    A backward jump takes effect at once. A forward jump takes effect only after it has lasted for
-    a whole period.
+    lead_ms: int
+    until_ms: int
 
-    The lead is how far the wall clock is ahead of a monotonic clock. `lowest_ms` is the lowest lead
-    in the period that began at `since_ms`. `former_ms` is the lowest lead in the previous period.
+
+class LeadHistory:
+    """The sliding minimum of a wall clock's lead, which is its time minus the monotonic time.
+
+    The lead grows when the clock jumps ahead. So the lowest lead since some moment gives the wall
+    time without the jumps since then. A backward jump takes effect at once.
     """
 
-    since_ms: int
-    lowest_ms: int
-    former_ms: int
+    def __init__(self, lead_ms: int, past: Sequence[PastLead] = ()) -> None:
+        self.lead_ms = lead_ms
+        self.past = list(past)  # Ascending in both fields.
 
-    @property
-    def trusted_lead_ms(self) -> int:
-        return min(self.lowest_ms, self.former_ms)
+    def follow(self, *, now_ms: int, lead_ms: int, period_ms: int = TRUSTED_AFTER_MS) -> None:
+        """Add a reading of the clocks, and forget the leads from before the last `period_ms`."""
+        past = self.past
+        past.append(PastLead(self.lead_ms, now_ms))
+        self.lead_ms = lead_ms
+        while past and past[-1].lead_ms >= lead_ms:
+            past.pop()
+        while past and past[0].until_ms < now_ms - period_ms:
+            del past[0]
+        if len(past) > PAST_LEADS_MAX:
+            # Join the two closest leads. The lower one stays, so nothing is deleted earlier.
+            place = min(range(1, len(past)), key=lambda at: past[at].lead_ms - past[at - 1].lead_ms)
+            joined_lead = PastLead(past[place - 1].lead_ms, past[place].until_ms)
+            past[place - 1 : place + 1] = [joined_lead]
 
-    def followed(
-        self, *, now_ms: int, lead_ms: int, period_ms: int = TRUSTED_AFTER_MS
-    ) -> JumpDelay:
-        """Return the state after one more reading of the clocks."""
-        if now_ms - self.since_ms >= period_ms:
-            return JumpDelay(now_ms, lead_ms, self.lowest_ms)
-        return JumpDelay(self.since_ms, min(self.lowest_ms, lead_ms), self.former_ms)
+    def lowest_ms(self, *, since_ms: int) -> int:
+        """Return the lowest lead since this monotonic time."""
+        return next((each.lead_ms for each in self.past if each.until_ms >= since_ms), self.lead_ms)
+
+    def skip(self, gap_ms: int) -> None:
+        """Count this much of the monotonic time as a jump of the wall clock."""
+        self.lead_ms -= gap_ms
+        self.past = [PastLead(each.lead_ms - gap_ms, each.until_ms + gap_ms) for each in self.past]
 
 
 class Clock(Protocol):
@@ -69,7 +87,7 @@ class Clock(Protocol):
     # True if all nodes read this one object, so they need not compare their clocks.
     is_shared: bool = False
     is_corrected: bool = False  # True if the last `wall_ms` was not the time of the machine.
-    _delay: JumpDelay | None = None
+    _leads: LeadHistory | None = None
 
     def wall_ms(self) -> int:
         """Milliseconds since the Unix epoch, for timestamps. Do not use it for timeouts."""
@@ -91,18 +109,20 @@ class Clock(Protocol):
         """Milliseconds since an arbitrary start, for expiry. The value never decreases."""
         return self.monotonic_ms()
 
-    def trusted_wall_ms(self) -> int:
-        """Return the wall time by which stored data is old enough to be deleted.
+    def trusted_wall_ms(self, age_ms: int = ANY_AGE_MS) -> int:
+        """Return the wall time that decides whether stored data is older than `age_ms`.
 
-        It is never ahead of `wall_ms`. If the wall clock jumps ahead, this time follows one to two
-        hours later. So a wrong clock that is corrected soon deletes no data. The wall clock also
-        jumps ahead when a laptop wakes up.
+        It is `wall_ms` without the jumps ahead of the last hour, so a wrong clock that is corrected
+        soon deletes no data. The wall clock also jumps ahead when a laptop wakes up.
+
+        A jump counts as soon as it is `age_ms` ago, because all data from before it has that age
+        anyway. So data that was written after a jump ages normally.
         """
         now_ms = self.expiry_ms()
         lead_ms = self.wall_ms() - now_ms
-        delay = self._delay or JumpDelay(now_ms, lead_ms, lead_ms)
-        self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms)
-        return now_ms + self._delay.trusted_lead_ms
+        self._leads = self._leads or LeadHistory(lead_ms)
+        self._leads.follow(now_ms=now_ms, lead_ms=lead_ms)
+        return now_ms + self._leads.lowest_ms(since_ms=now_ms - age_ms)
 
     def call_later(self, delay_ms: float, callback: Callable[[], object]) -> Timer:
         """Call `callback` when something expires, after `delay_ms` of `expiry_ms`."""

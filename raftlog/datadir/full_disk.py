@@ -182,7 +182,7 @@ def _plan(
     size_bytes: int | None,
     open_store: Callable[[], ObjectStore],
 ) -> FreeingPlan:
-    logs = [log for log in partitions_in(directory) if log.topic in topics and not log.is_stray]
+    logs = [log for log in partitions_in(directory) if log.topic in topics]
     for topic in topics:
         if all(log.topic != topic for log in logs):
             raise InvalidArgument(f"{directory} has no partition of the topic {topic}")

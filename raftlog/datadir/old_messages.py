@@ -33,7 +33,7 @@ def old_messages_in(directories: Sequence[str]) -> OldMessages:
     in_older = []
     for directory in directories:
         for log in partitions_in(Path(directory)):
-            if log.is_stray or not log.segments:
+            if not log.segments:
                 continue
             *older, newest = log.segments
             if _is_old(newest):

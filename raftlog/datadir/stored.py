@@ -43,6 +43,7 @@ from raftlog.storage.side_files.file_damage import UNREADABLE
 from raftlog.system.files import native_path, open_file
 
 PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
+STRAY: Final = re.compile(rf"{PARTITION.pattern}(?:\.[0-9a-f]+)?{STRAY_SUFFIX}")
 SNAPSHOT: Final = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 IDENTITY: Final = "partition.metadata"
 INDEX_ENTRY_BYTES: Final = 8
@@ -75,11 +76,6 @@ class PartitionFiles(NamedTuple):
     @property
     def name(self) -> str:
         return os.path.basename(self.path)
-
-    @property
-    def is_stray(self) -> bool:
-        """True if the node found this log at a start, but no longer hosted the replica."""
-        return self.path.endswith(STRAY_SUFFIX)
 
     @property
     def size_bytes(self) -> int:
@@ -207,14 +203,23 @@ def _latest_snapshot(path: Path) -> re.Match[str] | None:
 
 
 def partitions_in(directory: Path) -> list[PartitionFiles]:
-    """Return the partitions in a log directory, including the stray ones.
+    """Return the partitions in a log directory.
 
     A running node may delete some meanwhile.
     """
+    return _logs_in(directory, PARTITION)
+
+
+def strays_in(directory: Path) -> list[PartitionFiles]:
+    """Return the logs that the node has kept, although it does not host their replicas."""
+    return _logs_in(directory, STRAY)
+
+
+def _logs_in(directory: Path, names: re.Pattern[str]) -> list[PartitionFiles]:
     found = []
     with os.scandir(native_path(directory)) as entries:
         for entry in entries:
-            match = PARTITION.fullmatch(entry.name.removesuffix(STRAY_SUFFIX))
+            match = names.fullmatch(entry.name)
             if match is None:
                 continue
             topic, _ = match.groups()

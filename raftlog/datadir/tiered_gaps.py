@@ -69,7 +69,7 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
     files = OsFiles()
     logs = {
         directory: [
-            log for log in partitions_in(Path(directory)) if log.segments and not log.is_stray
+            log for log in partitions_in(Path(directory)) if log.segments
         ]
         for directory in directories
     }

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
 from raftlog.client.errors import ClientError
 from raftlog.errors import StorageError
-from raftlog.protocol.aside_report import CONFIG_NAME, AsideReport, Kept
+from raftlog.protocol.aside_report import CONFIG_NAME, AsideReport, Kept, StrayLog
 
 from .facts import Damage, Facts, SetAside
 
@@ -44,7 +44,7 @@ def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> Se
     `image` is the metadata in the node's files. Raises OSError, StorageError.
     """
     from raftlog.datadir.set_aside_records import StoredSetAside, paths_in
-    from raftlog.datadir.stored import identity_of
+    from raftlog.datadir.stored import identity_of, strays_in
 
     kept = []
     for path in paths_in(str(place)):
@@ -69,13 +69,14 @@ def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> Se
                     stored.about.reason,
                 )
             )
+    strays = tuple(StrayLog(each.path, each.size_bytes) for each in strays_in(place))
     identity = None
     with contextlib.suppress(ValueError):  # Another check reports it.
         identity = identity_of(place)
     return SetAside(
         -1 if identity is None else identity.node_id,
         "",
-        AsideReport(tuple(kept)),
+        AsideReport(tuple(kept), strays=strays),
         _options_in(image),
     )
 

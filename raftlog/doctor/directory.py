@@ -543,7 +543,7 @@ def growth_of(
 
 
 def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]:
-    """Report partitions that belong to another user, have a damaged end, or are stray."""
+    """Report partitions that belong to another user, or have a damaged end."""
     status = place.stat()
     owner = status.st_uid
     group = status.st_gid
@@ -552,12 +552,11 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
     if owner == 0:
         with contextlib.suppress(OSError):
             owner = (place / META_PROPERTIES).stat().st_uid
-    stray = [each for each in files if each.is_stray]
     foreign = [each.name for each in files if each.owner != owner]
     damaged = [
         each
         for each in files
-        if not each.is_stray and each.segments and is_damaged(each.segments[-1])
+        if each.segments and is_damaged(each.segments[-1])
     ]
     if foreign:
         text = (
@@ -584,15 +583,3 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
         )
         command = shell_command("raftlog", "log", "dump", names=[damaged[0].segments[-1].path])
         yield Damage(text, meaning, command, "shows where", str(place), is_problem=False)
-    if stray:
-        size = size_text(sum(each.size_bytes for each in stray))
-        text = (
-            f"{some([each.name for each in stray], 'partition')} in {place} with {size} no longer "
-            f"{verb(len(stray), 'belongs', 'belong')} to the node"
-        )
-        meaning = (
-            "The cluster does not use these files. They may be the only copy of a lost topic: "
-            "move them to another disk if you need the space."
-        )
-        command = shell_command("raftlog", "log", "dump", names=[stray[0].path])
-        yield Damage(text, meaning, command, "shows the records", str(place), is_problem=False)

@@ -96,7 +96,7 @@ def add_partition_damage(
 
 async def _check_all(facts: Facts, *, scrub: bool, progress: OnProgress | None) -> _Reading:
     partitions = {
-        directory: _partitions_in(Path(directory.path)) for directory in facts.directories or ()
+        directory: partitions_in(Path(directory.path)) for directory in facts.directories or ()
     }
     total_bytes = sum(files.size_bytes for several in partitions.values() for files in several)
     reading = _Reading(total_bytes, float("inf") if scrub else READ_BYTES_MAX, progress)
@@ -123,10 +123,6 @@ async def _check_all(facts: Facts, *, scrub: bool, progress: OnProgress | None) 
     reports = {node: ScrubReport(disks=tuple(several)) for node, several in disks.items()}
     facts.scrubs = Scrubs(reports, now_ms=time.time_ns() // 1_000_000)
     return reading
-
-
-def _partitions_in(directory: Path) -> list[PartitionFiles]:
-    return [files for files in partitions_in(directory) if not files.is_stray]
 
 
 def _history_of(check: DirectoryCheck) -> DiskScrub:

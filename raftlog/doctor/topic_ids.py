@@ -32,7 +32,7 @@ def damaged_topic_ids(
     found: dict[str, dict[Path, str]] = {}
     for each in files:
         path = Path(each.path, PARTITION_METADATA)
-        if not each.is_stray and (state := _state_of(path)) is not None:
+        if (state := _state_of(path)) is not None:
             found.setdefault(state, {})[path] = each.topic
     for state, topics in found.items():
         fixes = tuple(

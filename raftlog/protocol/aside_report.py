@@ -32,21 +32,30 @@ class Waiting(msgspec.Struct, frozen=True):
     error: str
 
 
+class StrayLog(msgspec.Struct, frozen=True):
+    """The directory of a log that the broker does not host any more."""
+
+    path: str
+    size_bytes: int
+
+
 class AsideReport(msgspec.Struct, frozen=True):
     """What one broker has set aside. `left_out` counts the directories that did not fit."""
 
     kept: tuple[Kept, ...] = ()
     waiting: tuple[Waiting, ...] = ()
     left_out: int = 0
+    strays: tuple[StrayLog, ...] = ()
 
     def format(self) -> str:
-        """Return the JSON. Both lists are halved until it fits, or until they have one item."""
+        """Return the JSON. The lists are halved until it fits, or until they have one item."""
         report = self
         while len(text := msgspec.json.encode(report)) > BYTES_MAX:
             kept = report.kept[: (len(report.kept) + 1) // 2]
             waiting = report.waiting[: (len(report.waiting) + 1) // 2]
-            report = AsideReport(kept, waiting, left_out=len(self.kept) - len(kept))
-            if len(kept) <= 1 and len(waiting) <= 1:
+            strays = report.strays[: (len(report.strays) + 1) // 2]
+            report = AsideReport(kept, waiting, left_out=len(self.kept) - len(kept), strays=strays)
+            if max(len(kept), len(waiting), len(strays)) <= 1:
                 return msgspec.json.encode(report).decode()
         return text.decode()
 

@@ -60,6 +60,8 @@ class ClockReport(msgspec.Struct, frozen=True):
     is_confirmed: bool = False
     ahead_ms: dict[int, int] = {}
     now_ms: int | None = None  # The time that the broker uses.
+    delay_ms: int = 0  # The stops and jumps of the clock that deletion by age still ignores.
+    lacks_majority: bool = False  # True if that delay also applies to new data.
 
     def format(self) -> str:
         return msgspec.json.encode(self).decode()

@@ -181,6 +181,8 @@ class BrokerRole:
         self.archive_manager = self._new_archive_manager() if settings.archive_url else None
 
         self.router = self._router(access, quotas)
+        if clocks is not None:
+            self.router.is_clock_in_doubt = clocks.is_in_doubt
         broker_apis = [api for api in APIS if api.is_served_on(Listeners.BROKER)]
         quotas.attach(self.router, broker_apis, metadata)
         self.listeners = make_listeners(
@@ -404,7 +406,7 @@ class BrokerRole:
             FindCoordinatorHandler(
                 self.coordinators, self.transactions.runtime, self.share_coordinators.runtime
             ),
-            GroupHandlers(settings, coordinators=self.coordinators, share_offsets=share_offsets),
+            GroupHandlers(settings, coordinators=self.coordinators, share_offsets=share_offsets, metadata=metadata, access=access),
             LogAdminHandlers(
                 replicas=self.replicas,
                 logs=self._logs,

@@ -173,6 +173,7 @@ def all_clients() -> list[Client]:
         Java(),
         GoProgram("franz-go", "franz"),
         GoProgram("sarama", "sarama"),
+        GoProgram("kafka-go", "kafkago"),
         KafkaJs(),
     ]
 

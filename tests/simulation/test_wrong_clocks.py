@@ -85,7 +85,7 @@ def test_the_delay_after_a_long_stop_counts_across_restarts() -> None:
         starts = []
         for _ in range(6):  # No run is as long as a period.
             await run.start(1)
-            await asyncio.sleep(period_s / 2)
+            await asyncio.sleep(period_s / 3)
             starts.append(run.logs()[1].log_start_offset)
             await run.stop(1)
         assert starts[:2] == [0, 0]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog.environment import TRUSTED_AFTER_MS, Clock
+from raftlog.environment import PAST_LEADS_MAX, TRUSTED_AFTER_MS, Clock, LeadHistory
 
 MINUTE_MS = 60_000
 
@@ -45,3 +45,13 @@ def test_a_clock_that_is_set_back_is_trusted_at_once():
     assert clock.trusted_ahead_ms() == -5
     clock.ahead_ms = 0
     assert clock.trusted_ahead_ms() == -5
+
+
+def test_a_drifting_clock_has_a_bounded_history_that_keeps_its_jump():
+    history = LeadHistory(0)
+    leads_ms = [step + (10**9 if step >= 500 else 0) for step in range(1000)]
+    for now_ms, lead_ms in enumerate(leads_ms):
+        history.follow(now_ms=now_ms, lead_ms=lead_ms)
+    assert len(history.past) == PAST_LEADS_MAX
+    for now_ms, lead_ms in enumerate(leads_ms):
+        assert lead_ms - 100 <= history.lowest_ms(since_ms=now_ms + 1) <= lead_ms

@@ -342,7 +342,7 @@ class ArchiveManager:
         if (
             applies_retention
             and self._is_hosted(partition)
-            and tiered_state.roll_if_expired(now_ms=clock.trusted_wall_ms())
+            and tiered_state.roll_if_expired(now_ms=clock.trusted_wall_ms(partition.log.config.local_ms_max))
         ):
             await asyncio.sleep(0)  # The roll has created files, so let other tasks run.
 
@@ -352,12 +352,13 @@ class ArchiveManager:
 
     def _begin_due_work(self, tiered_state: TieredReplicaState, catalog: Catalog) -> None:
         clock = self.archive.clock
+        local_ms_max = tiered_state.partition.log.config.local_ms_max
         for kind, is_due, work in (
             (RESTORING, self._lost_producers.is_due(tiered_state), self._lost_producers.restore),
             (UPLOADING, self.uploads.due_end(tiered_state) is not None, self.uploads.upload_all),
             (
                 TRIMMING,
-                tiered_state.may_trim(catalog, now_ms=clock.trusted_wall_ms())
+                tiered_state.may_trim(catalog, now_ms=clock.trusted_wall_ms(local_ms_max))
                 or tiered_state.is_blocked(catalog, clock),
                 self._trim,
             ),
@@ -424,7 +425,7 @@ class ArchiveManager:
                 and log.config is config
             )
             return is_same and tiered_state.may_trim(
-                archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()
+                archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms(config.local_ms_max)
             )
 
         def is_archived() -> bool:

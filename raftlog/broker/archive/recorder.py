@@ -236,7 +236,7 @@ class Recorder:
             self._moments = await list_moments(archive.store)
             self._listed_ms = clock.monotonic_ms()
         history_ms = archive.settings.archive_history_ms
-        before_ms = clock.trusted_wall_ms() - history_ms
+        before_ms = clock.trusted_wall_ms(history_ms) - history_ms
         if history_ms:
             expired = moments_before(self._moments, before_ms, now_ms=clock.wall_ms())
         else:

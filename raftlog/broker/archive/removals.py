@@ -117,7 +117,7 @@ class Removals:
         log = tiered_state.partition.log
         leading = partition.leading
         config = log.config
-        now_ms = self._archive.clock.trusted_wall_ms()
+        now_ms = self._archive.clock.trusted_wall_ms(config.retention_ms)
         partition.advance_start(
             start_after_deletions(
                 remote,

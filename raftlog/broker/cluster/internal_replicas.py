@@ -156,7 +156,7 @@ def _live(image: MetadataImage) -> list[NodeId]:
     return sorted(
         broker.node_id
         for broker in image.brokers.values()
-        if not broker.fenced and not broker.in_controlled_shutdown
+        if broker.active
     )
 
 

@@ -78,3 +78,7 @@ class MetadataFollower:
             raise RequestTimedOut(
                 f"the metadata did not change as expected within {timeout_ms} ms"
             ) from None
+        finally:
+            # An idle cluster may publish no image that would remove it.
+            if future.cancelled() and (condition, future) in self._waiting:
+                self._waiting.remove((condition, future))

@@ -214,7 +214,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
 
     def _context(self, leader_epoch: LeaderEpoch, ticket: Ticket) -> TurnContext:
         clock = self._environment.clock
-        now = Instant(clock.expiry_ms(), clock.wall_ms(), clock.trusted_wall_ms())
+        now = Instant(clock.expiry_ms(), clock.wall_ms(), clock.trusted_wall_ms)
         return TurnContext(
             now, self._metadata.image, self._settings, self._new_id, ticket, leader_epoch
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Final
+from typing import Protocol, Final
 
 import msgspec
 
@@ -18,7 +18,7 @@ from raftlog.config.node import Settings
 from raftlog.core.metadata.features import REPAIR_FEATURE
 from raftlog.environment import Network
 from raftlog.errors import ErrorCode
-from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, NodeId, Offset
+from raftlog.ids import TopicId, TopicPartition, NO_LEADER_EPOCH, LeaderEpoch, NodeId, Offset
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
@@ -47,6 +47,19 @@ class ReplicaRead(msgspec.Struct, frozen=True, kw_only=True):
         return self.error_code == ErrorCode.corrupt_message and self.is_whole
 
 
+class AskingReplica(Protocol):
+    """The local replica for which another one is read."""
+
+    @property
+    def name(self) -> TopicPartition: ...
+
+    @property
+    def topic_id(self) -> TopicId: ...
+
+    @property
+    def high_watermark(self) -> Offset: ...
+
+
 class ReplicaReads:
     """The connections to other brokers. They exist only while they are used."""
 
@@ -70,7 +83,7 @@ class ReplicaReads:
         return broker is not None and REPAIR_FEATURE in broker.features
 
     async def read(
-        self, node_id: NodeId, partition: Partition, offsets: range, *, is_check_only: bool = False
+        self, node_id: NodeId, partition: AskingReplica, offsets: range, *, is_check_only: bool = False
     ) -> ReplicaRead:
         """Send one request. Raises PeerUnreachable, PeerRefused."""
         request = {

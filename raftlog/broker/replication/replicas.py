@@ -916,14 +916,16 @@ class ReplicaManager:
         )
 
     async def _delete_old_segments(self) -> None:
-        now_ms = self._clock.trusted_wall_ms()
         for partition in list(self._hosted):
+            retention_ms = partition.log.config.retention_ms
+            now_ms = self._clock.trusted_wall_ms(retention_ms)
             try:
                 if self._hosted.by_name.get(partition.name) is partition:
                     await partition.log.segments.check_expired(now_ms, partition.log.check_newest)
-                # Check again: the replica may have been removed during the await.
+                # Check again: the replica may have been removed or reconfigured during the await.
                 is_hosted = self._hosted.by_name.get(partition.name) is partition
-                if is_hosted and partition.delete_old_segments(now_ms):
+                is_unchanged = partition.log.config.retention_ms == retention_ms
+                if is_hosted and is_unchanged and partition.delete_old_segments(now_ms):
                     self._leaders.log_start_moved(partition)
             except RecordsDamaged:
                 pass  # Retention waits until the damage is repaired.
@@ -931,7 +933,7 @@ class ReplicaManager:
                 self.storage_failed(partition, error)
             # One partition at a time: a thousand of them must not block the event loop.
             await asyncio.sleep(0)
-        await self.aside.expire(now_ms)
+        await self.aside.expire(self._clock.trusted_wall_ms())
 
     def _every(
         self, interval_ms: int, action: Callable[[], Coroutine[None, None, None]], name: str

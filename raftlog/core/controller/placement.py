@@ -56,7 +56,7 @@ def place(
     usable = [
         broker
         for broker in image.brokers.values()
-        if not broker.in_controlled_shutdown and broker.takes_replicas
+        if not broker.is_stopping and broker.takes_replicas
     ]
     _check_replication_factor(image, usable, replication_factor)
 
@@ -89,7 +89,7 @@ def _check_replication_factor(
     machines = machine_count(usable)
     if replication_factor > machines:
         present = machine_count(
-            broker for broker in image.brokers.values() if not broker.in_controlled_shutdown
+            broker for broker in image.brokers.values() if not broker.is_stopping
         )
         # registry/topic.py looks for the last word.
         cause = f"the brokers are on only {present} machine(s)"

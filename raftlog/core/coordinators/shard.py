@@ -54,12 +54,12 @@ class Instant(NamedTuple):
 
     `monotonic_ms` is for deadlines. `wall_ms` is for timestamps that are stored or shown.
     `trusted_wall_ms` is for comparison with stored timestamps, because a clock that is set ahead
-    must not cause anything to be deleted.
+    must not cause anything to be deleted. Its argument is the age in ms at which the data expires.
     """
 
     monotonic_ms: int
     wall_ms: int
-    trusted_wall_ms: int
+    trusted_wall_ms: Callable[[int], int]
 
 
 class TurnContext(NamedTuple):

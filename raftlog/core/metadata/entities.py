@@ -89,6 +89,15 @@ class Broker(Struct, frozen=True, kw_only=True):
         return not self.cordoned or not set(self.directories) <= set(self.cordoned)
 
     @property
+    def is_stopping(self) -> bool:
+        """True during a controlled shutdown.
+
+        `in_controlled_shutdown` stays set until the next start. But a broker that has stopped is
+        fenced, and counts like any other that is down.
+        """
+        return self.in_controlled_shutdown and not self.fenced
+
+    @property
     def active(self) -> bool:
         """True if the broker can lead partitions and be in an ISR."""
         return not (self.fenced or self.in_controlled_shutdown)

@@ -3,14 +3,14 @@
 A replica may destroy records only if they certainly were never committed, or if other replicas
 certainly have them. Its own high watermark proves neither, because it lags behind the leader's.
 
-Each function returns the reason to set the records aside, or None if they may be destroyed.
+The `reason_at_` functions return why to set the records aside, or None if they may be destroyed.
 """
 
 from __future__ import annotations
 
 from raftlog.core.metadata.history import Elections
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.ids import NO_UUID, LeaderEpoch, Offset, TopicId, TopicPartition
+from raftlog.ids import NO_UUID, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
 
 
 def reason_at_truncation(
@@ -77,6 +77,20 @@ def reason_at_removal(
     if reason is None and len(state.isr) < min(2, len(state.replicas)):
         reason = "at most one of the remaining replicas is in sync"
     return reason and f"the replica was moved away, and {reason}"
+
+
+def is_deleted_for_certain(
+    image: MetadataImage, name: TopicPartition, topic_id: TopicId, *, node_id: NodeId
+) -> bool:
+    """True if a request has deleted the topic of a log that broker `node_id` finds at its start.
+
+    The id in the log's files may be outdated. So it is no proof if the log could be the last copy
+    of a new topic with the same name.
+    """
+    if topic_id not in image.deletions or topic_id in image.topic_names:
+        return False
+    state = image.partition(name)
+    return state is None or node_id not in state.replicas or bool(set(state.isr) - {node_id})
 
 
 def _doubt(elections: Elections, epoch: LeaderEpoch) -> str | None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import ntpath
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from raftlog.protocol.aside_report import Kept
+from raftlog.system.shells import SHELL
 from raftlog.text.display import size_text
 from raftlog.text.shell import shell_command
 
@@ -14,11 +16,12 @@ from ..findings import Finding, Fix, Level, listed, some
 
 
 def check_set_aside(facts: Facts) -> Iterator[Finding]:
-    """Report replicas without room to set records aside, and records that are not restored yet."""
+    """Report replicas without room to set records aside, unrestored records, and stray logs."""
     machines: dict[str, list[SetAside]] = defaultdict(list)
     for found in facts.set_aside or ():
         if found.report.waiting:
             yield _without_room(found)
+        yield from _strays(found)
         if found.report.kept:
             machines[found.host].append(found)
     for host, brokers in machines.items():
@@ -46,6 +49,30 @@ def _without_room(found: SetAside) -> Finding:
             ),
         ),
         (f"broker {found.broker}", *names),
+    )
+
+
+def _strays(found: SetAside) -> Iterator[Finding]:
+    paths = [each.path for each in found.report.strays if each.size_bytes]
+    if not paths:
+        return
+    size = size_text(sum(each.size_bytes for each in found.report.strays))
+    # `ntpath` knows the separators of all systems.
+    names = [ntpath.basename(path) for path in paths]
+    where = f"on {found.host or 'this machine'}"
+    yield Finding(
+        Level.WARNING,
+        f"broker {found.broker} keeps {size} that the cluster does not use: {some(names, 'log')}",
+        "Usually the topic was deleted, or the replica was moved, while the node was down. "
+        "The node keeps such files unless it is certain that they are not the last copy.",
+        (
+            Fix(shell_command("raftlog", "log", "dump", names=paths), "shows the records"),
+            Fix(
+                SHELL.remove(*paths, with_content=True),
+                f"{where}, if the topic is deleted or complete without them; the node may run",
+            ),
+        ),
+        (f"broker {found.broker}", *paths),
     )
 
 

@@ -11,7 +11,7 @@ from raftlog.environment import Clock
 from raftlog.network.connection import RequestContext
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.clocks import CompareClocksRequest, CompareClocksResponse
+from raftlog.protocol.clocks import TOLERANCE_MS, CompareClocksRequest, CompareClocksResponse
 from raftlog.server.dispatch.api import Api, Listeners, answers
 
 
@@ -24,9 +24,16 @@ class ClockHandlers:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._votes = ClockVotes()
+        self._lead_ms = clock.machine_ms() - clock.monotonic_ms()
 
     def count(self, request: CompareClocksRequest) -> CompareClocksResponse:
-        return self._votes.count(request, now_ms=self._clock.monotonic_ms())
+        now_ms = self._clock.monotonic_ms()
+        lead_ms = self._clock.machine_ms() - now_ms
+        if lead_ms - self._lead_ms > TOLERANCE_MS:
+            # This machine may have slept. Its monotonic clock stood still then, and the votes too.
+            self._votes = ClockVotes()
+        self._lead_ms = lead_ms
+        return self._votes.count(request, now_ms=now_ms)
 
     @answers(
         Api(

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any, Final
 
+from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.broker.coordinators.share_offsets import ShareOffsets
 from raftlog.config.node import Settings
-from raftlog.core.coordinators.groups.classic.group import MemberProtocol
+from raftlog.core.coordinators.groups.classic.group import NO_MEMBER_ID, MemberProtocol
 from raftlog.core.coordinators.groups.classic.rebalance import check_join
 from raftlog.core.coordinators.groups.classic.requests import (
     JoinReply,
@@ -26,6 +28,7 @@ from raftlog.errors import (
     GroupIdNotFound,
     InconsistentGroupProtocol,
     InvalidGroupId,
+    RequestTimedOut,
     UnknownMemberId,
 )
 from raftlog.network.connection import RequestContext
@@ -36,28 +39,34 @@ from raftlog.protocol.acls import (
     ResourceType,
 )
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE, read_subscribed_topics
 from raftlog.protocol.messages import Fields
 from raftlog.server.authorization import guards
+from raftlog.server.authorization.access import Access
 from raftlog.server.authorization.items import Items
 from raftlog.server.authorization.needs import READ_GROUP
 from raftlog.server.dispatch.api import Api, answers
 
 DEAD: Final = "Dead"  # The state of a group that does not exist.
+TOPICS_WAIT_MS: Final = 3_000  # Kafka's default of `group.initial.rebalance.delay.ms`.
+AWAITED_TOPICS_MAX: Final = 100  # Of one subscription. Each new image is checked for them.
 
 
 class GroupHandlers:
     """Passes the requests on to the coordinators on this broker."""
 
     def __init__(
-        self, settings: Settings, *, coordinators: GroupCoordinators, share_offsets: ShareOffsets
+        self, settings: Settings, *, coordinators: GroupCoordinators, share_offsets: ShareOffsets, metadata: MetadataFollower, access: Access | None = None
     ) -> None:
         self._settings = settings
         self._coordinators = coordinators
         self._share_offsets = share_offsets
+        self._metadata = metadata
+        self._access = access
 
     # -- membership
 
-    @answers(Api(ApiKey.JOIN_GROUP, (0, 9), needs=READ_GROUP))
+    @answers(Api(ApiKey.JOIN_GROUP, (0, 9), needs=READ_GROUP, differs="A new consumer waits up to 3 s for topics that do not exist yet."))
     async def join_group(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer JoinGroup, when the generation is complete.
 
@@ -86,6 +95,8 @@ class GroupHandlers:
         try:
             check_group_id(request.group_id)
             check_join(join, self._settings)
+            if join.member_id == NO_MEMBER_ID:
+                await self._wait_for_topics(context, join)
             reply = await self._coordinators.decide(
                 request.group_id, lambda shard, context: shard.join(request.group_id, join, context)
             )
@@ -109,6 +120,27 @@ class GroupHandlers:
             "member_id": reply.member_id,
             "members": members,
         }
+
+    async def _wait_for_topics(self, context: RequestContext, join: JoinRequest) -> None:
+        """Wait a moment if a new consumer subscribes to topics that do not exist yet.
+
+        kafka-go looks its topics up only once, right after the join. With Kafka, the initial
+        rebalance delay lets a producer that starts at the same time create them first.
+        """
+        if join.protocol_type != CONSUMER_PROTOCOL_TYPE or not join.protocols:
+            return
+        try:
+            topics = read_subscribed_topics(join.protocols[0].metadata)[:AWAITED_TOPICS_MAX]
+        except ValueError:
+            return
+        # The wait must not reveal whether a topic exists that the client may not see.
+        access = self._access
+        awaited = [topic for topic in topics if access is None or access.describes(context, topic)]
+        with contextlib.suppress(RequestTimedOut):
+            await self._metadata.wait_for(
+                lambda image: all(topic in image.topics for topic in awaited),
+                timeout_ms=min(TOPICS_WAIT_MS, join.rebalance_timeout_ms),
+            )
 
     @answers(Api(ApiKey.SYNC_GROUP, (0, 5), needs=READ_GROUP))
     async def sync_group(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:

@@ -8,8 +8,10 @@ continues while the node hears nothing from the others, whatever happens to its 
 
 Two rules protect data, one after the other:
 
-1. A machine whose clock differs from the majority uses the majority's time instead.
-2. `JumpDelay` lets `trusted_wall_ms` follow a jump ahead only after one to two hours. That covers
+1. A machine whose clock differs from the majority uses the majority's time instead. A clock that
+   has just moved ahead may also be right, because the machine has slept. So it is *in doubt* until
+   the machines have voted again, and requests that write timestamps wait.
+2. `trusted_wall_ms` ignores a jump ahead for an hour, for the data from before it. That covers
    clusters without a majority. The time between two runs of a node counts as such a jump, until a
    majority confirms the time, or `accept_short_stop` finds the stop short.
 """
@@ -19,20 +21,26 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from raftlog.environment import TRUSTED_AFTER_MS, Clock, JumpDelay, Timer
+from raftlog.core.clock_votes import VOTE_INTERVAL_MS
+from raftlog.environment import ANY_AGE_MS, TRUSTED_AFTER_MS, Clock, LeadHistory, PastLead, Timer
 from raftlog.protocol.clocks import TOLERANCE_MS, UNKNOWN_MS
 from raftlog.server.clock.saved_time import SavedTime
 
 MACHINES_TO_OUTVOTE: Final = 3  # With fewer, no majority can tell which clock is wrong.
 LONG_STOP_MS: Final = TRUSTED_AFTER_MS  # `accept_short_stop` accepts a stop up to this long.
-# The period of `JumpDelay` while three or more machines exist, and no other one has voted since the
-# start. It is finite because the others may never vote: they may run an earlier release, or Kafka.
+# How long a jump is ignored while three or more machines exist, and no other one votes. It is
+# finite because the others may never vote: they may run an earlier release, or Kafka.
 UNHEARD_TRUSTED_AFTER_MS: Final = 24 * TRUSTED_AFTER_MS
 # `wall_ms` reuses its correction for this long, which saves a read of the monotonic clock.
 CHECKED_FOR_MS: Final = 100
 # A running node reads its clock every few seconds. After a longer gap, the machine has slept, or
 # its monotonic clock has jumped.
 READING_GAP_MS_MAX: Final = 300_000
+# A majority against a clock in doubt counts after this long. Until then, its votes may be from
+# before a sleep that idle nodes have not noticed yet.
+DOUBT_MS_MIN: Final = 3_000
+ALL_VOTED_AFTER_MS: Final = VOTE_INTERVAL_MS + 2_000  # Each running node votes within this time.
+DOUBT_MS_MAX: Final = 20_000  # Without any vote, the majority's last time wins after this long.
 
 
 class Agreement(NamedTuple):
@@ -62,8 +70,10 @@ class ClusterClock(Clock):
         self._is_start_settled = False  # True once the time since the last run is trusted.
         self._machine_lead_ms = machine.wall_ms() - machine.monotonic_ms()
         self._correction_ms = 0  # What `wall_ms` adds to the machine's clock.
+        self._error_ms = 0  # How far the machine's clock is ahead of the cluster's time.
+        self._doubted_ms: int | None = None  # The monotonic time at which a doubt began.
         self._checked_ms: int | None = None  # The machine's time at the last `_correct`.
-        self._advanced_ms = machine.monotonic_ms()  # The time of the last `_advance_delay`.
+        self._advanced_ms = machine.monotonic_ms()  # The time of the last `_follow_leads`.
 
     def monotonic_ms(self) -> int:
         return self._machine.monotonic_ms()
@@ -87,47 +97,62 @@ class ClusterClock(Clock):
 
         A clock within TOLERANCE_MS of the cluster's time gets no correction.
         """
-        lead_ms = machine_ms - self.monotonic_ms()
+        now_ms = self.monotonic_ms()
+        lead_ms = machine_ms - now_ms
         error_ms = 0 if self._agreement is None else lead_ms - self._agreement.latest_lead_ms
         self.is_corrected = abs(error_ms) > TOLERANCE_MS
         self._correction_ms = -error_ms if self.is_corrected else 0
         self._checked_ms = machine_ms
+        if error_ms <= TOLERANCE_MS:
+            self._doubted_ms = None
+        elif error_ms - self._error_ms > TOLERANCE_MS:
+            self._doubted_ms = now_ms
+        self._error_ms = error_ms
         if abs(lead_ms - self._machine_lead_ms) > TOLERANCE_MS // 2:
             self._machine_lead_ms = lead_ms
             self.on_jump()
 
+    def is_in_doubt(self) -> bool:
+        """True while only a vote can tell whether this machine has slept, or its clock is wrong."""
+        self.wall_ms()  # Reading the clock detects a jump.
+        return self._doubted_ms is not None and not self._has_doubted_for(DOUBT_MS_MAX)
+
+    def _has_doubted_for(self, duration_ms: int) -> bool:
+        since_ms = self._doubted_ms
+        return since_ms is not None and self.monotonic_ms() - since_ms >= duration_ms
+
     # --- deletion by age ---
 
-    def trusted_wall_ms(self) -> int:
+    def trusted_wall_ms(self, age_ms: int = ANY_AGE_MS) -> int:
         now_ms = self.monotonic_ms()
-        return now_ms + self._advance_delay(now_ms).trusted_lead_ms
+        leads = self._follow_leads(now_ms)
+        if self.lacks_majority:
+            # If this clock is wrong, even the newest records from the other machines look old.
+            age_ms = ANY_AGE_MS
+        return now_ms + leads.lowest_ms(since_ms=now_ms - age_ms)
 
     @property
     def delay_ms(self) -> int:
-        """How far `trusted_wall_ms` is held back by `JumpDelay`."""
-        now_ms = self.monotonic_ms()
-        return self._expiry_lead_ms(now_ms) - self._advance_delay(now_ms).trusted_lead_ms
+        """The sum of the jumps that `trusted_wall_ms` ignores for the oldest data."""
+        leads = self._follow_leads(self.monotonic_ms())
+        return leads.lead_ms - leads.lowest_ms(since_ms=-ANY_AGE_MS)
 
-    def _advance_delay(self, now_ms: int) -> JumpDelay:
-        """Update the jump delay with the current time, and return it."""
+    def _follow_leads(self, now_ms: int) -> LeadHistory:
+        """Update the history of the leads with the current time, and return it."""
         lead_ms = self._expiry_lead_ms(now_ms)
         lacks_votes = self._agreement is None and self._machine_count >= MACHINES_TO_OUTVOTE
         period_ms = UNHEARD_TRUSTED_AFTER_MS if lacks_votes else TRUSTED_AFTER_MS
-        delay = self._delay or JumpDelay(now_ms, lead_ms, lead_ms)
         gap_ms = now_ms - self._advanced_ms
         self._advanced_ms = now_ms
-        if self._delay is not None and gap_ms > READING_GAP_MS_MAX:
+        if self._leads is not None and gap_ms > READING_GAP_MS_MAX:
             # The node did not run in that time, so it counts as a jump of the clock.
-            delay = JumpDelay(
-                since_ms=delay.since_ms + gap_ms,
-                lowest_ms=delay.lowest_ms - gap_ms,
-                former_ms=delay.former_ms - gap_ms,
-            )
+            self._leads.skip(gap_ms)
             if self._agreement is not None:
                 # The agreed time has jumped, too, so it must not break a tie.
                 self._agreement = self._agreement._replace(is_confirmed=False)
-        self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms, period_ms=period_ms)
-        return self._delay
+        self._leads = self._leads or LeadHistory(lead_ms)
+        self._leads.follow(now_ms=now_ms, lead_ms=lead_ms, period_ms=period_ms)
+        return self._leads
 
     def _expiry_lead_ms(self, now_ms: int) -> int:
         """Return the lead that deletion by age follows: the earlier one, if machines disagree."""
@@ -142,20 +167,23 @@ class ClusterClock(Clock):
         The time since then counts as a jump of the clock.
         """
         now_ms = self._advanced_ms = self.monotonic_ms()
-        self._delay = JumpDelay(
-            since_ms=now_ms - saved.waited_ms,
-            lowest_ms=saved.next_ms - now_ms,
-            former_ms=saved.trusted_ms - now_ms,
-        )
+        jumps = ((saved.trusted_ms, saved.waited_ms), *saved.later_jumps)
+        past = [
+            PastLead(time_ms - now_ms, now_ms - waited_ms)
+            for time_ms, waited_ms in jumps
+            if time_ms < saved.next_ms
+        ]
+        self._leads = LeadHistory(saved.next_ms - now_ms, past)
 
     def saved(self) -> SavedTime:
         """Return what the next start needs for `resume`."""
         now_ms = self.monotonic_ms()
-        delay = self._advance_delay(now_ms)
+        leads = self._follow_leads(now_ms)
+        next_ms = now_ms + leads.lead_ms
+        jumps = [(now_ms + each.lead_ms, now_ms - each.until_ms) for each in leads.past]
+        trusted_ms, waited_ms = jumps[0] if jumps else (next_ms, 0)
         return SavedTime(
-            trusted_ms=now_ms + delay.trusted_lead_ms,
-            next_ms=now_ms + delay.lowest_ms,
-            waited_ms=now_ms - delay.since_ms,
+            trusted_ms=trusted_ms, next_ms=next_ms, waited_ms=waited_ms, later_jumps=tuple(jumps[1:])
         )
 
     def accept_short_stop(self) -> None:
@@ -170,9 +198,9 @@ class ClusterClock(Clock):
         """
         if not self._is_start_settled:
             self._is_start_settled = True
-            self._delay = None
+            self._leads = None
             # The next delay begins from the present time.
-            self._advance_delay(self.monotonic_ms())
+            self._follow_leads(self.monotonic_ms())
 
     # --- the other machines ---
 
@@ -181,9 +209,14 @@ class ClusterClock(Clock):
         """True if a majority of the machines has agreed on the time since this node started."""
         return self._agreement is not None and self._agreement.is_confirmed
 
+    @property
+    def lacks_majority(self) -> bool:
+        """True if the machines are enough to outvote a clock, but have not confirmed the time."""
+        return self._machine_count >= MACHINES_TO_OUTVOTE and not self.is_confirmed
+
     def confirmed_ms(self) -> int:
         """Return the current time as a majority has confirmed it, or UNKNOWN_MS."""
-        self._advance_delay(self.monotonic_ms())  # This detects a jump of the monotonic clock.
+        self._follow_leads(self.monotonic_ms())  # This detects a jump of the monotonic clock.
         if self._agreement is None or not self._agreement.is_confirmed:
             return UNKNOWN_MS
         return self.monotonic_ms() + self._agreement.latest_lead_ms
@@ -197,6 +230,13 @@ class ClusterClock(Clock):
         machine_count = max(self._machine_count, voter_count)
         has_majority = 2 * voter_count > machine_count
         is_confirmed = has_majority and latest_ms - earliest_ms <= TOLERANCE_MS
+        if self.is_in_doubt():
+            if not is_confirmed:
+                if not self._has_doubted_for(ALL_VOTED_AFTER_MS):
+                    return
+                self._agreement = None  # No majority is left that could contradict this clock.
+            if self._has_doubted_for(DOUBT_MS_MIN):
+                self._doubted_ms = None
         now_ms = self.monotonic_ms()
         if voter_count == 1:
             # Only this node has voted, so it keeps the earlier agreement. But in a cluster of one

@@ -67,6 +67,7 @@ class ClockComparison:
     ) -> None:
         """With `is_local`, all nodes count as one machine, even without `broker.machine`."""
         self._clock = clock
+        self.is_in_doubt = clock.is_in_doubt
         self._settings = settings
         self._files = environment.files
         self._controllers = controllers
@@ -141,7 +142,13 @@ class ClockComparison:
         cluster_ms = self._clock.wall_ms()
         if self._clock.is_corrected:
             ahead_ms[self._settings.node_id] = self._clock.machine_ms() - cluster_ms
-        return ClockReport(self._clock.is_confirmed, ahead_ms, cluster_ms)
+        return ClockReport(
+            is_confirmed=self._clock.is_confirmed,
+            ahead_ms=ahead_ms,
+            now_ms=cluster_ms,
+            delay_ms=self._clock.delay_ms,
+            lacks_majority=self._clock.lacks_majority,
+        )
 
     async def close(self) -> None:
         if self._task is not None:
@@ -256,6 +263,8 @@ class ClockComparison:
 
     def _log_correction(self) -> None:
         clock = self._clock
+        if clock.is_in_doubt():
+            return
         ahead_ms = clock.machine_ms() - clock.wall_ms()
         if clock.is_corrected and not self._was_corrected:
             logger.warning(
@@ -281,9 +290,8 @@ class ClockComparison:
         if has_delay_begun:
             logger.info(
                 "the clock is %d s past the last time that this node has seen. "
-                "Deletion by age ignores "
-                "that time until other machines confirm it, "
-                "or until this node has run for some hours",
+                "In case the clock is wrong, older data ages by that time only "
+                "after this node has run for a while",
                 delay_ms // 1000,
             )
         elif self._was_delayed and not is_delayed:

@@ -35,12 +35,14 @@ logger = logging.getLogger(__name__)
 
 
 class SavedTime(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a `JumpDelay`, with times since the Unix epoch."""
+    """The state of a `LeadHistory`, with times since the Unix epoch."""
 
     version: int = VERSION
-    trusted_ms: int  # Data has expired up to this time.
-    next_ms: int  # The time that becomes trusted when the current period of the delay ends.
-    waited_ms: int = 0  # How long the node has run in that period.
+    trusted_ms: int  # The time without the jumps that are still ignored.
+    next_ms: int  # The time with these jumps.
+    waited_ms: int = 0  # How long the node has run since the first of them.
+    # The same two values as `trusted_ms` and `waited_ms`, for each later jump.
+    later_jumps: tuple[tuple[int, int], ...] = ()
 
     def format(self) -> bytes:
         line = msgspec.json.encode(self)

@@ -44,6 +44,21 @@ ADVERTISED_FROM: Final[Mapping[int, int]] = {ApiKey.PRODUCE: 0}
 ITEMS_ON_LOOP_MAX: Final = 1000
 NO_ROUTE: Final = (*NO_VERSION, None)
 
+# The requests that store the node's time, or check timestamps against it.
+TIMESTAMPED_APIS: Final[frozenset[int]] = frozenset(
+    {
+        ApiKey.PRODUCE,
+        ApiKey.OFFSET_COMMIT,
+        ApiKey.TXN_OFFSET_COMMIT,
+        ApiKey.INIT_PRODUCER_ID,
+        ApiKey.ADD_PARTITIONS_TO_TXN,
+        ApiKey.ADD_OFFSETS_TO_TXN,
+        ApiKey.END_TXN,
+        ApiKey.WRITE_TXN_MARKERS,
+    }
+)
+DOUBT_POLL_S: Final = 0.05
+
 _SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 # Older versions of ApiVersions must leave out features whose lowest level is 0 (KAFKA-17011).
 _FEATURE_MINIMUM_ZERO_FROM: Final = 4
@@ -109,6 +124,8 @@ class Router:
         self.check = check
         self.is_open = is_open
         self.measure: Measure | None = None  # Set while clients have quotas.
+        # The TIMESTAMPED_APIS wait while this returns True. The clock limits that time.
+        self.is_clock_in_doubt: Callable[[], bool] = lambda: False
         self._opened = asyncio.Event()
         self._burst_limiter = BurstLimiter(self.dispatch)
         self.advertised: Mapping[int, tuple[int, int]] = {
@@ -139,9 +156,12 @@ class Router:
         not advertised.
         """
         if not self.is_open:
-            # The burst limiter may queue the request later. The next one must not overtake it.
-            context.holds_connection = context.api_key in BURST_LIMITED_APIS
-            return self._dispatch_later(context, bytes(body))
+            # The request may have to wait again later. The next one must not overtake it.
+            context.holds_connection = context.api_key in BURST_LIMITED_APIS | TIMESTAMPED_APIS
+            return self._dispatch_when_open(context, bytes(body))
+        if context.api_key in TIMESTAMPED_APIS and not is_measured and self.is_clock_in_doubt():
+            context.holds_connection = True
+            return self._dispatch_after_doubt(context, bytes(body))
         if (
             context.api_key in BURST_LIMITED_APIS
             and not is_measured
@@ -165,12 +185,19 @@ class Router:
             return raw(context, body)
         return self._handle(context, decode_request(api_key, api_version, body))
 
-    async def _dispatch_later(self, context: RequestContext, body: bytes) -> Response:
+    async def _dispatch_when_open(self, context: RequestContext, body: bytes) -> Response:
         """Handle a request once the router is open."""
         # Nothing has begun yet, so the request can be dropped if its client disconnects.
         context.cancel_on_close = True
         await self._opened.wait()
+        return await self._dispatch_again(context, body)
 
+    async def _dispatch_after_doubt(self, context: RequestContext, body: bytes) -> Response:
+        while self.is_clock_in_doubt():  # noqa: ASYNC110 - time alone can end the doubt
+            await asyncio.sleep(DOUBT_POLL_S)
+        return await self._dispatch_again(context, body)
+
+    async def _dispatch_again(self, context: RequestContext, body: bytes) -> Response:
         # The handler must find both flags cleared, as with any other request.
         was_holding = context.holds_connection
         context.holds_connection = False

@@ -179,7 +179,7 @@ class LogCleaner:
             log,
             cleaned_offset=self._logs.cleaned_offsets.get(name, log.log_start_offset),
             stable_offset=stable_offset,
-            now_ms=self._environment.clock.trusted_wall_ms(),
+            now_ms=self._environment.clock.trusted_wall_ms(log.config.min_compaction_lag_ms),
             may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
         )
         is_due = plan.dirty_bytes > 0 and (

@@ -187,7 +187,7 @@ class CompactionRound:
         await self._read_keys()
         # A round without dirty bytes only purges tombstones and markers.
         if self._keys.end_offset > self._plan.first_dirty_offset or not self._plan.dirty_bytes:
-            now_ms = self._clock.trusted_wall_ms()
+            now_ms = self._clock.trusted_wall_ms(self._log.config.delete_retention_ms)
             # The trusted time may lag behind the wall clock, to delay deletions. A new delete
             # horizon is stored as a timestamp, so that lag must not make it earlier.
             delay_ms = max(self._clock.wall_ms() - now_ms, 0)

@@ -1,4 +1,4 @@
-// The common part of the programs in franz and sarama. tests/conformance/matrix/programs.py runs them.
+// The common part of the programs in franz, sarama and kafkago. tests/conformance/matrix/programs.py runs them.
 //
 // PROGRAM BOOTSTRAP reads lines {"verb": ..., "args": {...}} and responds to each with {"result": ...}, {"refused": "why"} or
 // {"not_offered": true}. PROGRAM BOOTSTRAP member ARGS is a group member until SIGTERM. It prints {"assigned": [[topic, partition]...]}

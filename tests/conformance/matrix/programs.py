@@ -37,6 +37,7 @@ GO_MODULES: Final[Mapping[str, Mapping[str, str]]] = {
         "github.com/twmb/franz-go/pkg/kmsg": "v1.15.0",
     },
     "sarama": {"github.com/IBM/sarama": "v1.61.1"},
+    "kafkago": {"github.com/segmentio/kafka-go": "v0.4.51"},
 }
 
 

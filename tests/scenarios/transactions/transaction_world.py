@@ -57,7 +57,7 @@ class World:
 
     def context(self) -> TurnContext:
         wall_ms = START_WALL_MS + self.now_ms + self.ahead_ms
-        now = Instant(self.now_ms, wall_ms, wall_ms)
+        now = Instant(self.now_ms, wall_ms, lambda _: wall_ms)
         return TurnContext(now, self.image, SETTINGS, lambda: "", leader_epoch=self.leader_epoch)
 
     def decide(self, decision: Callable[[TransactionShard, TurnContext], Outcome[Any]]) -> Any:

@@ -51,7 +51,7 @@ class ClockWatch:
         now_s = self._cluster.loop.time()
         allowed_ms = ERROR_MS_MAX + self._jump_ms + DRIFT_MAX * now_s * 1000
         where = f"at {now_s:.3f} s: node {node.node_id}"
-        early_ms = node.clock.trusted_wall_ms() - right_ms()
+        early_ms = node.clock.trusted_wall_ms(0) - right_ms()
         if early_ms > allowed_ms:
             yield f"{EXPIRES_EARLY}: {where} deletes {early_ms} ms early"
         ahead_ms = node.clock.wall_ms() - right_ms()

@@ -425,7 +425,7 @@ def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
 
 
 @pytest.mark.parametrize("is_created_again", [False, True], ids="is_created_again={}".format)
-def test_each_replica_of_a_deleted_topic_is_a_stray(
+def test_each_replica_of_a_deleted_topic_is_removed(
     tmp_path: pathlib.Path, is_created_again: bool
 ) -> None:
     async def main() -> None:
@@ -447,4 +447,5 @@ def test_each_replica_of_a_deleted_topic_is_a_stray(
                 assert broker.logs.get(T0) is None
 
     asyncio.run(main())
-    assert len(list(tmp_path.glob("?/t-0.*-stray"))) == 2
+    # They stay if they could be the only copies of the new topic.
+    assert len(list(tmp_path.glob("?/t-0.*-stray"))) == (2 if is_created_again else 0)

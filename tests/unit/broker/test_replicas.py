@@ -211,7 +211,7 @@ def test_a_stopping_broker_creates_no_new_logs(tmp_path: pathlib.Path) -> None:
     asyncio.run(main())
 
 
-def test_a_restart_keeps_logs_high_watermarks_and_roles_and_moves_stray_logs_away(
+def test_a_restart_keeps_logs_high_watermarks_and_roles_and_removes_deleted_topics(
     tmp_path: pathlib.Path,
 ) -> None:
     async def main() -> None:
@@ -232,7 +232,7 @@ def test_a_restart_keeps_logs_high_watermarks_and_roles_and_moves_stray_logs_awa
             assert broker.manager.append(T0, batch("d"), acks=1, timeout_ms=0).first_offset == 2
 
     asyncio.run(main())
-    assert [path.name.partition(".")[0] for path in tmp_path.glob("**/*-stray")] == ["gone-0"]
+    assert all(path.name.endswith("-delete") for path in tmp_path.glob("**/gone-0*"))
 
 
 def test_many_new_partitions_are_created_in_slices_from_the_latest_image(

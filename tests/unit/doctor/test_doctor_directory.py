@@ -130,13 +130,20 @@ def test_nothing_is_changed(node: Path) -> None:
     assert state() == before
 
 
+@pytest.mark.parametrize("name", ["old-0-stray", f"old-0.{'a' * 32}-stray"])
+def test_a_stray_log_with_records_is_named(node: Path, name: str) -> None:
+    before = texts(node)
+    (node / "data" / name).mkdir()
+    assert texts(node) == before
+    (node / "data" / name / f"{0:020}.log").write_bytes(bytes(70))
+    assert f"broker 1 keeps 70 B that the cluster does not use: log {name}" in texts(node)
+
+
 def test_damaged_files_are_found(node: Path) -> None:
     with (node / "data" / "orders-0" / "00000000000000000000.log").open("ab") as segment:
         segment.write(b"\0" * 70)
-    (node / "data" / f"{'a' * 32}-0-stray").mkdir()
     assert texts(node) == [
         "the end of partition orders-0 in DIR/data is damaged",
-        f"partition {'a' * 32}-0-stray in DIR/data with 0 B no longer belongs to the node",
         CONTRADICTION,
     ]
     metadata = node / "data" / "__cluster_metadata-0" / "00000000000000000000.log"

@@ -6,7 +6,7 @@ import pytest
 
 from raftlog.environment import Clock
 from raftlog.protocol.clocks import UNKNOWN_MS
-from raftlog.server.clock.cluster_clock import ClusterClock
+from raftlog.server.clock.cluster_clock import DOUBT_MS_MAX, DOUBT_MS_MIN, ClusterClock
 from raftlog.server.clock.saved_time import SavedTime
 
 MINUTE_MS = 60_000
@@ -56,7 +56,7 @@ def test_a_short_stop_of_a_single_machine_delays_nothing():
 
 
 @pytest.mark.parametrize("run_minutes", [1, 20, 60], ids="run_minutes={}".format)
-def test_a_long_stop_is_trusted_after_one_to_two_hours_of_running(run_minutes: int):
+def test_a_long_stop_is_trusted_after_an_hour_of_running(run_minutes: int):
     machine = Machine()
     saved = None
     machine.ahead_ms = MONTH_MS
@@ -146,3 +146,36 @@ def test_a_jump_of_the_monotonic_clock_ends_the_confirmation():
     clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
     machine.now_ms += MONTH_MS
     assert clock.confirmed_ms() == UNKNOWN_MS
+
+
+def test_each_night_delays_only_the_data_from_before_it():
+    machine = Machine()
+    saved = None
+    for _ in range(3):
+        machine.ahead_ms += 12 * HOUR_MS
+        clock = started(machine, machine_count=1, saved=saved)
+        early_ms_after(10, clock, machine)
+        saved = SavedTime.parse(clock.saved().format())
+    delays_ms = [machine.wall_ms() - clock.trusted_wall_ms(age * MINUTE_MS) for age in (5, 15, 25, 35)]
+    assert delays_ms == [0, 12 * HOUR_MS, 24 * HOUR_MS, 36 * HOUR_MS]
+
+
+def test_without_the_majority_even_a_short_retention_ignores_a_jump():
+    machine = Machine()
+    machine.ahead_ms = MONTH_MS
+    clock = started(machine, machine_count=3)
+    early_ms_after(10, clock, machine)
+    assert clock.trusted_wall_ms(MINUTE_MS) == machine.right_ms()
+
+
+@pytest.mark.parametrize(("has_votes", "doubt_ms"), [(True, DOUBT_MS_MIN), (False, DOUBT_MS_MAX)])
+def test_a_wrong_clock_is_in_doubt_only_once(has_votes: bool, doubt_ms: int):
+    machine = Machine()
+    clock = started(machine, machine_count=3)
+    clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
+    machine.ahead_ms = MONTH_MS
+    for machine.now_ms in range(0, MINUTE_MS, 1000):
+        if has_votes:
+            clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
+        assert clock.is_in_doubt() == (machine.now_ms < doubt_ms)
+        assert clock.wall_ms() == machine.right_ms()

@@ -8,6 +8,7 @@ import sys
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -20,7 +21,7 @@ from coordinator_fakes import GROUP, Broker1, image
 from raftlog.broker.coordinators.runtime import CoordinatorNode
 from raftlog.core.coordinators.tenants import TRANSACTIONS
 from raftlog.core.coordinators.transactions.transaction import Producer
-from raftlog.core.metadata.entities import Topic
+from raftlog.core.metadata.entities import MetadataDelta, Topic
 from raftlog.errors import CoordinatorNotAvailable, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.acls import GROUP_OPERATIONS, OPERATIONS_NOT_REQUESTED
@@ -112,8 +113,9 @@ class Client:
             start_image, topics=topics, topic_names=names, features={"group.version": 1}
         )
         self.broker = Broker1(start_image=start_image, **settings)
+        self.access = mock.Mock(describes=lambda context, topic: topic != "s")
         handlers = GroupHandlers(
-            self.broker.settings, coordinators=self.broker.groups, share_offsets=None
+            self.broker.settings, coordinators=self.broker.groups, share_offsets=None, metadata=self.broker.metadata, access=self.access
         )  # type: ignore[arg-type]
         self.verifier = Verifier()
         parts: Any = {"replicas": self.broker.replicas, "verifier": self.verifier}
@@ -827,5 +829,28 @@ def test_consumer_group_describe(key: ApiKey, version: int) -> None:
             (group.group_id, group.group_state, group.group_type) for group in listed.groups
         ] == [(GROUP, "Stable", "consumer")]
         assert (await client.ask(ApiKey.LIST_GROUPS, 5, types_filter=["classic"])).groups == ()
+
+    with_client(scenario)
+
+
+@pytest.mark.parametrize("version", [1, 9])
+@pytest.mark.parametrize(
+    ("topic", "wait_s"),
+    [(b"t", 0), (b"n", 1), (b"x", 3), (b"s", 0)],
+    ids=["exists", "created", "never created", "secret"],
+)
+def test_a_new_consumer_waits_a_moment_for_its_topic(version: int, topic: bytes, wait_s: int) -> None:
+    async def scenario(client: Client) -> None:
+        metadata = client.broker.metadata
+        new = replace(metadata.image.topics["t"], name="n")
+        created = replace(metadata.image, topics=metadata.image.topics.changed({"n": new}))
+        loop = asyncio.get_running_loop()
+        loop.call_later(1, metadata.publish, created, MetadataDelta())
+        began_s = loop.time()
+        protocols = [{"name": "range", "metadata": b"\0\0\0\0\0\1\0\1" + topic + b"\xff" * 4}]
+        answer = await client.join(version, protocols=protocols)
+        if version >= 4:
+            answer = await client.join(version, answer.member_id, protocols=protocols)
+        assert (answer.error_code, round(loop.time() - began_s)) == (ErrorCode.none, wait_s)
 
     with_client(scenario)

@@ -99,7 +99,7 @@ class Client:
         )
         self.router = router_of(
             streams,
-            GroupHandlers(self.broker.settings, coordinators=coordinators, share_offsets=None),
+            GroupHandlers(self.broker.settings, coordinators=coordinators, share_offsets=None, metadata=metadata),
         )
 
     @staticmethod

@@ -193,7 +193,7 @@ def test_the_last_record_of_each_key_stays() -> None:
 
 def test_a_delay_of_deletion_does_not_shorten_the_life_of_tombstones() -> None:
     class DelayedClock(ManualClock):
-        def trusted_wall_ms(self) -> int:
+        def trusted_wall_ms(self, age_ms: int = 0) -> int:
             return self.wall_ms() - 10**9
 
     files = MemoryFiles()

@@ -34,6 +34,7 @@ from raftlog.broker.replication.set_aside.removed_replicas import (
     RemovedReplica,
     RemovedReplicas,
 )
+from raftlog.broker.replication.set_aside.stray_logs import StrayLogs
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataImage
@@ -102,6 +103,7 @@ class SetAside(OccasionalWork):
         self._settings = settings
         self._cancelled = CancelledMoves(environment.network, hosted, settings, login)
         self._removed = RemovedReplicas(hosted, reads)
+        self._strays = StrayLogs(environment, logs, hosted, reads)
         self._known: dict[str, SetAsideInfo] = {}
         # Renamed logs that still need a sync and a description, by path.
         self._incomplete: dict[str, SetAsideInfo] = {}
@@ -148,14 +150,14 @@ class SetAside(OccasionalWork):
         return entries
 
     def report(self) -> AsideReport:
-        """Return the entries that are not restored yet, and the replicas that wait for room."""
+        """Return the unrestored entries, the replicas that wait for room, and the stray logs."""
         kept = (
             Kept(path, info.topic, info.partition, info.size_bytes, info.reason)
             for path, info, is_done in self.entries()
             if not is_done
         )
         return AsideReport(
-            tuple(kept), tuple(Waiting(*name, error) for name, error in self.waiting.items())
+            tuple(kept), tuple(Waiting(*name, error) for name, error in self.waiting.items()), strays=self._strays.report()
         )
 
     @property
@@ -357,12 +359,9 @@ class SetAside(OccasionalWork):
         return True
 
     def remove_stray(self, directory: LogDirectory, log: Log) -> None:
-        """Take a log out of use that the metadata does not assign to this broker at startup.
-
-        Its files are never deleted here.
-        """
+        """Take a log out of use that the metadata does not assign to this broker at startup."""
         if not self._keep_unassigned(directory, log, NO_LEADER_EPOCH):
-            self._logs.set_aside(log.topic_partition, directory)
+            self._strays.remove(directory, log)
 
     def keep_one(self, name: TopicPartition, directory_id: DirectoryId) -> None:
         """As `LogManager.keep_one`. A log with records that the remaining one lacks is set aside.
@@ -523,12 +522,14 @@ class SetAside(OccasionalWork):
         if self._must_search:
             await self._search()
             self._must_search = False
-        while self._incomplete or self._cancelled.waiting or self._removed.waiting:
+        while self._incomplete or self._cancelled.waiting or self._removed.waiting or self._strays.waiting:
             if not self._incomplete:
                 if self._cancelled.waiting:
                     await self._resolve_cancelled()
-                else:
+                elif self._removed.waiting:
                     await self._resolve_removed()
+                elif needless := await self._strays.judge_next():
+                    await self._delete(needless)
                 continue
             path, info = self._incomplete.popitem()
             try:
@@ -576,6 +577,7 @@ class SetAside(OccasionalWork):
         """Find the records that earlier runs have set aside."""
         for directory in self._logs.online:
             try:
+                await self._strays.search(directory)
                 paths = aside.find(self._files, directory.path)
             except StorageError as error:
                 directory.fail(error)

@@ -183,6 +183,7 @@ class Offsets:
         Source: KIP-211.
         """
         retention_ms = context.settings.offsets_retention_minutes * 60_000
+        now_ms = context.now.trusted_wall_ms(retention_ms)
         places = []
         pending = self.pending.of_group(group.group_id)
         for place, value in self.of_group(group.group_id).items():
@@ -193,7 +194,7 @@ class Offsets:
             expire_ms = value.expire_timestamp_ms
             if expire_ms == NO_TIMESTAMP_MS:
                 expire_ms = since_ms + retention_ms
-            if expire_ms <= context.now.trusted_wall_ms:
+            if expire_ms <= now_ms:
                 places.append(place)
         return _tombstones(group.group_id, places)
 

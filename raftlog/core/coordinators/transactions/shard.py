@@ -111,8 +111,9 @@ class TransactionShard:
             if transaction.state.is_prepared:
                 self._unmarked.add(transactional_id)
             stored_ms = transaction.started_ms if _is_open(transaction) else transaction.updated_ms
-            age_ms = context.now.trusted_wall_ms - stored_ms - CLOCK_ERROR_MS_MAX
-            age_ms = min(max(age_ms, 0), self._lifetime_ms(transaction))
+            lifetime_ms = self._lifetime_ms(transaction)
+            age_ms = context.now.trusted_wall_ms(lifetime_ms) - stored_ms - CLOCK_ERROR_MS_MAX
+            age_ms = min(max(age_ms, 0), lifetime_ms)
             self._since_ms[transactional_id] = context.now.monotonic_ms - age_ms
             yield transactional_id
 

@@ -151,6 +151,17 @@ def test_brokers_in_controlled_shutdown_get_no_replicas() -> None:
         at_once(place(image, partitions=1, replication_factor=3, rng=random.Random(0)))
 
 
+def test_a_stopped_broker_gets_replicas_like_a_killed_one() -> None:
+    killed = cluster(dict.fromkeys((1, 2, 3)), fenced=(2,))
+    stopped = cluster(dict.fromkeys((1, 2, 3)), fenced=(2,), leaving=(2,))
+    for factor in (1, 2, 3):
+        first, second = (
+            at_once(place(image, partitions=6, replication_factor=factor, rng=random.Random(0)))
+            for image in (killed, stopped)
+        )
+        assert first == second
+
+
 def test_all_fenced() -> None:
     with pytest.raises(InvalidReplicationFactor, match="All brokers are currently fenced"):
         at_once(

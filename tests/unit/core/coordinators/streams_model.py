@@ -121,7 +121,7 @@ class Bench:
     def context(self) -> TurnContext:
         wall_ms = START_MS + self.now_ms
         return TurnContext(
-            Instant(self.now_ms, wall_ms, wall_ms),
+            Instant(self.now_ms, wall_ms, lambda _: wall_ms),
             self.image,
             self.settings,
             lambda: "new",

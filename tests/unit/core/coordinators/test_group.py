@@ -16,7 +16,7 @@ from raftlog.core.coordinators.groups.classic.records import GroupKey
 from raftlog.core.coordinators.shard import Instant
 from raftlog.protocol.consumer_protocol import read_subscription
 
-NOW = Instant(0, 1000, 1000)
+NOW = Instant(0, 1000, lambda _: 1000)
 KEY = GroupKey("g")
 SUBSCRIPTION = b"\0\x01\0\0\0\x02\0\x01t\0\x02uv\xff\xff\xff\xff\0\0\0\0"
 

@@ -156,7 +156,7 @@ class World:
         names = {topic.topic_id: name for name, topic in self.topics.items()}
         image: Any = SimpleNamespace(topics=self.topics, topic_names=names, configs={}, offset=1)
         return TurnContext(
-            Instant(self.now_ms, self.now_ms, self.now_ms), image, SETTINGS, lambda: "id"
+            Instant(self.now_ms, self.now_ms, lambda _: self.now_ms), image, SETTINGS, lambda: "id"
         )
 
     def take(self, outcome: Outcome[Any]) -> Any:
