@@ -430,12 +430,14 @@ class FetchService:
             if needs_check and not self._is_intact(partition, target, records, checks_gaps=False):
                 return None
         elif len(records):
-            if _is_checked(partition, limits) and not self._is_intact(partition, target, records):
+            is_checked = _is_checked(partition, limits)
+            if is_checked and not self._is_intact(partition, target, records):
                 return None
             if not has_record(records, target.fetch_offset):
                 return None
             if _may_have_empty_batches(partition, target.fetch_offset):
-                if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
+                # Batches that were few enough to check at once are few enough to filter.
+                if not is_checked and len(records) > FILTERED_AT_ONCE_BYTES_MAX:
                     return None
                 return self._fetched(partition, limits, records)._replace(
                     records=at_once(without_empty_batches(records))
