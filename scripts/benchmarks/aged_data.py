@@ -175,7 +175,9 @@ def copy_data(source: LocalCluster, target: LocalCluster, *, segments_max: int) 
 class History:
     """Writes partitions into the data directories of several nodes, which are all replicas."""
 
-    def __init__(self, directories: Sequence[Path], topic_ids: Mapping[str, TopicId] = TOPIC_IDS) -> None:
+    def __init__(
+        self, directories: Sequence[Path], topic_ids: Mapping[str, TopicId] = TOPIC_IDS
+    ) -> None:
         self._topic_ids = topic_ids
         self._directories = directories
         self._end_offsets: dict[TopicPartition, int] = {}

@@ -32,8 +32,7 @@ from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.storage.side_files import checkpoints
 
-BATCH_BYTES: Final = 32_000
-VALUE_BYTES: Final = BATCH_BYTES - 200  # The rest is room for headers and markers.
+OVERHEAD_BYTES: Final = 100  # For the headers of a batch, its key, and its share of a marker.
 FETCH_BYTES: Final = 64 * 1024
 FIRST_FETCHES: Final = 5
 LATER_FETCHES: Final = 200
@@ -71,7 +70,9 @@ def transactional(count: int, value: bytes) -> Iterator[Batch]:
             )
             yield Batch(content, 1)
         commits = number % TRANSACTIONS_PER_ABORT > 0
-        marker = encode_end_marker(0, 0, committed=commits, coordinator_epoch=0, timestamp_ms=now_ms)
+        marker = encode_end_marker(
+            0, 0, committed=commits, coordinator_epoch=0, timestamp_ms=now_ms
+        )
         yield Batch(marker, 1)
 
 
@@ -81,12 +82,13 @@ TOPICS: Final = {"plain": plain, COMPACTED: compacted, "transactional": transact
 class ReadCosts:
     """Three nodes, and topics whose only replica begins on node 1."""
 
-    def __init__(self, cluster: LocalCluster, admin: Admin, *, segment_bytes: int) -> None:
+    def __init__(self, cluster: LocalCluster, admin: Admin, *, segment_bytes: int, batch_bytes: int) -> None:
         self._cluster = cluster
         self._admin = admin
         self._segment_bytes = segment_bytes
         # The whole log fits into the active segment of a new replica.
-        self._batch_count = segment_bytes // BATCH_BYTES
+        self._batch_count = segment_bytes // batch_bytes
+        self._value = os.urandom(batch_bytes - OVERHEAD_BYTES)
 
     def measure(self, *, pause_s: float) -> Iterator[Measure]:
         self._fill()
@@ -116,7 +118,7 @@ class ReadCosts:
         for topic, batches in TOPICS.items():
             name = TopicPartition(topic, 0)
             shutil.rmtree(data / str(name))
-            full = batches(self._batch_count, os.urandom(VALUE_BYTES))
+            full = batches(self._batch_count, self._value)
             history.write(name, [full, [encode([(b"last", b"")])]])
         history.finish()
         cleaned = {TopicPartition(COMPACTED, 0): 2 * self._batch_count}
@@ -180,12 +182,13 @@ class ReadCosts:
         return sum(path.stat().st_size for path in replica.glob("*.log"))
 
 
-def read_costs(*, segment_bytes: int, pause_s: float) -> Iterator[Measure]:
+def read_costs(*, segment_bytes: int, batch_bytes: int, pause_s: float) -> Iterator[Measure]:
     with (
         running_cluster(3, settings=SETTINGS) as cluster,
         Admin(cluster.bootstrap_servers, timeout_s=TIMEOUT_S) as admin,
     ):
-        yield from ReadCosts(cluster, admin, segment_bytes=segment_bytes).measure(pause_s=pause_s)
+        costs = ReadCosts(cluster, admin, segment_bytes=segment_bytes, batch_bytes=batch_bytes)
+        yield from costs.measure(pause_s=pause_s)
 
 
 def main() -> int:
@@ -196,6 +199,7 @@ def main() -> int:
         default=128,
         help="the size of a segment (default 128); the disk needs room for six",
     )
+    parser.add_argument("--batch-bytes", type=int, default=32_000, help="the size of a batch (default 32000)")
     parser.add_argument(
         "--pause",
         type=float,
@@ -206,10 +210,12 @@ def main() -> int:
     options = parser.parse_args()
     if not 1 <= options.segment_mib <= SEGMENT_MIB_MAX:
         parser.error(f"--segment-mib must be from 1 to {SEGMENT_MIB_MAX}")
+    if not OVERHEAD_BYTES <= options.batch_bytes <= FETCH_BYTES:
+        parser.error(f"--batch-bytes must be from {OVERHEAD_BYTES} to {FETCH_BYTES}")
 
     def measure(measures: list[Measure]) -> None:
         segment_bytes = options.segment_mib * MEBIBYTE
-        measures.extend(read_costs(segment_bytes=segment_bytes, pause_s=max(0, options.pause)))
+        measures.extend(read_costs(segment_bytes=segment_bytes, batch_bytes=options.batch_bytes, pause_s=max(0, options.pause)))
 
     return measure_and_print("reads", measure, OSError, as_json=options.json)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -17,7 +18,8 @@ from .programs import Programs
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 # What a process may gain in the whole year: buffers and pools fill, and a few topics are added.
-GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "files": 48}
+GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "segments": 24, "other files": 48}
+SEGMENT_SUFFIXES: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", ".raftlog-checksums")
 READ_PER_SERVED_MAX: Final = 2
 # A request may cost one search between two index entries, however little it returns.
 READ_BYTES_PER_REQUEST: Final = 16 * KIB
@@ -74,7 +76,8 @@ class Meter:
         nodes = self._cluster.nodes.values()
         pids = [("node", node.process.pid) for node in nodes]
         pids += [(one.role, one.process.pid) for one in self._programs.running()]
-        held = {("node", "files"): max(map(_file_count, nodes))}
+        segments, others = zip(*map(_count_files, nodes), strict=True)
+        held = {("node", "segments"): max(segments), ("node", "other files"): max(others)}
         for role, pid in pids:
             process = psutil.Process(pid)
             amounts = {
@@ -87,8 +90,15 @@ class Meter:
         return held
 
 
-def _file_count(node: Node) -> int:
-    return sum(len(folders) + len(files) for _, folders, files in os.walk(node.directory))
+def _count_files(node: Node) -> tuple[int, int]:
+    """Return the number of segments, and that of the files and folders that belong to none."""
+    segments = others = 0
+    for _, folders, files in os.walk(node.directory):
+        bases = [name.removesuffix(".log") for name in files if re.fullmatch(r"\d+\.log", name)]
+        owned = {base + suffix for base in bases for suffix in SEGMENT_SUFFIXES}
+        segments += len(bases)
+        others += len(folders) + len(set(files) - owned)
+    return segments, others
 
 
 def growth(first: Costs, now: Costs) -> Iterator[str]:

@@ -29,7 +29,9 @@ ANY_PARTITION: Final = -1
 
 
 class Customers:
-    def __init__(self, ledger: Ledger, random: Random, *, web_port: int, settings: Mapping[str, str]) -> None:
+    def __init__(
+        self, ledger: Ledger, random: Random, *, web_port: int, settings: Mapping[str, str]
+    ) -> None:
         self._ledger = ledger
         self._random = random
         self._web_port = web_port
@@ -69,7 +71,13 @@ class Customers:
         self._post_all("/clicks", [clicks[start : start + CLICKS_PER_REQUEST] for start in starts])
 
     def import_orders(
-        self, count: int, *, age_s: float = 0, in_bulk: bool = False, partition: int = ANY_PARTITION, **fields: Any
+        self,
+        count: int,
+        *,
+        age_s: float = 0,
+        in_bulk: bool = False,
+        partition: int = ANY_PARTITION,
+        **fields: Any,
     ) -> list[Json]:
         """Write new orders straight to the topic, as if that was `age_s` ago. Return them.
 
@@ -100,7 +108,9 @@ class Customers:
             for status in threads.map(lambda body: self.post(path, body), bodies):
                 assert status == HTTPStatus.ACCEPTED, f"POST {path} was answered with {status}"
 
-    def _produce(self, values: list[bytes | None], age_s: float, *, in_bulk: bool, partition: int) -> None:
+    def _produce(
+        self, values: list[bytes | None], age_s: float, *, in_bulk: bool, partition: int
+    ) -> None:
         settings = {**self._settings, "enable.idempotence": True}
         if not in_bulk:
             settings["batch.num.messages"] = ORDERS_PER_BATCH

@@ -39,7 +39,13 @@ class World:
     """
 
     def __init__(
-        self, stack: contextlib.ExitStack, directory: Path, *, ports: Sequence[int], seed: int, python: str
+        self,
+        stack: contextlib.ExitStack,
+        directory: Path,
+        *,
+        ports: Sequence[int],
+        seed: int,
+        python: str,
     ) -> None:
         *node_ports, web_port, payments_port = ports
         self.cluster = stack.enter_context(Machines(directory, ports=node_ports, python=python))
@@ -67,7 +73,7 @@ class World:
         self.ledger = Ledger()
         # Without the log level, librdkafka prints each attempt to reach a stopped node.
         self._settings = settings = self.cluster.client_settings | {"log_level": "2"}
-        # The number of orders depends on timing, so they must not use up the events' random numbers.
+        # The number of orders depends on timing, so they have their own random numbers.
         self.customers = Customers(self.ledger, Random(seed), web_port=web_port, settings=settings)
         self.topics = TopicReader(settings, timeout_s=WAIT_S)
         stack.callback(lambda: self.topics.close())

@@ -155,7 +155,9 @@ def certificates_and_passwords_are_renewed(world: World) -> None:
         _renew_certificate(world, node)
         world.wait_for_bills(world.customers.order(10))
     renewed = (cluster.nodes[1].directory / FOLDER / AUTHORITY_FILE).read_text()
-    assert renewed != (cluster.security / AUTHORITY_FILE).read_text(), "the authority is the old one"
+    assert renewed != (cluster.security / AUTHORITY_FILE).read_text(), (
+        "the authority is the old one"
+    )
     replace_file(cluster.security / AUTHORITY_FILE, renewed)
     world.settle()
 
