@@ -192,12 +192,15 @@ class PolicySwitcher(Client):
         while asyncio.get_running_loop().time() < until_s:
             for policy in ("delete", "compact"):
                 await self.pause(POLICY_MS_MAX)
-                while not await self._switch(policy):
-                    await self.pause()
+                await self.switch(TOPIC, policy)
 
-    async def _switch(self, policy: str) -> bool:
+    async def switch(self, topic: str, policy: str) -> None:
+        while not await self._try_switch(topic, policy):
+            await self.pause()
+
+    async def _try_switch(self, topic: str, policy: str) -> bool:
         config = {"name": "cleanup.policy", "value": policy, "config_operation": SET}
-        resource = {"resource_type": TOPIC_RESOURCE, "resource_name": TOPIC, "configs": [config]}
+        resource = {"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configs": [config]}
         try:
             answer = await self.ask_anyone(
                 ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [resource], "validate_only": False}

@@ -22,4 +22,10 @@ def limit_of(history: Steps, case: Case, violation: Violation) -> str | None:
     changes_gaps = damage.harm.kind != FLIP or damage.harm.field == "base offset"
     if history is histories.kafka_compacted and not is_sealed and changes_gaps and is_unnoticed:
         return "a segment that Kafka has compacted is damaged before its adoption"
+    batches = stored.batches_in(files[damage.path])
+    later = [path for path in files if path.endswith(".log") and path > damage.path]
+    end_offset = stored.base_of(later[0]) if later else case.stopped.ledger.end_offset
+    offsets = range(stored.base_of(damage.path), end_offset)
+    if is_unnoticed and damage.harm.moves_inside_gap(batches, offsets):
+        return "a batch moves inside a gap"
     return None

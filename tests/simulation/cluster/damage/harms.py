@@ -58,6 +58,19 @@ class Harm:
     def strikes(self, batch: Batch) -> bool:
         return batch.position < self.positions.stop and self.positions.start < batch.end_position
 
+    def moves_inside_gap(self, batches: list[Batch], offsets: range) -> bool:
+        """True if a batch of a segment with these offsets gets others, and keeps its order."""
+        if self.field != "base offset":
+            return False
+        [place] = (place for place, batch in enumerate(batches) if self.strikes(batch))
+        batch = batches[place]
+        bytes_after = batch.position + FIELDS[self.field].stop - self.positions.stop
+        start_offset = batch.start_offset ^ (1 << (8 * bytes_after + self.bit))
+        end_offset = start_offset + batch.end_offset - batch.start_offset
+        lowest = batches[place - 1].end_offset if place else offsets.start
+        highest = offsets.stop if batch is batches[-1] else batches[place + 1].start_offset
+        return lowest <= start_offset and end_offset <= highest
+
     def removed_paths(self, disk: MemoryFiles, path: str) -> list[str]:
         if self.kind == GONE:
             return [other for other in disk._names if other.rpartition(".")[0] + ".log" == path]

@@ -21,6 +21,7 @@ from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
 from raftlog.storage.log.loading import Loader
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.storage.segments.log_segments import LogSegments
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS
 from tests.simulation.cluster.damage import scenes
@@ -38,9 +39,28 @@ def follower_takes_unverified_gaps() -> Any:
     return around(Log, "append_as_follower", lambda right, self, records, **_: right(self, records))
 
 
-@mutant("a segment may end before the next one begins", own_run=scenes.ShortenedSegment.of_seed)
+@mutant("a segment may be shorter than its seal", own_run=scenes.ShortenedSegment.of_seed)
 def shortened_segment_trusted() -> Any:
-    return mock.patch.object(inspection._Walk, "_may_end_early", lambda self: True)
+    return mock.patch.object(inspection._Walk, "_check_seal", lambda self, seal: None)
+
+
+@mutant("only a compacted log seals its segments", own_run=scenes.LostBeforeCompaction.of_seed)
+def seals_depend_on_the_policy() -> Any:
+    def wrong(right: Any, self: LogSegments, base_offset: int) -> None:
+        closed = self.active
+        right(self, base_offset)
+        if not self.config.compacts:
+            closed.discard_seal()
+
+    return around(LogSegments, "roll", wrong)
+
+
+@mutant(
+    "the chain of seals begins at the first segment that is left",
+    own_run=scenes.LostStartBeforeACheckpoint.of_seed,
+)
+def chain_ignores_the_stored_start() -> Any:
+    return around(Log, "check_chain", lambda right, self, _: right(self, self.segments.bases[0]))
 
 
 @mutant("a scrub checks only the active segments", own_run=scenes.TwoPlaces.of_seed)
@@ -160,9 +180,9 @@ def standby_gives_up_at_damage() -> Any:
     "the checksum of an index of aborted transactions is ignored", own_run=scenes.LostAborts.of_seed
 )
 def aborted_checksum_ignored() -> Any:
-    def wrong(right: Any, self: Segment) -> None:
+    def wrong(right: Any, self: Segment, **options: bool) -> None:
         self._written_checksums = NO_CHECKSUMS
-        right(self)
+        right(self, **options)
 
     return around(Segment, "load_aborted", wrong)
 

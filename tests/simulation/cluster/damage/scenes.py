@@ -32,6 +32,7 @@ from tests.simulation.cluster.history import Recorder
 from tests.simulation.cluster.plans import Plan
 from tests.simulation.cluster.records import committed_of
 from tests.simulation.cluster.simulate import TOPIC, Outcome, Run
+from tests.simulation.cluster.tables import PolicySwitcher
 
 FIRST: Final = 2
 SECOND: Final = 3
@@ -585,6 +586,21 @@ class LostAborts(Scene):
 # --- compaction -----------------------------------------------------------------------------------
 
 
+class LostBeforeCompaction(Scene):
+    """Compaction is switched on while a replica lacks all files of a middle segment."""
+
+    async def _play(self) -> None:
+        for number in range(BATCHES):
+            await self._put(b"key-%d" % number, bytes(100))
+        await self._cluster.stop(THIRD)
+        path, batches = self._segments(THIRD)[1]
+        self._wounds.harm(THIRD, EVENTS, path, Harm(harms.GONE, range(stored.size_of(batches))))
+        await PolicySwitcher(*self._client("policy")).switch(TOPIC, "compact")
+
+    async def _read_at_end(self) -> None:
+        """Only compare the replicas: each must have all keys."""
+
+
 class DeletedKeyScene(Scene):
     """In the end, no replica may have a value as the last record of DELETED_KEY."""
 
@@ -690,6 +706,7 @@ SCENES: Final[tuple[type[Scene], ...]] = (
     DamagedOffsets,
     ReplacedOffsets,
     LostAborts,
+    LostBeforeCompaction,
     DamagedTombstone,
     OldCopy,
     DamageBeforeACompaction,

@@ -90,6 +90,11 @@ def name_of(path: str) -> str:
     return path.rpartition("/")[2]
 
 
+def base_of(path: str) -> int:
+    """Return the base offset of a segment's file."""
+    return int(name_of(path).partition(".")[0])
+
+
 def directory_of(path: str) -> str:
     """Return the log directory of a path."""
     return "/" + path.split("/")[1]

@@ -236,7 +236,7 @@ class DamageWatch:
             if self._is_deleted_segment(node_id, name, path):
                 continue
             batches = stored.batches_in(bytes(inode.content))
-            base_offset = int(stored.name_of(path).removesuffix(".log"))
+            base_offset = stored.base_of(path)
             if stored.size_of(batches) != len(inode.content):
                 yield f"{path} has no intact batch at byte {stored.size_of(batches)}"
             # Nobody looks for records that were deleted.

@@ -3,12 +3,13 @@
 The fault model is that of the manual: one damage for each replica of a log, plus any crashes. A
 replica is struck again only after it has healed. A checkpoint belongs to all logs of its node.
 
-A repair also needs an intact copy, and one listed limit is avoided:
+A repair also needs an intact copy, and two listed limits are avoided:
 
 - Only committed batches are damaged, and only if another replica has them on its disk.
 - No two replicas are damaged at the same offsets. Of a compacted log, only one replica is damaged.
 - No flipped bit moves the start of a leader epoch that is not flushed. After a crash, only a
   comparison with other replicas shows that, and the manual says when none is made. Scenes do it.
+- No flipped bit moves a batch inside a gap: see tests/unit/storage/test_moved_batches.py.
 """
 
 from __future__ import annotations
@@ -217,6 +218,8 @@ class Wounds:
         harm = harms.of_segment(batches, rng)
         struck = [batch for batch in batches if harm.strikes(batch)]
         if harm.field == "leader epoch" and self._moves_unflushed_epoch(node_id, name, path, harm):
+            return
+        if harm.moves_inside_gap(batches, range(stored.base_of(path), batches[-1].end_offset)):
             return
         offsets = self._offsets_at_risk(node_id, name, path, struck)
         others = [

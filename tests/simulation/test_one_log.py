@@ -1,0 +1,56 @@
+"""The sweep of one log. See one_log/__init__.py."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.seeds import SEED
+from tests.simulation.one_log import cases, histories
+from tests.simulation.one_log.checks import Case, violation_in
+from tests.simulation.one_log.histories import HISTORIES, Steps
+from tests.simulation.one_log.limits import limit_of
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+Family = Callable[[Steps, random.Random], Iterator[Case]]
+FAMILIES = (cases.damages, cases.crashes, cases.interrupted_repairs, cases.copies_in_two_passes)
+
+
+def failures_of(family: Family, history: Steps, *, count_max: int | None = None) -> list[str]:
+    rng = random.Random(f"{SEED} {history.__name__}")
+    chosen = list(family(history, rng))
+    assert chosen
+    rng.shuffle(chosen)
+    failures = []
+    for case in chosen[:count_max]:
+        violation = violation_in(case)
+        if violation is not None and limit_of(history, case, violation) is None:
+            failures.append(f"{case}: {violation}")
+    return failures
+
+
+@pytest.mark.parametrize("history", HISTORIES)
+def test_a_lost_segment_is_noticed_and_repaired(history: Steps) -> None:
+    assert not failures_of(cases.lost_segments, history)
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_a_selection_keeps_all_records(family: Family) -> None:
+    assert not failures_of(family, histories.compaction_switched_off, count_max=25)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("history", HISTORIES)
+@pytest.mark.parametrize("family", FAMILIES)
+def test_each_history_keeps_all_records(family: Family, history: Steps) -> None:
+    assert not failures_of(family, history, count_max=150)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("history", HISTORIES)
+@pytest.mark.parametrize("family", FAMILIES)
+def test_each_case_keeps_all_records(family: Family, history: Steps) -> None:
+    assert not failures_of(family, history)
