@@ -14,7 +14,6 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from raftlog.storage.segments.chain import check_chain
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside
@@ -28,10 +27,11 @@ from raftlog.storage.damage.inspection import (
     SegmentIndexes,
     inspect,
 )
-from raftlog.storage.damage.ranges import DAMAGE_FILE, OFFSET_MAX, DamagedRange, StoredDamage
 from raftlog.storage.damage.intact_batches import salvage
+from raftlog.storage.damage.ranges import DAMAGE_FILE, OFFSET_MAX, DamagedRange, StoredDamage
 from raftlog.storage.disk.files import OsFile
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.segments.chain import check_chain
 from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.segments.segment_checksums import Seal, SegmentChecksums
 from raftlog.storage.segments.segment_files import (
@@ -40,8 +40,8 @@ from raftlog.storage.segments.segment_files import (
     INDEX_SUFFIX,
     LOG_SUFFIX,
     SWAP,
-    file_name,
     TIME_INDEX_SUFFIX,
+    file_name,
 )
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.side_files import checked_json, checkpoints
@@ -165,7 +165,10 @@ class LogCheck:
         self.strays = self._strays_among(named)
         self.segments = [segment for segment in named if segment not in self.strays]
         start_offset = max(first_offset, self._log_start)
-        while len(self.segments) > 1 and _base_of(self.segments[1]) <= start_offset <= self._recovery_point:
+        while (
+            len(self.segments) > 1
+            and _base_of(self.segments[1]) <= start_offset <= self._recovery_point
+        ):
             del self.segments[0]  # It has only deleted records.
 
         epochs = directory.parse(

@@ -174,8 +174,12 @@ def _damages_of(
         if stray.size_bytes:
             text = f"{stray.path} is a leftover: an earlier segment has replaced it"
         else:
-            text = f"{stray.path} is a stray file: it is empty, and begins inside an earlier segment"
-        yield Damage(text, LEFTOVER if stray.size_bytes else STRAY, path=stray.path, is_problem=False)
+            text = (
+                f"{stray.path} is a stray file: it is empty, and begins inside an earlier segment"
+            )
+        yield Damage(
+            text, LEFTOVER if stray.size_bytes else STRAY, path=stray.path, is_problem=False
+        )
 
     scrub = Fix(
         shell_command("raftlog", "cluster", "scrub", names=[log.name.topic]),

@@ -24,7 +24,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.damage.ranges import DAMAGE_FILE
 from raftlog.storage.log.segment_replacement import RepairPostponed, SegmentReplacer
-from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, FIRST_SEGMENTS
+from raftlog.storage.side_files.checkpoints import FIRST_SEGMENTS, HIGH_WATERMARKS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import COMPACTED, COMPACTING, PLAIN, SETTINGS, Cluster, lived

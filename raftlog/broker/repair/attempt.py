@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -40,7 +40,12 @@ from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, In
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.segment_replacement import no_copies, RepairPostponed, Replacement, SegmentReplacer
+from raftlog.storage.log.segment_replacement import (
+    RepairPostponed,
+    Replacement,
+    SegmentReplacer,
+    no_copies,
+)
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS
@@ -433,5 +438,3 @@ class RepairAttempt:
             name=self.partition.name,
             offsets=offsets,
         )
-
-

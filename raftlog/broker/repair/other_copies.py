@@ -60,7 +60,9 @@ class RepairSources:
         """Yield the batches of these offsets from any source, and the ranges that no source has."""
         offset: Offset = offsets.start
         while offset < offsets.stop:
-            batches, next_offset = await self._first_batches(range(offset, offsets.stop), takes_gaps=takes_gaps)
+            batches, next_offset = await self._first_batches(
+                range(offset, offsets.stop), takes_gaps=takes_gaps
+            )
             if batches is None:
                 yield range(offset, next_offset)
             for batch in batches or ():
@@ -73,7 +75,9 @@ class RepairSources:
                 return True
         return False
 
-    async def _first_batches(self, offsets: range, *, takes_gaps: bool) -> tuple[list[Salvaged] | None, Offset]:
+    async def _first_batches(
+        self, offsets: range, *, takes_gaps: bool
+    ) -> tuple[list[Salvaged] | None, Offset]:
         """Return the first batches that a source has, and the offset after them.
 
         If no source has the first offset, return None and the next offset that a source may have.

@@ -15,13 +15,13 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from raftlog.slices import others_run
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead
 from raftlog.core.log.placeholders import stands_for_damage
 from raftlog.errors import ErrorCode, OffsetOutOfRange, RecordsDamaged, RecordsLost
 from raftlog.ids import Offset
 from raftlog.protocol.batches import iterate_headers
+from raftlog.slices import others_run
 from raftlog.storage.log.log import Log
 
 READ_BYTES: Final = 256 * 1024  # With the smallest batches, parsing the headers takes 3 ms.
@@ -116,6 +116,7 @@ async def _check_next(log: Log, offsets: range) -> tuple[Offset, int]:
     )
     ends = (header.end_offset for _, header in iterate_headers(batches))
     return max(ends, default=offset), len(batches)
+
 
 async def _read(
     partition: Partition, offsets: range, high_watermark: Offset

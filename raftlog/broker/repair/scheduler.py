@@ -17,9 +17,9 @@ from typing import Final
 
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.repair.attempt import RepairAttempt
 from raftlog.broker.repair.hand_over import HandOver
 from raftlog.broker.repair.history import ScrubHistory
-from raftlog.broker.repair.attempt import RepairAttempt
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
@@ -200,7 +200,12 @@ class RepairScheduler:
         return []
 
     def _note_result(
-        self, partition: Partition, pending: PendingRepair, obstacles: list[str], *, has_changed: bool
+        self,
+        partition: Partition,
+        pending: PendingRepair,
+        obstacles: list[str],
+        *,
+        has_changed: bool,
     ) -> None:
         """Count the attempt, and decide whether all sources lack the records."""
         log = partition.log

@@ -16,8 +16,8 @@ from typing import Final
 
 from raftlog.background import lasting
 from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.history import ScrubHistory, ScrubPosition
+from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.config.node import Settings

@@ -8,8 +8,8 @@ from typing import Final
 from raftlog.background import BackgroundTasks, OccasionalWork
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.history import ScrubHistory
+from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.scrubber import Scrubber, Selection
 from raftlog.broker.replication.disks.lost_segments import REMOVED
 from raftlog.broker.replication.replicas import ReplicaManager

@@ -34,6 +34,8 @@ def damage_families(repairs: RepairService, logs: LogManager) -> list[Any]:
         "kafka_log_scrub_bytes_total", "Bytes of segments that scrubs have read.", value=read_bytes
     )
     text = "Replicas on this broker with damaged offsets that they do not serve."
-    damaged_count = sum(bool(partition.log.damage.ranges) for partition in repairs.scheduler.pending)
+    damaged_count = sum(
+        bool(partition.log.damage.ranges) for partition in repairs.scheduler.pending
+    )
     damaged = GaugeMetricFamily("kafka_log_damaged_partitions", text, value=damaged_count)
     return [scrubbed, read, outcomes, damaged]

@@ -22,13 +22,13 @@ from typing import Final, Protocol, TypeVar
 
 from msgspec import Struct
 
-from raftlog.storage.damage.inspection import Pace
 from raftlog.core.log.compaction import CompactionFilter, Joining, KeyOffsets
 from raftlog.environment import Buffer, Clock, Files
 from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import at_once, in_slices
+from raftlog.storage.damage.inspection import Pace
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import TIME_ENTRY_BYTES
 from raftlog.storage.segments.scanning import Found, Scan, chunks

@@ -17,10 +17,10 @@ from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
 from raftlog.storage.segments.indexes import (
-    index_end,
     AbortedIndex,
     OffsetIndex,
     TimeIndex,
+    index_end,
 )
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format

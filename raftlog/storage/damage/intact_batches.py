@@ -119,6 +119,7 @@ async def salvage(
 def _end_offset_max(expected: ExpectedSegment) -> Offset:
     return expected.end_offset if expected.is_end_known else index_end(expected.base_offset)
 
+
 def _is_inside(header: BatchHeader, next_offset: Offset, expected: ExpectedSegment) -> bool:
     """True if the batch lies between `next_offset` and the end of the segment."""
     return next_offset <= header.base_offset and header.end_offset <= _end_offset_max(expected)
@@ -339,9 +340,7 @@ async def _is_length_true(
 
 def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
     """Return a pattern that finds headers by the high bytes of their offset and the magic byte."""
-    high_parts = {
-        offset >> 32 for offset in (base_offset, min(index_end(base_offset) - 1, NEVER))
-    }
+    high_parts = {offset >> 32 for offset in (base_offset, min(index_end(base_offset) - 1, NEVER))}
     either = b"|".join(re.escape(part.to_bytes(4, "big")) for part in sorted(high_parts))
     # The low half of the offset, the length and the epoch have 12 bytes. 44 follow the magic byte.
     return re.compile(b"(?=(?:%s).{12}\x02.{44})" % either, re.DOTALL)

@@ -158,7 +158,9 @@ class LogDamage:
         )
         self.replace(offsets, [confirmed])
 
-    def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False, is_gap: bool = False) -> None:
+    def doubt(
+        self, offsets: range, reason: str, *, is_outdated: bool = False, is_gap: bool = False
+    ) -> None:
         """Mark these offsets as doubtful: they stay closed until the log is copied whole.
 
         The producer state and the aborted transactions are then rebuilt from them.

@@ -7,7 +7,6 @@ old segment or the new one.
 from __future__ import annotations
 
 from contextlib import closing
-from typing import Final
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.placeholders import Placeholder, placeholders
@@ -72,7 +71,7 @@ class SegmentWriter:
         The segment takes the entries of `aborted` whose markers are within its offsets. `former` is
         the seal of the segment that it replaces.
 
-        Raises StorageError if the new segment reads back damaged: no repair can work on such a disk.
+        Raises StorageError if the new segment reads back damaged: no repair works on such a disk.
         """
         segment = self.segment
         for place in range(len(aborted)):

@@ -22,9 +22,9 @@ from raftlog.environment import Clock
 from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.intact_batches import Salvaged, batch_at, salvage
 from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.damage.segment_writer import SegmentWriter
-from raftlog.storage.damage.intact_batches import Salvaged, batch_at, salvage
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format

@@ -297,7 +297,9 @@ class LogDirectory(DirectoryCheckpoints):
         return _StoredOffsets(
             recovery_points=recovery_points,
             log_starts=log_starts,
-            first_offsets={name: entry // checkpoints.FIRST_SEGMENT_FACTOR for name, entry in firsts.items()},
+            first_offsets={
+                name: entry // checkpoints.FIRST_SEGMENT_FACTOR for name, entry in firsts.items()
+            },
             are_starts_intact=are_starts_intact,
         )
 

@@ -94,7 +94,7 @@ class DirectoryCheckpoints:
         firsts = {
             name: log.segments.bases[0]
             for name, log in self.logs.items()
-            if log.segments.active.base_offset
+            if any(log.segments.bases[-1:])  # A failed truncation may have left no segment.
         }
         return {
             name: offset * checkpoints.FIRST_SEGMENT_FACTOR

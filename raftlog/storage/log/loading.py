@@ -15,7 +15,7 @@ The steps are:
 3. Find the end of the trusted part, which needs no recovery. Repair the damaged segments after it
    that were completely on disk.
 4. Restore the producer state as of that offset.
-5. Recover the other segments: check their batches, and rebuild indexes, seals, epochs and producers.
+5. Recover the other segments: check their batches, rebuild indexes, seals, epochs and producers.
 6. After a crash, sync the active segment and the directory, unless the caller does that.
 
 A repair or a truncation can change batches that were already replayed. Then `SegmentRepaired` is
@@ -43,7 +43,6 @@ from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_hea
 from raftlog.slices import in_slices
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
-from raftlog.storage.damage.startup_repair import StartupRepair
 from raftlog.storage.damage.ranges import (
     DAMAGE_FILE,
     DAMAGED_SUFFIX,
@@ -51,9 +50,11 @@ from raftlog.storage.damage.ranges import (
     DamagedRange,
     LogDamage,
 )
+from raftlog.storage.damage.startup_repair import StartupRepair
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
 from raftlog.storage.log.recovered_epochs import RecoveredEpochs
+from raftlog.storage.segments.chain import check_chain, deletion_marker
 from raftlog.storage.segments.interrupted_renames import has_swap_begun, undo_partial_deletions
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.scanning import Found, Scan
@@ -64,16 +65,15 @@ from raftlog.storage.segments.segment_files import (
     CLEANED,
     DELETED,
     DERIVED_SUFFIXES,
-    base_of,
     INDEX_SUFFIX,
     LOG_SUFFIX,
     SUFFIXES,
     SWAP,
     TIME_INDEX_SUFFIX,
+    base_of,
     file_name,
 )
 from raftlog.storage.segments.stepwise_reads import run_cold
-from raftlog.storage.segments.chain import check_chain, deletion_marker
 from raftlog.storage.side_files import checkpoints, flush_marks
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS, RebuiltFile
 
@@ -1006,5 +1006,3 @@ async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None
     """
     await active.file.sync_later()
     await directory.sync_later()
-
-

@@ -23,10 +23,10 @@ from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.log.appending import LogAppends
+from raftlog.storage.log.derived_files import DerivedFiles
 from raftlog.storage.log.loading import Loaded, Loader, SegmentRepaired
 from raftlog.storage.log.log_identity import LogIdentity, identify
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
-from raftlog.storage.log.derived_files import DerivedFiles
 from raftlog.storage.log.tiered import TieredLog
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.side_files import checkpoints, flush_marks

@@ -10,9 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from typing import Final
 
-from raftlog.storage.segments.chain import Chain, check_chain
 from raftlog.environment import Buffer
 from raftlog.errors import (
     ApiError,
@@ -23,7 +21,6 @@ from raftlog.errors import (
     UnsupportedForMessageFormat,
 )
 from raftlog.ids import Offset
-from raftlog.protocol.batches import parse_header
 from raftlog.slices import in_slices, others_run
 from raftlog.storage.damage.batch_checks import BatchCheck
 from raftlog.storage.damage.inspection import (
@@ -36,11 +33,10 @@ from raftlog.storage.damage.inspection import (
 )
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.log.log_state import LogState
+from raftlog.storage.segments.chain import Chain, check_chain
 from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
-from raftlog.storage.segments.log_segments import EndsEarly
 from raftlog.storage.segments.scanning import Scan
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.segments.stepwise_reads import Steps, run_blocking, run_cached, run_cold

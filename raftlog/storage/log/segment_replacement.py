@@ -23,8 +23,8 @@ from typing import Final, TypeAlias
 from raftlog.core.log.placeholders import Placeholder, is_missing
 from raftlog.environment import Clock, Files
 from raftlog.errors import RaftlogError, StorageError
-from raftlog.storage.damage.segment_writer import SegmentWriter
 from raftlog.storage.damage.intact_batches import Salvaged, salvage
+from raftlog.storage.damage.segment_writer import SegmentWriter
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import AbortedIndex
@@ -277,6 +277,7 @@ async def _merged(pieces: AsyncIterator[Piece]) -> AsyncIterator[Piece]:
     if missing:
         yield missing
 
+
 async def _remove_unless_used(segment: Segment) -> None:
     """Remove a new segment that has not become part of the log.
 
@@ -301,4 +302,3 @@ async def no_copies(offsets: range) -> AsyncIterator[Piece]:
     """Report all offsets as not found."""
     if offsets:
         yield offsets
-

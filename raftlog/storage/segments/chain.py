@@ -41,7 +41,9 @@ class Chain(NamedTuple):
     leftovers: list[Link]  # Segments that begin inside a sealed one, which has replaced them.
 
 
-def check_chain(links: Sequence[Link], *, first_offset: Offset = 0, start_offset: Offset = 0) -> Chain:
+def check_chain(
+    links: Sequence[Link], *, first_offset: Offset = 0, start_offset: Offset = 0
+) -> Chain:
     """Check the segments of a log, in order.
 
     The first one should begin at `first_offset`. The records below `start_offset` are deleted.
@@ -75,4 +77,3 @@ def deletion_marker(names: Sequence[str], first_offset: Offset | None) -> str | 
     gone = () if first_offset is None else range(first_offset, min(kept, default=0))
     deleted = (name for name in names if name.endswith(LOG_SUFFIX + DELETED))
     return max((name for name in deleted if base_of(name) in gone), default=None)
-

@@ -396,10 +396,7 @@ class Segment(CheckedSegment):
                 first_position, _, _ = found[0]
                 self.file.write_at(first_position, [batch for _, _, batch in found])
             for count, (_, header, _) in enumerate(found):
-                if (
-                    header.base_offset < next_offset
-                    or header.last_offset >= self.index_end
-                ):
+                if header.base_offset < next_offset or header.last_offset >= self.index_end:
                     on_batches(found[:count])
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
                 # A placeholder for deleted offsets has no epoch, because the log has forgotten it.

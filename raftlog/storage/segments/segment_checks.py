@@ -14,7 +14,13 @@ from zlib import crc32
 from raftlog.compiled import mypyc_attr
 from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header, size_at
+from raftlog.protocol.batches import (
+    HEADER_BYTES,
+    BatchHeader,
+    iterate_headers,
+    parse_header,
+    size_at,
+)
 from raftlog.storage.segments import index_checks
 from raftlog.storage.segments.indexes import (
     ABORTED_ENTRY_BYTES,

@@ -27,8 +27,8 @@ from tests.simulation.cluster.clocks import ClockWatch
 from tests.simulation.cluster.configs import Configurer
 from tests.simulation.cluster.consumers import ConsumerMember
 from tests.simulation.cluster.copies import Copying
-from tests.simulation.cluster.damage import plans as damage_plans
 from tests.simulation.cluster.damage import harms, stored
+from tests.simulation.cluster.damage import plans as damage_plans
 from tests.simulation.cluster.damage.consent import consenting
 from tests.simulation.cluster.damage.watch import DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
@@ -61,7 +61,13 @@ from tests.simulation.cluster.share_workers import Sharing
 from tests.simulation.cluster.strict_readers import DoublingReader, StayingReader
 from tests.simulation.cluster.tables import CONFIGS as TABLE_CONFIGS
 from tests.simulation.cluster.tables import TOPIC as TABLE
-from tests.simulation.cluster.tables import Ledger, PolicySwitcher, TableNoise, TableReader, TableWriter
+from tests.simulation.cluster.tables import (
+    Ledger,
+    PolicySwitcher,
+    TableNoise,
+    TableReader,
+    TableWriter,
+)
 from tests.simulation.cluster.topics import TOPIC as CHURN
 from tests.simulation.cluster.topics import TopicChurn
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.cluster.damage import stored
-from tests.simulation.cluster.damage.harms import FLIP, GONE
+from tests.simulation.cluster.damage.harms import FLIP
 from tests.simulation.one_log import histories
 from tests.simulation.one_log.checks import Case
 from tests.simulation.one_log.damages import Damage

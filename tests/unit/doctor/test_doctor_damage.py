@@ -9,8 +9,6 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from raftlog.storage.segments.segment_checksums import Seal, SegmentChecksums
-from raftlog.storage.side_files import checked_json
 from raftlog.core.log.checkpoint_text import format_checkpoint, with_checksum
 from raftlog.doctor import partition_files
 from raftlog.doctor.checks import examine
@@ -20,7 +18,8 @@ from raftlog.doctor.findings import Level
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
-from raftlog.storage.side_files import checkpoints
+from raftlog.storage.segments.segment_checksums import Seal, SegmentChecksums
+from raftlog.storage.side_files import checked_json, checkpoints
 from tests.in_process import run_here
 
 DAY_MS = 86_400_000

@@ -1,7 +1,6 @@
 """A start compares each log with its seals, and with its stored first segment."""
 
 from asyncio import ensure_future, run, sleep
-from bisect import bisect_left
 from itertools import combinations
 from pathlib import Path
 from shutil import copytree
@@ -11,17 +10,16 @@ import pytest
 from storage_helpers import TOPIC_ID
 from test_manager import CLUSTER, NAME, fill, manager_in, opened
 
+from raftlog.errors import StorageError
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
-from raftlog.storage.directories.directory import _DeletedSegment
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.segments.chain import check_chain, deletion_marker
 from raftlog.storage.segments.segment_checksums import Seal
-from raftlog.storage.directories.directory import LogDirectory
-from raftlog.storage.side_files.checkpoints import FIRST_SEGMENTS
-from raftlog.errors import StorageError
-from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files.checkpoints import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
+    FIRST_SEGMENTS,
     LOG_STARTS,
     LOGS_WITHOUT_PAUSE_MAX,
     RECOVERY_POINTS,

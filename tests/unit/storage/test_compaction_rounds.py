@@ -524,7 +524,9 @@ def test_a_whole_copy_does_not_reopen_a_transaction_whose_marker_the_source_has_
                 yield Salvaged(header, content)
 
     how = Replacement(copies=copies, is_copied_whole=True)
-    run(SegmentReplacer(log, files, ManualClock()).replace(log.segments.holding(second_offset), how))
+    run(
+        SegmentReplacer(log, files, ManualClock()).replace(log.segments.holding(second_offset), how)
+    )
     assert run(log.replay_from(second_offset))
 
     assert not log.producers.transactions.starts

@@ -10,13 +10,13 @@ from storage_helpers import (
     ManualClock,
     append,
     config_of,
+    forget_seals,
     idempotent,
     new_log,
     open_log,
     run,
 )
 
-from storage_helpers import forget_seals
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
@@ -398,7 +398,9 @@ def test_a_snapshot_is_not_used_without_the_batches_that_followed_it() -> None:
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 @pytest.mark.parametrize("is_sealed", [True, False], ids=["sealed", "inherited"])
-def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy: str, is_sealed: bool) -> None:
+def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(
+    policy: str, is_sealed: bool
+) -> None:
     files = MemoryFiles()
     log = new_log(files)
     for offset in range(20):

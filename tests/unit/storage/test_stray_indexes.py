@@ -12,8 +12,6 @@ from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.segment_files import (
-    ABORTED_INDEX_SUFFIX,
-    CHECKSUMS_SUFFIX,
     DERIVED_SUFFIXES,
     LOG_SUFFIX,
     SUFFIXES,
@@ -92,5 +90,3 @@ def test_a_move_between_disks_does_not_keep_stray_files(tmp_path: Path) -> None:
             assert files_beside(lost) == []
 
     run(main())
-
-

@@ -17,7 +17,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import NO_UUID, RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
+from raftlog.ids import NO_UUID, RESERVED_UUIDS_MAX, LeaderEpoch, TopicId
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.log.log import Log

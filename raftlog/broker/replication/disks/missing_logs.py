@@ -122,9 +122,7 @@ class MissingLogs(OccasionalWork):
                 "its replicas do not lead before they have caught up",
                 directory.path,
             )
-        had_broken_chains = any(
-            directory.broken_chains for directory in self._logs.directories
-        )
+        had_broken_chains = any(directory.broken_chains for directory in self._logs.directories)
         for directory in self._logs.online:
             await self._check_logs(
                 directory, image, settings, is_old_copy=directory in stale_clones

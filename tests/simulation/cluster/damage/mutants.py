@@ -9,15 +9,15 @@ from unittest import mock
 import msgspec
 
 from raftlog.broker.coordinators import standby
-from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.attempt import RepairAttempt
+from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Scrubber
 from raftlog.broker.replication.disks import lost_segments
 from raftlog.core.log import checkpoint_text
 from raftlog.storage.damage import inspection
-from raftlog.storage.damage.startup_repair import StartupRepair
 from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
+from raftlog.storage.damage.startup_repair import StartupRepair
 from raftlog.storage.log.loading import Loader
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
