@@ -68,9 +68,7 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
     """
     files = OsFiles()
     logs = {
-        directory: [
-            log for log in partitions_in(Path(directory)) if log.segments
-        ]
+        directory: [log for log in partitions_in(Path(directory)) if log.segments]
         for directory in directories
     }
     catalog = stored_catalog(files, directories)

@@ -45,7 +45,6 @@ from raftlog.local.files.node_files import (
 from raftlog.local.up.lost_nodes import GoneNodes, gone_nodes, replace_command
 from raftlog.local.up.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
-from raftlog.text.display import size_text
 from raftlog.text.properties import read_text
 from raftlog.text.shell import shell_command
 
@@ -553,11 +552,7 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
         with contextlib.suppress(OSError):
             owner = (place / META_PROPERTIES).stat().st_uid
     foreign = [each.name for each in files if each.owner != owner]
-    damaged = [
-        each
-        for each in files
-        if each.segments and is_damaged(each.segments[-1])
-    ]
+    damaged = [each for each in files if each.segments and is_damaged(each.segments[-1])]
     if foreign:
         text = (
             f"{some(foreign, 'partition')} in {place} {verb(len(foreign), 'belongs', 'belong')} "

@@ -406,7 +406,13 @@ class BrokerRole:
             FindCoordinatorHandler(
                 self.coordinators, self.transactions.runtime, self.share_coordinators.runtime
             ),
-            GroupHandlers(settings, coordinators=self.coordinators, share_offsets=share_offsets, metadata=metadata, access=access),
+            GroupHandlers(
+                settings,
+                coordinators=self.coordinators,
+                share_offsets=share_offsets,
+                metadata=metadata,
+                access=access,
+            ),
             LogAdminHandlers(
                 replicas=self.replicas,
                 logs=self._logs,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -13,7 +12,7 @@ from raftlog.doctor.facts import Facts
 from raftlog.errors import ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, decode_records, encode_batch
+from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import Fields
 from raftlog.storage.log.log import Log
 from raftlog.testing.simulation import virtual_time
@@ -181,7 +180,7 @@ def test_group_offsets_expire_normally_after_a_night() -> None:
 
 def test_local_and_remote_retention_apply_after_a_night() -> None:
     async def main() -> None:
-        archive = {"archive.url": "file:///archive", "archive.interval.ms": "1000"}
+        archive = {"archive.url": "/archive", "archive.interval.ms": "1000"}
         cluster = Laptop(settings=archive)
         await cluster.run(1)
         times = {"local.retention.ms": "2000", "retention.ms": "30000"}

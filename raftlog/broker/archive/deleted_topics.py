@@ -287,7 +287,9 @@ class DeletedTopics:
             return
         elif (
             note.head.is_deleted
-            and 0 <= retention_ms <= archive.clock.trusted_wall_ms(retention_ms) - note.head.written_ms
+            and 0
+            <= retention_ms
+            <= archive.clock.trusted_wall_ms(retention_ms) - note.head.written_ms
         ):
             await self._purge(note, keys, tiered)
 

@@ -342,7 +342,9 @@ class ArchiveManager:
         if (
             applies_retention
             and self._is_hosted(partition)
-            and tiered_state.roll_if_expired(now_ms=clock.trusted_wall_ms(partition.log.config.local_ms_max))
+            and tiered_state.roll_if_expired(
+                now_ms=clock.trusted_wall_ms(partition.log.config.local_ms_max)
+            )
         ):
             await asyncio.sleep(0)  # The roll has created files, so let other tasks run.
 

@@ -288,7 +288,9 @@ class PartitionBackup:
         return self.strays and tuple(
             each
             for each in self.strays
-            if not 0 <= retention_ms <= self._archive.clock.trusted_wall_ms(retention_ms) - each.since_ms
+            if not 0
+            <= retention_ms
+            <= self._archive.clock.trusted_wall_ms(retention_ms) - each.since_ms
         )
 
     def _grace_end_ms(self) -> int:

@@ -256,7 +256,10 @@ class TieredReplicaState:
         return (
             is_lasting
             and self._has_gap(catalog)
-            and is_beyond_local(self.partition.log, now_ms=clock.trusted_wall_ms(self.partition.log.config.local_ms_max))
+            and is_beyond_local(
+                self.partition.log,
+                now_ms=clock.trusted_wall_ms(self.partition.log.config.local_ms_max),
+            )
         )
 
     def _has_gap(self, catalog: Catalog) -> bool:

@@ -153,11 +153,7 @@ def _check(*results: Any) -> None:
 
 
 def _live(image: MetadataImage) -> list[NodeId]:
-    return sorted(
-        broker.node_id
-        for broker in image.brokers.values()
-        if broker.active
-    )
+    return sorted(broker.node_id for broker in image.brokers.values() if broker.active)
 
 
 def extended(image: MetadataImage, topic: Topic, factor: int) -> Mapping[int, tuple[NodeId, ...]]:

@@ -8,17 +8,16 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Protocol, Final
+from typing import Final, Protocol
 
 import msgspec
 
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
-from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.config.node import Settings
 from raftlog.core.metadata.features import REPAIR_FEATURE
 from raftlog.environment import Network
 from raftlog.errors import ErrorCode
-from raftlog.ids import TopicId, TopicPartition, NO_LEADER_EPOCH, LeaderEpoch, NodeId, Offset
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
@@ -83,7 +82,12 @@ class ReplicaReads:
         return broker is not None and REPAIR_FEATURE in broker.features
 
     async def read(
-        self, node_id: NodeId, partition: AskingReplica, offsets: range, *, is_check_only: bool = False
+        self,
+        node_id: NodeId,
+        partition: AskingReplica,
+        offsets: range,
+        *,
+        is_check_only: bool = False,
     ) -> ReplicaRead:
         """Send one request. Raises PeerUnreachable, PeerRefused."""
         request = {

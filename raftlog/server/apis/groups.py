@@ -56,7 +56,13 @@ class GroupHandlers:
     """Passes the requests on to the coordinators on this broker."""
 
     def __init__(
-        self, settings: Settings, *, coordinators: GroupCoordinators, share_offsets: ShareOffsets, metadata: MetadataFollower, access: Access | None = None
+        self,
+        settings: Settings,
+        *,
+        coordinators: GroupCoordinators,
+        share_offsets: ShareOffsets,
+        metadata: MetadataFollower,
+        access: Access | None = None,
     ) -> None:
         self._settings = settings
         self._coordinators = coordinators
@@ -66,7 +72,14 @@ class GroupHandlers:
 
     # -- membership
 
-    @answers(Api(ApiKey.JOIN_GROUP, (0, 9), needs=READ_GROUP, differs="A new consumer waits up to 3 s for topics that do not exist yet."))
+    @answers(
+        Api(
+            ApiKey.JOIN_GROUP,
+            (0, 9),
+            needs=READ_GROUP,
+            differs="A new consumer waits up to 3 s for topics that do not exist yet.",
+        )
+    )
     async def join_group(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer JoinGroup, when the generation is complete.
 

@@ -147,6 +147,7 @@ class ClusterClock(Clock):
         if self._leads is not None and gap_ms > READING_GAP_MS_MAX:
             # The node did not run in that time, so it counts as a jump of the clock.
             self._leads.skip(gap_ms)
+            self.on_jump()
             if self._agreement is not None:
                 # The agreed time has jumped, too, so it must not break a tie.
                 self._agreement = self._agreement._replace(is_confirmed=False)
@@ -183,7 +184,10 @@ class ClusterClock(Clock):
         jumps = [(now_ms + each.lead_ms, now_ms - each.until_ms) for each in leads.past]
         trusted_ms, waited_ms = jumps[0] if jumps else (next_ms, 0)
         return SavedTime(
-            trusted_ms=trusted_ms, next_ms=next_ms, waited_ms=waited_ms, later_jumps=tuple(jumps[1:])
+            trusted_ms=trusted_ms,
+            next_ms=next_ms,
+            waited_ms=waited_ms,
+            later_jumps=tuple(jumps[1:]),
         )
 
     def accept_short_stop(self) -> None:

@@ -172,7 +172,9 @@ class World:
 
     def context(self, turn: Turn | None) -> TurnContext:
         right_ms = START_WALL_MS + self.now_ms
-        now = Instant(self.now_ms, right_ms + self.ahead_ms, lambda _: right_ms + min(self.ahead_ms, 0))
+        now = Instant(
+            self.now_ms, right_ms + self.ahead_ms, lambda _: right_ms + min(self.ahead_ms, 0)
+        )
         return TurnContext(
             now, self.image, self.settings, lambda: "" if turn is None else turn.new_id, turn
         )

@@ -23,7 +23,9 @@ def _scene(name: str) -> Callable[[int], Outcome]:
 
 @mutant("a node deletes by the clock of its start", own_run=_scene("starts_wrong_and_leads, ahead"))
 def own_clock_deletes() -> Any:
-    return mock.patch.object(ClusterClock, "trusted_wall_ms", lambda self, age_ms=0: self.machine_ms())
+    return mock.patch.object(
+        ClusterClock, "trusted_wall_ms", lambda self, age_ms=0: self.machine_ms()
+    )
 
 
 @mutant(

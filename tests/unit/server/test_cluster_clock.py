@@ -156,7 +156,9 @@ def test_each_night_delays_only_the_data_from_before_it():
         clock = started(machine, machine_count=1, saved=saved)
         early_ms_after(10, clock, machine)
         saved = SavedTime.parse(clock.saved().format())
-    delays_ms = [machine.wall_ms() - clock.trusted_wall_ms(age * MINUTE_MS) for age in (5, 15, 25, 35)]
+    delays_ms = [
+        machine.wall_ms() - clock.trusted_wall_ms(age * MINUTE_MS) for age in (5, 15, 25, 35)
+    ]
     assert delays_ms == [0, 12 * HOUR_MS, 24 * HOUR_MS, 36 * HOUR_MS]
 
 
@@ -176,6 +178,8 @@ def test_a_wrong_clock_is_in_doubt_only_once(has_votes: bool, doubt_ms: int):
     machine.ahead_ms = MONTH_MS
     for machine.now_ms in range(0, MINUTE_MS, 1000):
         if has_votes:
-            clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
+            clock.follow(
+                earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3
+            )
         assert clock.is_in_doubt() == (machine.now_ms < doubt_ms)
         assert clock.wall_ms() == machine.right_ms()

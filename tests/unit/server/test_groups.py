@@ -115,7 +115,11 @@ class Client:
         self.broker = Broker1(start_image=start_image, **settings)
         self.access = mock.Mock(describes=lambda context, topic: topic != "s")
         handlers = GroupHandlers(
-            self.broker.settings, coordinators=self.broker.groups, share_offsets=None, metadata=self.broker.metadata, access=self.access
+            self.broker.settings,
+            coordinators=self.broker.groups,
+            share_offsets=None,
+            metadata=self.broker.metadata,
+            access=self.access,
         )  # type: ignore[arg-type]
         self.verifier = Verifier()
         parts: Any = {"replicas": self.broker.replicas, "verifier": self.verifier}
@@ -839,7 +843,9 @@ def test_consumer_group_describe(key: ApiKey, version: int) -> None:
     [(b"t", 0), (b"n", 1), (b"x", 3), (b"s", 0)],
     ids=["exists", "created", "never created", "secret"],
 )
-def test_a_new_consumer_waits_a_moment_for_its_topic(version: int, topic: bytes, wait_s: int) -> None:
+def test_a_new_consumer_waits_a_moment_for_its_topic(
+    version: int, topic: bytes, wait_s: int
+) -> None:
     async def scenario(client: Client) -> None:
         metadata = client.broker.metadata
         new = replace(metadata.image.topics["t"], name="n")

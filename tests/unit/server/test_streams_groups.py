@@ -99,7 +99,12 @@ class Client:
         )
         self.router = router_of(
             streams,
-            GroupHandlers(self.broker.settings, coordinators=coordinators, share_offsets=None, metadata=metadata),
+            GroupHandlers(
+                self.broker.settings,
+                coordinators=coordinators,
+                share_offsets=None,
+                metadata=metadata,
+            ),
         )
 
     @staticmethod

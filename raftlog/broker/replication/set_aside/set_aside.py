@@ -157,7 +157,9 @@ class SetAside(OccasionalWork):
             if not is_done
         )
         return AsideReport(
-            tuple(kept), tuple(Waiting(*name, error) for name, error in self.waiting.items()), strays=self._strays.report()
+            tuple(kept),
+            tuple(Waiting(*name, error) for name, error in self.waiting.items()),
+            strays=self._strays.report(),
         )
 
     @property
@@ -522,7 +524,12 @@ class SetAside(OccasionalWork):
         if self._must_search:
             await self._search()
             self._must_search = False
-        while self._incomplete or self._cancelled.waiting or self._removed.waiting or self._strays.waiting:
+        while (
+            self._incomplete
+            or self._cancelled.waiting
+            or self._removed.waiting
+            or self._strays.waiting
+        ):
             if not self._incomplete:
                 if self._cancelled.waiting:
                     await self._resolve_cancelled()

@@ -46,7 +46,11 @@ class StrayLogs:
     """
 
     def __init__(
-        self, environment: Environment, logs: LogManager, hosted: HostedPartitions, reads: ReplicaReads
+        self,
+        environment: Environment,
+        logs: LogManager,
+        hosted: HostedPartitions,
+        reads: ReplicaReads,
     ) -> None:
         self.waiting: dict[str, MovedReplica] = {}
         self._files = environment.files
@@ -106,7 +110,11 @@ class StrayLogs:
         """Find the stray logs that stay in a log directory. Raises StorageError."""
         for name in self._files.list(directory.path):
             path = f"{directory.path}/{name}"
-            if name.endswith(STRAY_SUFFIX) and not aside.is_aside(name) and path not in self.waiting:
+            if (
+                name.endswith(STRAY_SUFFIX)
+                and not aside.is_aside(name)
+                and path not in self.waiting
+            ):
                 self._measure(path)
                 await asyncio.sleep(0)
 

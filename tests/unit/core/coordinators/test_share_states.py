@@ -154,7 +154,9 @@ class World:
 
     @property
     def context(self) -> TurnContext:
-        return TurnContext(Instant(0, self.now_ms, lambda _: self.now_ms), self.image, SETTINGS, lambda: "")
+        return TurnContext(
+            Instant(0, self.now_ms, lambda _: self.now_ms), self.image, SETTINGS, lambda: ""
+        )
 
     def take(self, outcome: Outcome[Any]) -> Any:
         """Commit the records, and do the work."""
