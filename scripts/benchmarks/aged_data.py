@@ -538,8 +538,11 @@ def _replicas(partition: int, node_ids: Sequence[int]) -> tuple[int, ...]:
 def _restarts(partitions: dict[str, int], node_ids: Sequence[int]) -> list[r.MetadataRecord]:
     """Return the records of one restart of each broker.
 
-    The broker leaves all ISRs, rejoins them, and becomes preferred leader again.
+    The broker leaves all ISRs, rejoins them, and becomes preferred leader again. A single
+    broker can't do that, and gets no records.
     """
+    if len(node_ids) == 1:
+        return []
     records: list[r.MetadataRecord] = []
     names = [
         (TOPIC_IDS[topic], partition)

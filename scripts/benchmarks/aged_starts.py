@@ -38,7 +38,8 @@ def one_run(kind: type[LocalCluster], amounts: Amounts) -> Iterator[tuple[str, f
         yield "first start", used_s
         with Admin(cluster.bootstrap_servers, timeout_s=TIMEOUT_S) as admin:
             result = admin.scrub()
-        if not result.is_intact or result.damage:
+        # The metadata log lacks our side files at first, so only damage of topics counts.
+        if not result.is_intact or any(each.topic for each in result.damage):
             raise ClientError(f"the scrub has failed: {result}")
         yield "first scrub", cpu_s(cluster.nodes[1].process.pid) - used_s
         cluster.stop()
@@ -66,8 +67,13 @@ def main() -> int:
     )
     parser.add_argument("--json", action="store_true", help="print the samples as JSON")
     options = parser.parse_args()
-    # Groups, transactions and metadata are tiny, so that they do not hide the cost of segments.
-    amounts = replace(Amounts().scaled(0.0005), partitions=max(1, options.partitions), segments=52)
+    # Groups and transactions are few, so that they do not hide the cost of segments.
+    amounts = replace(
+        Amounts().scaled(0.0005),
+        partitions=max(1, options.partitions),
+        segments=52,
+        metadata_records=Amounts().metadata_records,
+    )
 
     def measure(measures: list[Measure]) -> None:
         measures.extend(compare(options.commit, amounts, runs=max(1, options.runs)))

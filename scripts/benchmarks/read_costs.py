@@ -82,7 +82,9 @@ TOPICS: Final = {"plain": plain, COMPACTED: compacted, "transactional": transact
 class ReadCosts:
     """Three nodes, and topics whose only replica begins on node 1."""
 
-    def __init__(self, cluster: LocalCluster, admin: Admin, *, segment_bytes: int, batch_bytes: int) -> None:
+    def __init__(
+        self, cluster: LocalCluster, admin: Admin, *, segment_bytes: int, batch_bytes: int
+    ) -> None:
         self._cluster = cluster
         self._admin = admin
         self._segment_bytes = segment_bytes
@@ -93,7 +95,7 @@ class ReadCosts:
     def measure(self, *, pause_s: float) -> Iterator[Measure]:
         self._fill()
         first_fetches = partial(self._fetch, count=FIRST_FETCHES)
-        yield from self._ratios("first fetches, without a seal", first_fetches, target="")
+        yield from self._ratios("first fetches, without a seal", first_fetches)
         self._scrub()
         self._cluster.stop()
         self._start()
@@ -140,7 +142,7 @@ class ReadCosts:
             raise ClientError(f"the scrub has failed: {result}")
 
     def _ratios(
-        self, what: str, send: Callable[[str], int], *, leader: int = 1, target: str = TARGET
+        self, what: str, send: Callable[[str], int], *, leader: int = 1
     ) -> Iterator[Measure]:
         """Count all that the leader's process reads, also from sockets and with `sendfile`."""
         process = psutil.Process(self._cluster.nodes[leader].process.pid)
@@ -148,7 +150,7 @@ class ReadCosts:
             before_bytes = process.io_counters().read_chars
             sent_bytes = send(topic)
             read_bytes = process.io_counters().read_chars - before_bytes
-            yield Measure(f"{what}: {topic}", "times", target, [read_bytes / sent_bytes])
+            yield Measure(f"{what}: {topic}", "times", TARGET, [read_bytes / sent_bytes])
 
     def _fetch(self, topic: str, *, count: int) -> int:
         """Fetch with `read_committed` from all over the segment. Return the bytes received."""
@@ -199,7 +201,9 @@ def main() -> int:
         default=128,
         help="the size of a segment (default 128); the disk needs room for six",
     )
-    parser.add_argument("--batch-bytes", type=int, default=32_000, help="the size of a batch (default 32000)")
+    parser.add_argument(
+        "--batch-bytes", type=int, default=32_000, help="the size of a batch (default 32000)"
+    )
     parser.add_argument(
         "--pause",
         type=float,
@@ -215,7 +219,13 @@ def main() -> int:
 
     def measure(measures: list[Measure]) -> None:
         segment_bytes = options.segment_mib * MEBIBYTE
-        measures.extend(read_costs(segment_bytes=segment_bytes, batch_bytes=options.batch_bytes, pause_s=max(0, options.pause)))
+        measures.extend(
+            read_costs(
+                segment_bytes=segment_bytes,
+                batch_bytes=options.batch_bytes,
+                pause_s=max(0, options.pause),
+            )
+        )
 
     return measure_and_print("reads", measure, OSError, as_json=options.json)
 

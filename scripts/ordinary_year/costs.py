@@ -19,7 +19,14 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 # What a process may gain in the whole year: buffers and pools fill, and a few topics are added.
 GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "segments": 24, "other files": 48}
-SEGMENT_SUFFIXES: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", ".raftlog-checksums")
+SEGMENT_SUFFIXES: Final = (
+    ".log",
+    ".index",
+    ".timeindex",
+    ".txnindex",
+    ".snapshot",
+    ".raftlog-checksums",
+)
 READ_PER_SERVED_MAX: Final = 2
 # A request may cost one search between two index entries, however little it returns.
 READ_BYTES_PER_REQUEST: Final = 16 * KIB

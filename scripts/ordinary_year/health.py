@@ -19,6 +19,7 @@ from .machines import Machines
 PAUSE_S: Final = 1.0  # Between two diagnoses.
 # From Python's logging, from a crash, or from librdkafka.
 ERROR_LINE: Final = re.compile(r"\b(ERROR|CRITICAL)\b|^Traceback|^%[0-3]\|")
+REBALANCING: Final = re.compile(r"group (\S+) keeps rebalancing: (\d+) times")
 
 
 class Cause(NamedTuple):
@@ -46,6 +47,7 @@ class Health:
         self._causes: tuple[Cause, ...] = ()
         self._complaints: dict[str, str] = {}  # The first one for each check and each log.
         self._read_bytes: Counter[Path] = Counter()
+        self._rebalances: Counter[str] = Counter()
         self._lock = threading.Lock()  # The causes do not change during a diagnosis.
         self._closing = threading.Event()
         self._watcher = threading.Thread(target=self._watch, daemon=True)
@@ -63,6 +65,13 @@ class Health:
             self._read_logs()
             self._causes = causes
 
+    def expect_rebalances(self, group: str, count: int) -> None:
+        """Note rebalances that the operator causes. The doctor may count these, but no others.
+
+        They would be months apart, but here they all fall within the doctor's ten minutes.
+        """
+        self._rebalances[group] += count
+
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """Ask no doctor during the block. What is logged meanwhile still counts."""
@@ -76,7 +85,7 @@ class Health:
                 complaint = f"doctor has skipped the check {skipped.check}: {skipped.reason}"
                 self._complaints.setdefault("skipped", complaint)
             for finding in diagnosis:
-                if not any(one.is_named_by(finding.check, finding.text) for one in self._causes):
+                if not self._is_explained(finding):
                     self._complaints.setdefault(finding.check, f"doctor says: {finding}")
             return list(diagnosis)
 
@@ -108,6 +117,12 @@ class Health:
         ]
         assert commands, f"doctor has no command for the case {when!r}: {doctor.stdout}"
         self._cluster.run(f"{commands[0]} --yes" if confirms else commands[0])
+
+    def _is_explained(self, finding: Finding) -> bool:
+        if rebalancing := REBALANCING.match(finding.text):
+            group, count = rebalancing.groups()
+            return int(count) <= self._rebalances[group]
+        return any(one.is_named_by(finding.check, finding.text) for one in self._causes)
 
     def _watch(self) -> None:
         while not self._closing.wait(PAUSE_S):

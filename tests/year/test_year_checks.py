@@ -95,6 +95,15 @@ def test_a_finding_needs_its_cause(tmp_path: Path, causes: list[Cause], count: i
     assert len(health.take_complaints()) == count
 
 
+@pytest.mark.parametrize(("caused", "count"), [(4, 1), (5, 0)])
+def test_each_rebalance_needs_its_cause(tmp_path: Path, caused: int, count: int) -> None:
+    text = "group invoices keeps rebalancing: 5 times in 4m 23s"
+    health = health_with(tmp_path, Diagnosis((Finding(Level.WARNING, text, ""),), ()))
+    health.expect_rebalances("invoices", caused)
+    health.diagnose()
+    assert len(health.take_complaints()) == count
+
+
 def test_a_skipped_check_is_no_good_health(tmp_path: Path) -> None:
     health = health_with(tmp_path, Diagnosis((), (SkippedCheck("queues", "timed out"),)))
     assert not health.names(CAUSE)

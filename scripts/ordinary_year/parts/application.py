@@ -27,6 +27,7 @@ GIVEN_UP: Final = Cause("dead-letters", r"group billing has .* dead letter", log
 
 def consumers_start_before_their_topic(world: World) -> None:
     world.programs.start(BILLING, WORKERS)
+    world.health.expect_rebalances(INVOICES, 2)  # Its member joins, and the topic appears.
     world.programs.start(INVOICES)
     _wait_for_members(world, BILLING, WORKERS)
     _wait_for_members(world, INVOICES, 1)
@@ -97,6 +98,7 @@ def deployment(world: World) -> None:
         programs.start(BILLING, WORKERS)
         world.wait_for_bills(world.customers.order(30))
     programs.wait_until_stopped(old)
+    world.health.expect_rebalances(INVOICES, 2)  # Its member leaves, and another joins.
     for role in (INVOICES, WEB):
         world.customers.order(30)
         programs.stop(programs.running(role))

@@ -88,6 +88,7 @@ def machines_are_replaced(world: World) -> None:
 
 def partitions_are_added(world: World) -> None:
     """The running consumers must find the new partitions, and read them from their start."""
+    world.health.expect_rebalances(INVOICES, 1)
     world.cluster.run(f"raftlog topics add-partitions orders --to {ORDER_PARTITIONS}")
     for partition in range(ORDER_PARTITIONS):
         world.customers.import_orders(20, partition=partition)
@@ -129,7 +130,7 @@ def compaction_and_scrubs(world: World) -> None:
 
 
 def directory_moves_to_a_new_disk(world: World) -> None:
-    """The second pass deletes nothing, so the new disk keeps segments that were merged away."""
+    """Follow guides/several-disks.md, but forget `--delete`: merged segments stay in the copy."""
     node = _in_any_order(world)[0]
     data = node.directory / DATA_DIRECTORY
     new_disk = node.directory / "new-disk"
@@ -166,6 +167,7 @@ def certificates_and_passwords_are_renewed(world: World) -> None:
     refused = cluster.attempt("raftlog topics list --client-config", cluster.app_config)
     assert "credentials" in refused.stderr, f"the old password is not refused: {refused.stderr}"
     edit_properties(cluster.app_config, {"sasl.password": password})
+    world.health.expect_rebalances(INVOICES, 2)  # Its member leaves, and another joins.
     _restart(world, BILLING, INVOICES, WEB)
     world.customers.order(20)
 
