@@ -499,6 +499,7 @@ def test_a_scrub_removes_an_aborted_transaction_that_no_marker_ends(kind: str) -
             "after the end": (7, first, first + 5, first + 6),
             "zeros": (0, 0, 0, 0),
         }
+        cluster.disks[1].remove(segment.path(".raftlog-checksums"))
         cluster.disks[1].replace(segment.path(".txnindex"), struct.pack(">hqqqq", 0, *fields[kind]))
         await cluster.start_all()
         await until(cluster.is_settled)

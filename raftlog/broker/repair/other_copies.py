@@ -20,6 +20,7 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
 from raftlog.ids import NodeId, Offset
 from raftlog.protocol.batches import verify
+from raftlog.storage.damage.batch_checks import ascending_batches
 from raftlog.storage.damage.inspection import has_known_epoch
 from raftlog.storage.damage.intact_batches import BATCH_BYTES_MAX, Salvaged
 from raftlog.storage.log.segment_replacement import Piece, RepairPostponed
@@ -350,9 +351,4 @@ def _up_to_gap(batches: Iterable[Salvaged], offset: Offset) -> Iterator[Salvaged
 
 def _verified(batches: Buffer) -> Iterator[Salvaged]:
     """Yield the batches after checking them. Raises CorruptMessage."""
-    view = memoryview(batches)
-    position = 0
-    while position < len(view):
-        header = verify(view, position)
-        yield Salvaged(header, view[position : position + header.size_bytes])
-        position += header.size_bytes
+    return (Salvaged(header, batch) for header, batch in ascending_batches(batches, 0))

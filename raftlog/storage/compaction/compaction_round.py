@@ -33,7 +33,6 @@ from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import TIME_ENTRY_BYTES
 from raftlog.storage.segments.scanning import Found, Scan, chunks
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_files import CLEANED
 from raftlog.storage.segments.unpacking import content_bytes_max, small_content
 
 # The most segments that one new segment replaces. Their files are renamed without a pause, at 0.02
@@ -301,8 +300,7 @@ class CompactionRound:
             self._changes = log.segments.changes
             log.purge_count += self._is_purging
         finally:
-            if cleaned.stage == CLEANED:
-                await _discard(cleaned)
+            await cleaned.remove_unless_used()
 
         self.bytes_before += sum(segment.size_bytes for segment in group)
         self.bytes_after += cleaned.size_bytes
@@ -392,17 +390,3 @@ class CompactionRound:
 def _is_large(header: BatchHeader, batch: Buffer) -> bool:
     """Return True if a batch needs a thread, because a codec can't work in slices."""
     return header.compression != 0 and small_content(header, batch) is None
-
-
-async def _discard(cleaned: Segment) -> None:
-    """Remove an unfinished segment, and wait for that if its files are locked.
-
-    It may stay only at a shutdown. While a `.cleaned` file exists, a startup also discards the
-    later replacements above it.
-    """
-    if not cleaned.is_free():
-        task = asyncio.current_task()
-        if task is None or task.cancelling():
-            return
-        await cleaned.wait_until_free()
-    cleaned.remove()

@@ -132,11 +132,7 @@ class LogDamage:
 
     def covers(self, offsets: range) -> bool:
         """True if one range that waits for an inspection or a repair has all these offsets."""
-        waiting = (found for found in self.ranges if not found.is_doubtful)
-        return any(
-            found.start_offset <= offsets.start and offsets.stop <= found.end_offset
-            for found in waiting
-        )
+        return offsets in self.closed_within(offsets)
 
     def needs_inspection(self, offsets: range) -> bool:
         return any(found.overlaps(offsets) and not found.is_doubtful for found in self.ranges)

@@ -512,8 +512,7 @@ class LogDirectory(DirectoryCheckpoints):
     def _add(self, log: Log) -> None:
         log.on_rolled = self._rolled
         log.on_truncated = self._truncated
-        log.on_start_moved = self._cut
-        log.on_cut_announced = self._cut
+        log.on_checkpoint_due = self._cut
         log.on_damage = self._damaged
         log.compacted_offset = self.cleaned_offsets.get(log.topic_partition, 0)
         log.segments.on_deleted = self._deleted

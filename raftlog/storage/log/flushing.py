@@ -19,6 +19,7 @@ A flush has these steps:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
@@ -202,11 +203,8 @@ class LogFlusher:
         await self._directory.sync_later()
 
     async def _sync_identity_file(self) -> None:
-        file = self._rewritten_identity()
-        try:
+        with closing(self._rewritten_identity()) as file:
             await file.sync_later()
-        finally:
-            file.close()
 
     def _rewritten_identity(self) -> File:
         """Open partition.metadata and write its content again, so that the next sync covers it.
@@ -271,11 +269,8 @@ class LogFlusher:
     def _sync_names(self) -> None:
         files = self._directory.files
         if not self.is_identity_synced:
-            file = self._rewritten_identity()
-            try:
+            with closing(self._rewritten_identity()) as file:
                 file.sync()
-            finally:
-                file.close()
             files.sync_directory(self._directory.parent)
             self.is_identity_synced = True
         self._directory.sync()

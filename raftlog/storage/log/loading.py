@@ -591,6 +591,11 @@ class Loader:
             if problem := await self._repairer.read_error_of(segment):
                 await self._repair_and_begin_again(number, problem)
 
+    async def _begin_again_if_damaged(self, number: int) -> None:
+        problem = await self._repairer.problem_of(self.segments[number], self._expected(number))
+        if problem is not None:
+            await self._repair_and_begin_again(number, problem)
+
     async def _repair_and_begin_again(self, number: int, problem: str) -> NoReturn:
         segment = self.segments[number]
         self.repaired.add(segment.base_offset)
@@ -640,9 +645,8 @@ class Loader:
         self.producers, position = await in_slices(
             self.snapshots.read(now_ms=self.clock.expiry_ms(), offset_max=end_offset)
         )
-        if position < end_offset:
-            async for found in self._batches(position, end_offset):
-                self._add_producers(found)
+        async for found in self._batches(position, end_offset):
+            self._add_producers(found)
 
     async def _batches(
         self, start_offset: Offset, end_offset: Offset
@@ -834,9 +838,7 @@ class Loader:
             end_offset < self._torn_offset
             or await self._repairer.has_false_offset(segment, expected)
         ):
-            problem = await self._repairer.problem_of(segment, expected)
-            if problem is not None:
-                await self._repair_and_begin_again(number, problem)
+            await self._begin_again_if_damaged(number)
         last = segment.last_header()
         if may_repair and last is not None and self._is_epoch_contradicted(segment, last):
             logger.warning(
@@ -895,9 +897,8 @@ class Loader:
         expected = self._expected(number)
         if expected.end_offset == self.recovered_offset:
             return
-        problem = await self._repairer.problem_of(segment, expected)
-        if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
-            await self._repair_and_begin_again(number, problem)
+        if expected.is_closed or gap.start_offset < self.recovery_point:
+            await self._begin_again_if_damaged(number)
         confirmed_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
         if self.recovered_offset <= confirmed_offset:
             return
@@ -917,9 +918,7 @@ class Loader:
         if last is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
         if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
-            problem = await self._repairer.problem_of(segment, self._expected(number))
-            if problem is not None:
-                await self._repair_and_begin_again(number, problem)
+            await self._begin_again_if_damaged(number)
 
     def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
         """Apply batches that the recovery has checked to the epochs and the producers."""

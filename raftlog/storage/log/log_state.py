@@ -69,11 +69,10 @@ class LogState:
             end_offset=loaded.log_end_offset,
         )
         # The log directory sets these callbacks. They report a completed segment that may be
-        # flushed, a truncation, a higher start offset, a coming truncation, and damage.
+        # flushed, a truncation, a higher start offset or a coming truncation, and damage.
         self.on_rolled: Callable[[TopicPartition], None] | None = None
         self.on_truncated: Callable[[TopicPartition], None] | None = None
-        self.on_start_moved: Callable[[], None] | None = None
-        self.on_cut_announced: Callable[[], None] | None = None
+        self.on_checkpoint_due: Callable[[], None] | None = None
         self.on_damage: Callable[[TopicPartition], None] = _nobody_repairs
         self._directory = directory
         self._snapshots = loaded.snapshots
@@ -126,8 +125,8 @@ class LogState:
         self.log_start_offset = max(self.log_start_offset, offset)
         self.epochs.truncate_from_start(offset)
         self._forget_removed_damage()
-        if self.on_start_moved is not None:
-            self.on_start_moved()
+        if self.on_checkpoint_due is not None:
+            self.on_checkpoint_due()
         return True
 
     def _forget_removed_damage(self) -> None:

@@ -99,8 +99,8 @@ class LogRemovals(LogChecks):
         flusher.announced_ends.append(end_offset)
         try:
             if self.needs_announcement(end_offset) and flusher.write_checkpoints is not None:
-                assert self.on_cut_announced is not None
-                self.on_cut_announced()
+                assert self.on_checkpoint_due is not None
+                self.on_checkpoint_due()
                 await flusher.write_checkpoints()
             yield
         finally:

@@ -29,7 +29,7 @@ from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import AbortedIndex
 from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, file_name
+from raftlog.storage.segments.segment_files import LOG_SUFFIX, file_name
 from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
 
 Piece: TypeAlias = Salvaged | range
@@ -138,7 +138,8 @@ class SegmentReplacer:
             self._require_unchanged(changes)
             raise
         finally:
-            await _remove_unless_used(writer.segment)
+            with suppress(StorageError):  # Then the next start removes it.
+                await writer.segment.remove_unless_used()
 
         await self._retire(segment, is_kept=how.keeps_original)
         # If the new segment has become full, the next attempt puts the rest into another one.
@@ -160,7 +161,8 @@ class SegmentReplacer:
             self._require_unchanged(changes)
             self._log.segments.insert(writer.segment)
         finally:
-            await _remove_unless_used(writer.segment)
+            with suppress(StorageError):  # Then the next start removes it.
+                await writer.segment.remove_unless_used()
         await self._files.sync_directory_later(self._log.directory)
 
     def _begin(self, offsets: range, *, timestamp_ms: int) -> SegmentWriter:
@@ -276,26 +278,6 @@ async def _merged(pieces: AsyncIterator[Piece]) -> AsyncIterator[Piece]:
         yield piece
     if missing:
         yield missing
-
-
-async def _remove_unless_used(segment: Segment) -> None:
-    """Remove a new segment that has not become part of the log.
-
-    If that fails, the next start does.
-    """
-    if segment.stage != CLEANED:
-        return
-    with suppress(StorageError):
-        try:
-            if not segment.is_free() and not _is_cancelled():
-                await segment.wait_until_free()
-        finally:
-            segment.remove()
-
-
-def _is_cancelled() -> bool:
-    task = asyncio.current_task()
-    return task is None or task.cancelling() > 0
 
 
 async def no_copies(offsets: range) -> AsyncIterator[Piece]:

@@ -182,9 +182,9 @@ class LogSegments:
 
     def _end_within(self, place: int, end_offset: Offset | None) -> Offset | None:
         """Return `end_offset` if the segment at `place` may reach beyond it, else None."""
-        if end_offset is None:
-            return None
-        if place + 1 < len(self._bases) and end_offset >= self._bases[place + 1]:
+        if end_offset is None or (
+            place + 1 < len(self._bases) and end_offset >= self._bases[place + 1]
+        ):
             return None
         return end_offset
 

@@ -333,9 +333,9 @@ class Segment(CheckedSegment):
 
         If the segment has a checksum file, call `load_checksums` first.
         """
-        aborted = self.aborted
-        if has_file:
-            aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
+        aborted = (
+            AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX)) if has_file else self.aborted
+        )
         written = self._written_checksums
         if written is None and len(aborted):
             raise ValueError("the file with its checksum is damaged")
@@ -384,7 +384,7 @@ class Segment(CheckedSegment):
         self._unsynced.append(CHECKSUMS_SUFFIX)  # Its seal may be only in the page cache.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
-        next_offset = self.base_offset if after is None else after.end_offset
+        next_offset = self.end_offset
         epoch = NO_LEADER_EPOCH if after is None else after.leader_epoch
         if next_offset <= forgotten_offset:
             epoch = NO_LEADER_EPOCH

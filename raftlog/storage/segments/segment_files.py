@@ -5,6 +5,7 @@ segment.py has the methods that use them.
 
 from __future__ import annotations
 
+import asyncio
 from array import array
 from typing import Final, NamedTuple
 
@@ -250,6 +251,17 @@ class SegmentFiles:
         self.is_removed = True
         for suffix in SUFFIXES:
             await self._directory.files.remove_later(self.path(suffix))
+
+    async def remove_unless_used(self) -> None:
+        """Remove a `.cleaned` segment that has not become part of the log. Wait if it is locked.
+
+        It may stay only at a shutdown. While a `.cleaned` file exists, a startup also discards the
+        later replacements above it.
+        """
+        task = asyncio.current_task()
+        if self.stage == CLEANED and (self.is_free() or (task and not task.cancelling())):
+            await self.wait_until_free()
+            self.remove()
 
     def close(self) -> None:
         """Close the file without writing anything."""

@@ -509,7 +509,12 @@ def test_files_of_deleted_segments_stay_for_a_while(
                 log.append_as_leader(batch(b"x" * 100), leader_epoch=1, now_ms=T0)
             assert log.delete_old_segments(T0, 30) > 2
             assert log.segments.size_bytes < 2048
-            assert endings() == [".index.deleted", ".log.deleted", ".raftlog-checksums.deleted", ".timeindex.deleted"]
+            assert endings() == [
+                ".index.deleted",
+                ".log.deleted",
+                ".raftlog-checksums.deleted",
+                ".timeindex.deleted",
+            ]
             deleted = list((tmp_path / str(NAME)).glob("*.log.deleted"))
             clock.now_ms += 499
             await manager.directories[0]._remove_due()
