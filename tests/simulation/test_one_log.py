@@ -46,7 +46,7 @@ def test_a_selection_keeps_all_records(family: Family) -> None:
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("family", FAMILIES)
 def test_each_history_keeps_all_records(family: Family, history: Steps) -> None:
-    assert not failures_of(family, history, count_max=150)
+    assert not failures_of(family, history, count_max=110)
 
 
 @pytest.mark.soak

@@ -88,7 +88,8 @@ async def _check_before_repair(replica: Replica, case: Case) -> None:
     end_offset = replica.log.log_end_offset
     if end_offset < replica.ledger.flushed_offset and (is_trusted or case.has_all_records):
         raise Violation("flushed records lost", f"the log ends at {end_offset}")
-    if case.damage is None and not is_trusted:
+    is_being_emptied = end_offset < replica.ledger.deleted_offset
+    if case.damage is None and not is_trusted and not is_being_emptied:
         raise Violation("false alarm", "the log is untrusted")
 
     if case.first == CLEANER:

@@ -171,10 +171,10 @@ async def copied_gaps(replica: Replica) -> None:
 
 async def copied_gaps_and_restarts(replica: Replica) -> None:
     """The process that closes a segment is not the one that has copied its gaps."""
-    await write(replica, "k_k")
+    await write(replica, "k_kr")
     await replica.kill()
     await replica.start()
-    await write(replica, "rk k_r")
+    await write(replica, "k k_r")
     await replica.log.flush_and_mark()
     await replica.flush()
     await replica.kill()

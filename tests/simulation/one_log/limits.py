@@ -1,31 +1,52 @@
-"""The failures that the manual lists as limits: see docs/reference/damage-reference.md."""
+"""The failures that the manual lists as limits: in damage-reference.md and recovery-reference.md."""
 
 from __future__ import annotations
 
 from tests.simulation.cluster.damage import stored
-from tests.simulation.cluster.damage.harms import FLIP
+from tests.simulation.cluster.damage.harms import CUT, GONE, MISSING
 from tests.simulation.one_log import histories
-from tests.simulation.one_log.checks import Case
-from tests.simulation.one_log.damages import Damage
+from tests.simulation.one_log.checks import CLEANER, Case
+from tests.simulation.one_log.damages import Damage, Leftovers
 from tests.simulation.one_log.histories import Steps
 from tests.simulation.one_log.ledger import Violation
+from tests.simulation.one_log.replica import NAME, OWN_ID
+
+UNADOPTED = (histories.unsealed, histories.kafka, histories.kafka_compacted)
 
 
 def limit_of(history: Steps, case: Case, violation: Violation) -> str | None:
     """Return the name of the limit that explains a violation, or None."""
     damage = case.damage
-    if not isinstance(damage, Damage) or not damage.strikes_records:
+    if isinstance(damage, Leftovers):
+        has_segment = any(path.endswith(".log") for path in damage.files)
+        is_truncated = case.moment.startswith(histories.truncate.__name__)
+        return "the leftovers of a truncation" if has_segment and is_truncated else None
+    if case.has_all_records or violation.check not in ("records skipped", "wrong record"):
         return None
-    files = (case.struck or case.stopped).files()
-    is_sealed = b"size_bytes" in files.get(damage.path.replace(".log", ".raftlog-checksums"), b"")
-    is_unnoticed = violation.check in ("records skipped", "wrong record")
-    changes_gaps = damage.harm.kind != FLIP or damage.harm.field == "base offset"
-    if history is histories.kafka_compacted and not is_sealed and changes_gaps and is_unnoticed:
-        return "a segment that Kafka has compacted is damaged before its adoption"
-    batches = stored.batches_in(files[damage.path])
-    later = [path for path in files if path.endswith(".log") and path > damage.path]
-    end_offset = stored.base_of(later[0]) if later else case.stopped.ledger.end_offset
-    offsets = range(stored.base_of(damage.path), end_offset)
-    if is_unnoticed and damage.harm.moves_inside_gap(batches, offsets):
+    return _why_unnoticed(history, case, damage)
+
+
+def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
+    struck = case.struck or case.stopped
+    files = struck.files()
+    segments = [path for path in files if path.endswith(".log")]
+    place = segments.index(damage.path)
+    bases = [*map(stored.base_of, segments), struck.ledger.end_offset]
+    offsets = range(bases[place], bases[place + 1])
+    if damage.harm.moves_inside_gap(stored.batches_in(files[damage.path]), offsets):
         return "a batch moves inside a gap"
+
+    is_removed = damage.harm.kind in (MISSING, GONE) and not case.is_running
+    if is_removed and place == 0:
+        if not struck.image.brokers[OWN_ID].features:
+            return "a first segment is lost before the first start after Kafka"
+        deleted = (path for path in files if path.endswith(".log.deleted"))
+        if any(stored.base_of(path) < offsets.stop for path in deleted):
+            return "a first segment is lost while the node deletes or replaces the former one"
+    elif history in UNADOPTED and (is_removed or damage.harm.kind == CUT):
+        before_gap = segments[place - 1] if is_removed else damage.path
+        is_sealed = b"size_bytes" in files.get(before_gap.replace(".log", ".raftlog-checksums"), b"")
+        policy = struck.image.topic_configs(NAME.topic).get("cleanup.policy", "")
+        if not is_sealed and ("compact" in policy or case.first == CLEANER):
+            return "a compacted log loses batches before its adoption"
     return None
