@@ -739,10 +739,11 @@ class Loader:
         )
         for number in range(first, len(self.segments)):
             segment = self.segments[number]
-            # A gap means that the crash has lost a segment, unless Kafka's compaction has left it.
+            # A gap means that the crash has lost a segment, unless compaction has left it.
             is_after_loss = (
                 segment.base_offset > max(end_offset, self._valid_gaps_end)
                 and not self.clean_shutdown
+                and not self.segments[number - 1].is_sealed_at(segment.base_offset)
             )
             if segment.base_offset < end_offset or is_after_loss:
                 self._cut(
@@ -895,7 +896,10 @@ class Loader:
         if gap is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
         expected = self._expected(number)
-        if expected.end_offset == self.recovered_offset:
+        seal = segment.seal
+        if expected.end_offset == self.recovered_offset or (
+            seal is not None and seal.gaps_crc and seal == segment.seal_at(seal.end_offset)
+        ):
             return
         if expected.is_closed or gap.start_offset < self.recovery_point:
             await self._begin_again_if_damaged(number)

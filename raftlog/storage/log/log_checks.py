@@ -272,8 +272,9 @@ class LogChecks(LogState):
             is_active_again = was_closed and segment is self.segments.active
             is_truncated = segment.cut_count != cut_count or is_active_again
             if not is_truncated and not segment.is_removed:
-                self._adopt(segment, expected, found)
-                return found
+                await self._adopt(segment, expected, found)
+                if segment.cut_count == cut_count and not segment.is_removed:
+                    return found
         return None
 
     async def _inspect_once(
@@ -339,7 +340,7 @@ class LogChecks(LogState):
 
     # --- seals ---
 
-    def _adopt(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
+    async def _adopt(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
         """Seal what an inspection has found in an intact segment. A known fact never changes."""
         if found.problem is not None or not expected.is_closed:
             return
@@ -351,6 +352,8 @@ class LogChecks(LogState):
                 segment.write_checksums()
             except StorageError as error:
                 logger.warning("the seal of %s is not stored: %s", segment.path(), error)
+            else:
+                await segment.sync_side_files()  # A flush begins at the recovery point.
 
     def check_chain(self, first_offset: Offset) -> Chain:
         """Compare the segments with their seals. The first one should begin at `first_offset`."""

@@ -248,14 +248,16 @@ class Segment(CheckedSegment):
 
     async def sync_all(self) -> None:
         """Sync the log and its indexes, unless the segment was removed."""
-        if self.is_removed:
-            return
-        await self.file.sync_later()
+        await self.sync_later()
         # The segment may be removed during each await. Writing its indexes would then create
         # files that belong to no segment.
         if self.is_removed:
             return
         self.write_indexes()
+        await self.sync_side_files()
+
+    async def sync_side_files(self) -> None:
+        """Sync the indexes and the checksum file, as far as they were written."""
         for suffix in self._unsynced.copy():
             if self.is_removed:
                 return

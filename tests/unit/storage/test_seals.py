@@ -77,6 +77,13 @@ def test_a_restart_keeps_the_gaps_of_the_active_segment(is_clean: bool) -> None:
     assert log.segments.holding(0).seal.gaps_crc == with_gap(0, start_offset=1, end_offset=4)
 
 
+@pytest.mark.parametrize("last_offset", [4, 2**32], ids=["in a segment", "between segments"])
+def test_a_sealed_gap_is_not_cut_if_the_recovery_point_is_lost(last_offset: int) -> None:
+    files = MemoryFiles()
+    run(copy(new_log(files), 0, last_offset).flush())
+    assert open_log(files).log_end_offset == last_offset + 1
+
+
 def test_a_truncation_leaves_no_false_seal() -> None:
     log = copy(new_log(MemoryFiles()), 0, 2, 4)
     log.roll()
