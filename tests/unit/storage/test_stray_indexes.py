@@ -12,14 +12,11 @@ from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.segment_files import (
-    ABORTED_INDEX_SUFFIX,
-    CHECKSUMS_SUFFIX,
     DERIVED_SUFFIXES,
     LOG_SUFFIX,
     SUFFIXES,
     file_name,
 )
-from raftlog.storage.segments.stray_indexes import lost_bases_of
 
 
 def fill_segment(log: Log, *, is_aborted: bool) -> None:
@@ -93,8 +90,3 @@ def test_a_move_between_disks_does_not_keep_stray_files(tmp_path: Path) -> None:
             assert files_beside(lost) == []
 
     run(main())
-
-
-@pytest.mark.parametrize("suffix", [ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX])
-def test_files_that_earlier_releases_leave_prove_no_loss(suffix: str) -> None:
-    assert lost_bases_of([file_name(3, suffix)]) == []

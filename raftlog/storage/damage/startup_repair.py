@@ -22,9 +22,9 @@ from raftlog.environment import Clock
 from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.intact_batches import Salvaged, batch_at, salvage
 from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
-from raftlog.storage.damage.rewriting import SegmentWriter
-from raftlog.storage.damage.salvage import Salvaged, batch_at, salvage
+from raftlog.storage.damage.segment_writer import SegmentWriter
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
@@ -32,11 +32,12 @@ from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, SWAP, file_name
 from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
 
-logger = logging.getLogger(__name__)
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.storage.damage.mending")
 
 
 @dataclass(frozen=True)
-class SegmentRepairer:
+class StartupRepair:
     """Works on the files of one log that is not in use yet. Each method raises StorageError."""
 
     directory: PartitionDirectory
@@ -145,7 +146,7 @@ class SegmentRepairer:
                 repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms()
             )
             await self._copy_intact(segment, expected, writer, torn_offset)
-            await writer.finish(segment.aborted, keeps_layout=segment.layout is not None)
+            await writer.finish(segment.aborted, former=segment.seal)
         except BaseException:
             repaired.remove()
             raise
@@ -168,7 +169,8 @@ class SegmentRepairer:
         torn_offset: Offset,
     ) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
-            is_dense = segment.layout is None and segment.base_offset >= self.cleaned_offset
+            has_gaps = segment.seal is not None and segment.seal.gaps_crc
+            is_dense = not has_gaps and segment.base_offset >= self.cleaned_offset
             async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
                 if isinstance(piece, Salvaged):
                     writer.append(piece.header, piece.content)
