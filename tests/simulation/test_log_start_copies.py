@@ -43,7 +43,8 @@ class LostCheckpoint(Scene):
                 self._wounds.harm(FIRST, None, path, Harm(harms.MISSING, range(1)))
         if EPOCHS in self.lost_files:  # Beyond the fault model, the node may forget the deletion.
             del self._starts._written[FIRST]
-        assert await deleter._delete(START_OFFSET)
+        else:
+            assert await deleter._delete(START_OFFSET)
         await self._cluster.kill(FIRST, power_loss=True)
 
         self._cluster.start(FIRST)

@@ -165,8 +165,7 @@ class LogStarts:
                 f"a deletion of {NAME} up to {offset} was acknowledged with {low_watermark}; "
                 f"{mark} records were committed"
             )
-        if not self._lacks_both_copies(asked.node_id):
-            self._require_written(asked.node_id, low_watermark)
+        self._require_written(asked.node_id, low_watermark)
         self.look()
         partition = self._cluster.newest.partition(NAME)
         # A broker that was fenced meanwhile need not have deleted the records.

@@ -1,4 +1,4 @@
-"""The failures that the manual lists as limits: in damage-reference.md and recovery-reference.md."""
+"""The failures that the manual lists as limits in damage-reference.md and recovery-reference.md."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
             return "a first segment is lost while the node deletes or replaces the former one"
     elif history in UNADOPTED and (is_removed or damage.harm.kind == CUT):
         before_gap = segments[place - 1] if is_removed else damage.path
-        is_sealed = b"size_bytes" in files.get(before_gap.replace(".log", ".raftlog-checksums"), b"")
+        checksums = files.get(
+        is_sealed = b"size_bytes" in checksums
+            before_gap.replace(".log", ".raftlog-checksums"), b""
+        )
         policy = struck.image.topic_configs(NAME.topic).get("cleanup.policy", "")
         if not is_sealed and ("compact" in policy or case.first == CLEANER):
             return "a compacted log loses batches before its adoption"
