@@ -248,14 +248,16 @@ class Segment(CheckedSegment):
 
     async def sync_all(self) -> None:
         """Sync the log and its indexes, unless the segment was removed."""
-        if self.is_removed:
-            return
-        await self.file.sync_later()
+        await self.sync_later()
         # The segment may be removed during each await. Writing its indexes would then create
         # files that belong to no segment.
         if self.is_removed:
             return
         self.write_indexes()
+        await self.sync_side_files()
+
+    async def sync_side_files(self) -> None:
+        """Sync the indexes and the checksum file, as far as they were written."""
         for suffix in self._unsynced.copy():
             if self.is_removed:
                 return
@@ -333,9 +335,9 @@ class Segment(CheckedSegment):
 
         If the segment has a checksum file, call `load_checksums` first.
         """
-        aborted = self.aborted
-        if has_file:
-            aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
+        aborted = (
+            AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX)) if has_file else self.aborted
+        )
         written = self._written_checksums
         if written is None and len(aborted):
             raise ValueError("the file with its checksum is damaged")
@@ -384,7 +386,7 @@ class Segment(CheckedSegment):
         self._unsynced.append(CHECKSUMS_SUFFIX)  # Its seal may be only in the page cache.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
-        next_offset = self.base_offset if after is None else after.end_offset
+        next_offset = self.end_offset
         epoch = NO_LEADER_EPOCH if after is None else after.leader_epoch
         if next_offset <= forgotten_offset:
             epoch = NO_LEADER_EPOCH
