@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -93,11 +94,13 @@ async def _check_before_repair(replica: Replica, case: Case) -> None:
         raise Violation("false alarm", "the log is untrusted")
 
     if case.first == CLEANER:
-        await histories.compact(replica)
+        with suppress(RecordsDamaged):  # Records that wait for their truncation are not committed.
+            await replica.catch_up()
+            await histories.compact(replica)
     if case.first != SCRUB:
         stops = await _read(replica, is_checked=case.first != UNCHECKED_READER)
         if stops and not isinstance(case.damage, Damage):
-            raise Violation("false alarm", stops[0])
+            raise Violation("reader stopped", stops[0])
 
 
 async def repair(replica: Replica) -> None:

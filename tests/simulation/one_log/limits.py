@@ -12,6 +12,7 @@ from tests.simulation.one_log.ledger import Violation
 from tests.simulation.one_log.replica import NAME, OWN_ID
 
 UNADOPTED = (histories.unsealed, histories.kafka, histories.kafka_compacted)
+KAFKA_GAPS_END = 32  # The end of the last segment that Kafka has ended with a gap.
 
 
 def limit_of(history: Steps, case: Case, violation: Violation) -> str | None:
@@ -21,6 +22,10 @@ def limit_of(history: Steps, case: Case, violation: Violation) -> str | None:
         has_segment = any(path.endswith(".log") for path in damage.files)
         is_truncated = case.moment.startswith(histories.truncate.__name__)
         return "the leftovers of a truncation" if has_segment and is_truncated else None
+    if history is histories.kafka_compacted and violation.check == "reader stopped":
+        contents = case.stopped.files().values()
+        is_adopted = any(b'"end_offset":%d,' % KAFKA_GAPS_END in each for each in contents)
+        return None if is_adopted else "readers wait at a gap of Kafka until its adoption"
     if case.has_all_records or violation.check not in ("records skipped", "wrong record"):
         return None
     return _why_unnoticed(history, case, damage)
@@ -46,10 +51,9 @@ def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
     elif history in UNADOPTED and (is_removed or damage.harm.kind == CUT):
         before_gap = segments[place - 1] if is_removed else damage.path
         checksums = files.get(
-        is_sealed = b"size_bytes" in checksums
             before_gap.replace(".log", ".raftlog-checksums"), b""
         )
         policy = struck.image.topic_configs(NAME.topic).get("cleanup.policy", "")
-        if not is_sealed and ("compact" in policy or case.first == CLEANER):
+        if b"size_bytes" not in checksums and ("compact" in policy or case.first == CLEANER):
             return "a compacted log loses batches before its adoption"
     return None
