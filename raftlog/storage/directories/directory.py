@@ -273,9 +273,9 @@ class LogDirectory(DirectoryCheckpoints):
             if is_deleted(name):
                 self._background.spawn(self.remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
-        for name, log in self.logs.items():
+        for log in self.logs.values():
             if log.damage.deletion_marker is not None:
-                self._directory_of(name).remove(log.damage.deletion_marker)
+                self._directory_of(log.topic_partition).remove(log.damage.deletion_marker)
 
     async def _read_stored_offsets(self) -> _StoredOffsets:
         """Read the checkpoint files. This also fills `high_watermarks` and `cleaned_offsets`."""

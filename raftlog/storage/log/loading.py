@@ -77,8 +77,8 @@ from raftlog.storage.segments.stepwise_reads import run_cold
 from raftlog.storage.side_files import checkpoints, flush_marks
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS, RebuiltFile
 
-# Handled in one turn of the event loop, at 0.01 ms each.
-SEGMENTS_PER_SLICE: Final = 200
+# Handled in one turn of the event loop, at up to 0.05 ms each.
+SEGMENTS_PER_SLICE: Final = 100
 
 logger = logging.getLogger("raftlog.storage.loading")  # Operators set its level by this name.
 
