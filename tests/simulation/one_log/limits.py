@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 from tests.simulation.cluster.damage import stored
 from tests.simulation.cluster.damage.harms import CUT, GONE, MISSING
 from tests.simulation.one_log import histories
-from tests.simulation.one_log.checks import CLEANER, Case
+from tests.simulation.one_log.checks import CLEANER, SCRUB, Case
 from tests.simulation.one_log.damages import Damage, Leftovers
 from tests.simulation.one_log.histories import Steps
 from tests.simulation.one_log.ledger import Violation
@@ -37,9 +39,12 @@ def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
     segments = [path for path in files if path.endswith(".log")]
     place = segments.index(damage.path)
     bases = [*map(stored.base_of, segments), struck.ledger.end_offset]
-    offsets = range(bases[place], bases[place + 1])
+    earlier = stored.batches_in(b"".join(files[path] for path in segments[:place]))
+    offsets = range(earlier[-1].end_offset if earlier else bases[0], bases[place + 1])
     if damage.harm.moves_inside_gap(stored.batches_in(files[damage.path]), offsets):
-        return "a batch moves inside a gap"
+        are_gaps_sealed = re.search(rb'"gaps_crc":\d', _checksums_of(damage.path, files))
+        is_noticed = case.first == SCRUB and are_gaps_sealed and damage.path != segments[-1]
+        return None if is_noticed else "a batch moves inside a gap"
 
     is_removed = damage.harm.kind in (MISSING, GONE) and not case.is_running
     if is_removed and place == 0:
@@ -50,10 +55,12 @@ def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
             return "a first segment is lost while the node deletes or replaces the former one"
     elif history in UNADOPTED and (is_removed or damage.harm.kind == CUT):
         before_gap = segments[place - 1] if is_removed else damage.path
-        checksums = files.get(
-            before_gap.replace(".log", ".raftlog-checksums"), b""
-        )
+        checksums = _checksums_of(before_gap, files)
         policy = struck.image.topic_configs(NAME.topic).get("cleanup.policy", "")
         if b"size_bytes" not in checksums and ("compact" in policy or case.first == CLEANER):
             return "a compacted log loses batches before its adoption"
     return None
+
+
+def _checksums_of(path: str, files: dict[str, bytes]) -> bytes:
+    return files.get(path.replace(".log", ".raftlog-checksums"), b"")
