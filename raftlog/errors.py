@@ -218,6 +218,12 @@ class ShareSessionLimitReached(ApiError): ...
 # fmt: on
 
 
+class MalformedBatch(InvalidRecord):
+    """A batch has a correct CRC and unreadable records, so its producer wrote it like this."""
+
+    code = ErrorCode.invalid_record
+
+
 class RecordsDamaged(CorruptMessage):
     """Some records are damaged on this replica.
 

@@ -521,6 +521,15 @@ class Settings(ArchiveSettings):
         CLUSTER_WIDE,
         minimum=0,
     )
+    log_validate_all_batches: bool = setting(
+        False,
+        (
+            "Validate the records of every produced batch, as Kafka does. Otherwise a broker "
+            "validates the first batches of each connection and a sample of later ones, which "
+            "takes much less CPU."
+        ),
+        CLUSTER_WIDE,
+    )
     compression_type: str = setting(
         "producer",
         "The compression of stored records. producer: as the producer sent them.",

@@ -17,7 +17,9 @@ API messages
 
 Record batches
     batches.py            reads, validates and writes batches
-    partial_batches.py    checks and compacts batches without decoding whole records
+    partial_batches.py    compacts batches without decoding whole records
+    record_scan.py        validates the records of a produced batch
+    produced_content.py   decompresses a produced batch by Kafka's rules
     control_records.py    transaction markers, and the control records of the metadata log
     compression.py        gzip, snappy, lz4 and zstd
     checksum.py           CRC-32C

@@ -32,6 +32,7 @@ _INT32: Final = struct.Struct(">i")
 # cramjam raises the same error for a full output buffer and for damaged data. Only this text tells
 # them apart. A test checks it.
 _OUTPUT_IS_FULL: Final = "failed to write whole buffer"
+SNAPPY_SIZE_CUT_OFF: Final = "the size of a snappy block is cut off"
 
 
 class Compression(enum.IntEnum):
@@ -171,8 +172,11 @@ def _snappy_blocks(view: memoryview) -> Iterator[memoryview]:
     position = len(_XERIAL_HEADER)
     while position < len(view):
         if position + _INT32.size > len(view):
-            raise CorruptMessage("the size of a snappy block is cut off")
+            raise CorruptMessage(SNAPPY_SIZE_CUT_OFF)
         (size,) = _INT32.unpack_from(view, position)
+        if size < 0 and bytes(view[position : position + len(XERIAL_MAGIC)]) == XERIAL_MAGIC:
+            position += len(_XERIAL_HEADER)  # snappy-java reads concatenated streams.
+            continue
         position += _INT32.size
         if size < 0 or position + size > len(view):
             raise CorruptMessage("a snappy block is larger than the rest of its batch")

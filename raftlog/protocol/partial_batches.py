@@ -1,4 +1,4 @@
-"""Checks and compacts batches without decoding their records.
+"""Compacts batches without decoding their records.
 
 Compaction copies the remaining records as they are. The batch keeps its offsets, producer and
 sequences, so a producer's last sequence stays known.
@@ -70,10 +70,15 @@ def uncompressed(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> 
     head[ATTRIBUTES_POSITION] &= ~COMPRESSION_MASK
     head[PREFIX_BYTES - 4 : PREFIX_BYTES] = (BATCH_BYTES_MIN + len(content)).to_bytes(4)
 
-    starts = range(0, len(content), COPY_BYTES)
-    parts = [bytes(head), *(bytes(content[start : start + COPY_BYTES]) for start in starts)]
+    parts = [bytes(head), *copied_parts(content)]
     del content  # Free it before the join makes another copy.
     return b"".join(parts)  # This releases the GIL if all parts are bytes.
+
+
+def copied_parts(content: Buffer) -> list[bytes]:
+    """Copy `content` in parts of COPY_BYTES."""
+    starts = range(0, len(content), COPY_BYTES)
+    return [bytes(content[start : start + COPY_BYTES]) for start in starts]
 
 
 def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]:
@@ -190,76 +195,3 @@ def _shifted(content: bytes, record: PlacedRecord, shift_ms: int) -> bytes:
         + content[rest : record.end]
     )
     return varint(len(body)) + body
-
-
-# --- checking records of clients ------------------------------------------------------------------
-
-
-class RecordSummary(NamedTuple):
-    """The parts of a client's record that the broker checks. Reading them takes 0.6 µs."""
-
-    timestamp_ms: int
-    has_key: bool
-
-
-def summarize_records(content: Buffer, header: BatchHeader) -> list[RecordSummary]:
-    """Summarize the records of a batch with this decompressed content.
-
-    Raises CorruptMessage for a wrong size or number of records, and for offset deltas that do not
-    count from 0.
-    """
-    data = content if type(content) is bytes else bytes(content)
-    summaries = []
-    position = 0
-    base_timestamp_ms = header.base_timestamp_ms
-    try:
-        for index in range(header.record_count):
-            size_bytes, position = read_varint(data, position)
-            end = position + size_bytes
-            timestamp_delta_ms, position = read_varint(data, position + 1)
-            offset_delta, position = read_varint(data, position)
-            key_bytes, position = read_varint(data, position)
-            if (
-                offset_delta != index
-                or not position <= end <= len(data)
-                or position + max(key_bytes, 0) > end
-            ):
-                raise _malformed(header, index)
-            summaries.append(RecordSummary(base_timestamp_ms + timestamp_delta_ms, key_bytes >= 0))
-            position = end
-    except IndexError:
-        raise _malformed(header, len(summaries)) from None
-    if position != len(data):
-        raise CorruptMessage(
-            f"the record batch has {len(data) - position} bytes after its "
-            f"{header.record_count} records"
-        )
-    return summaries
-
-
-def without_key(records: Sequence[RecordSummary]) -> list[int]:
-    """Return the index of each record without a key.
-
-    This function and `out_of_range` are in this module because it is not compiled. A compiled loop
-    would block all other threads.
-    """
-    return [index for index, record in enumerate(records) if not record.has_key]
-
-
-def largest_timestamp_ms(records: Sequence[RecordSummary]) -> int:
-    return max(record.timestamp_ms for record in records)
-
-
-def out_of_range(
-    records: Sequence[RecordSummary], *, oldest_ms: int, newest_ms: int
-) -> list[tuple[int, int]]:
-    """Return the index and the timestamp of each record whose timestamp is outside these bounds."""
-    return [
-        (index, record.timestamp_ms)
-        for index, record in enumerate(records)
-        if not oldest_ms <= record.timestamp_ms <= newest_ms and record.timestamp_ms != NO_TIMESTAMP
-    ]
-
-
-def _malformed(header: BatchHeader, index: int) -> CorruptMessage:
-    return CorruptMessage(f"record {index} of a batch of {header.record_count} is malformed")

@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
@@ -29,6 +29,7 @@ from raftlog.client.errors import ClientError
 
 TREE: Final = Path(__file__).resolve().parents[2]
 HARNESS: Final = "tests/unit/broker"  # Of the tree that is measured: it fits the package.
+SEGMENT_SETTING: Final = "log.segment.bytes=1073741824"  # The default. The harness has 1 MiB.
 WARM_UP_ROUNDS: Final = 5
 START_TIMEOUT_S: Final = 300.0
 TOTALS: Final = re.compile(r"^(?:totals|summary): (\d+)", re.MULTILINE)
@@ -36,7 +37,8 @@ BROKER: Final = """
 import asyncio, pathlib, sys, uvloop
 from replica_harness import brokers
 async def main():
-    async with brokers(pathlib.Path(sys.argv[1]), 1) as (controller, (broker,)):
+    settings = dict(each.split("=", 1) for each in sys.argv[2:])
+    async with brokers(pathlib.Path(sys.argv[1]), 1, settings) as (controller, (broker,)):
         controller.create_topic("small", (1,))
         await broker.manager.wait_until_created()
         pathlib.Path(sys.argv[1], "port.new").write_text(str(broker.listener.port))
@@ -49,7 +51,7 @@ asyncio.Runner(loop_factory=uvloop.new_event_loop).run(main())
 class CountedBroker:
     """A broker whose instructions are counted. It runs the package in `tree`."""
 
-    def __init__(self, tree: Path, directory: Path) -> None:
+    def __init__(self, tree: Path, directory: Path, settings: Sequence[str] = ()) -> None:
         directory.mkdir()
         self._directory = directory
         self._producer_ids = itertools.count(1_000_000)
@@ -62,7 +64,7 @@ class CountedBroker:
         ]
         with (directory / "log").open("wb") as log:
             self.process = subprocess.Popen(
-                [*command, sys.executable, "-P", "-c", BROKER, str(directory)],
+                [*command, sys.executable, "-P", "-c", BROKER, str(directory), SEGMENT_SETTING, *settings],
                 env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": "0"},
                 stdout=log,
                 stderr=log,
@@ -144,6 +146,7 @@ WORKLOADS: Final[Mapping[str, Callable[[CountedBroker], float]]] = {
         10, 1, 50, acks=1, is_idempotent=False
     ),
     "produce, batches of 16 KiB": produce(1, 1, 100, records=batch_records()),
+    "produce, batches of 1 MB": produce(1, 1, 10, records=9000),
 }
 
 
@@ -154,6 +157,13 @@ def main() -> int:
         nargs="?",
         default="HEAD",
         help="what to compare the working tree with (default: the last commit)",
+    )
+    parser.add_argument(
+        "--set",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="a setting for the working tree's broker",
     )
     options = parser.parse_args()
     if shutil.which("valgrind") is None:
@@ -173,8 +183,8 @@ def main() -> int:
         subprocess.run(["tar", "-x", "-C", str(former)], input=archive.stdout, check=True)
         subprocess.run([sys.executable, "-m", "compileall", "-q", str(former)], check=True)
         brokers = [
-            CountedBroker(tree, Path(name, place))
-            for place, tree in (("before", former), ("after", TREE))
+            CountedBroker(former, Path(name, "before")),
+            CountedBroker(TREE, Path(name, "after"), options.set),
         ]
         try:
             with ThreadPoolExecutor(2) as pool:

@@ -102,6 +102,7 @@ def test_the_same_settings_are_dynamic_as_in_kafka() -> None:
         "errors.deadletterqueue.group.enable",
         "log.scrub.interval.ms",  # Kafka has no scrub.
         "log.scrub.bytes.per.second",
+        "log.validate.all.batches",  # Kafka always does.
         "group.streams.assignment.interval.ms",
         "archive.history.ms",
         "remote.fetch.max.wait.ms",

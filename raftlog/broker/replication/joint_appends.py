@@ -14,15 +14,19 @@ from typing import Final, Protocol, TypeAlias
 
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.core.log.intake import SampledBatch
 from raftlog.core.log.producers import NextBatch
+from raftlog.core.log.sampling import BATCH_OVERHEAD_BYTES, Sampler
 from raftlog.environment import Clock
 from raftlog.errors import ApiError
 from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import (
+    COMPRESSION_MASK,
     PREFIX_BYTES,
     SEQUENCE_END,
     TRANSACTIONAL,
     CheckedBatch,
+    parse_header,
     sole_batch,
 )
 
@@ -64,11 +68,12 @@ class JointAppends:
     The clocks are read once for all of them.
     """
 
-    __slots__ = ("_clock", "_gathered", "now_ms", "now_wall_ms", "replicas", "size_bytes")
+    __slots__ = ("_clock", "_gathered", "_validator", "now_ms", "now_wall_ms", "replicas", "size_bytes")
 
     def __init__(self, replicas: ReplicaManager, clock: Clock) -> None:
         self.replicas = replicas
         self._clock = clock
+        self._validator = replicas.validator
         self._gathered: dict[Partition, Gathered] = {}
         self.size_bytes = 0
         self.now_ms = self.now_wall_ms = 0
@@ -81,6 +86,7 @@ class JointAppends:
         end: int,
         sender: Sender,
         is_transactional: bool,
+        sampler: Sampler,
     ) -> bool:
         """Gather `frame[start:end]` for the next append. Return False if the batch is not ordinary.
 
@@ -88,7 +94,8 @@ class JointAppends:
         valid, and the topic's config does not require changing it. The caller passes any other
         batch to `ReplicaManager.append`, which checks it in full and finds the error, if any.
 
-        `is_transactional` describes the request, not the batch.
+        `is_transactional` describes the request, not the batch. A sampled batch is ordinary only if
+        its records can be validated at once.
         """
         leading = partition.leading
         intake = partition.intake
@@ -148,7 +155,20 @@ class JointAppends:
         gathered.senders.append((sender, header[_RECORD_COUNT]))
         gathered.size_bytes = gathered_bytes
         self.size_bytes += size_bytes
-        return True
+
+        # These lines repeat `Sampler.skips`, because a call would double their cost.
+        codec = attributes & COMPRESSION_MASK
+        left_bytes = sampler.skip_bytes[codec] - size_bytes - BATCH_OVERHEAD_BYTES
+        if left_bytes >= 0 and not self._validator.opens_all:
+            sampler.skip_bytes[codec] = left_bytes
+            return True
+        sampled = SampledBatch(
+            intake, frame[start:end], parse_header(frame, start), self.now_wall_ms
+        )
+        if self._validator.passes_at_once(sampled, sampler):
+            return True
+        self.give_back(partition)
+        return False
 
     def give_back(self, partition: Partition) -> None:
         """Forget the last batch that was taken for a partition."""

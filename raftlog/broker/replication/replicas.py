@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.replication.batch_validator import BatchValidator
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.broker.replication.disks.directory_assignments import DirectoryAssignments
 from raftlog.broker.replication.disks.directory_moves import DirectoryMoves
@@ -54,7 +55,7 @@ from raftlog.broker.replication.roles import OnElected, OnFollows, OnResigned, R
 from raftlog.broker.replication.set_aside.set_aside import SetAside
 from raftlog.broker.replication.throttles import ReplicationThrottles
 from raftlog.config.node import Settings
-from raftlog.core.log.intake import UnopenedBatch
+from raftlog.core.log.intake import SampledBatch, UnopenedBatch
 from raftlog.core.log.producers import EndMarker, ProducerState
 from raftlog.core.log.transactions import Verification
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
@@ -148,6 +149,7 @@ class ReplicaManager:
         self._assignments = DirectoryAssignments(
             controller, node_id, broker_epoch=lambda: self._hosted.own_broker_epoch
         )
+        self.validator = BatchValidator(opens_all=settings.log_validate_all_batches)
         self._throttles = ReplicationThrottles(settings, environment.clock)
         self._fetch_service = FetchService(
             self._hosted,
@@ -352,6 +354,7 @@ class ReplicaManager:
     def reconfigure(self, settings: Settings) -> None:
         """Apply new settings, also to the topics that do not override them."""
         self._settings = settings
+        self.validator.opens_all = settings.log_validate_all_batches
         self._throttles.reconfigure(settings)
         self.cleaner.reconfigure(settings)
         self._roles.reconfigure(settings)
@@ -370,7 +373,9 @@ class ReplicaManager:
 
     # --- Appending ---
 
-    def admit(self, partition: TopicPartition, records: Buffer) -> Buffer | UnopenedBatch:
+    def admit(
+        self, partition: TopicPartition, records: Buffer, is_sampled: bool = False
+    ) -> Buffer | UnopenedBatch | SampledBatch:
         """Check a client's records against the topic's config, and return them ready to append.
 
         See `Intake.admit`. Raises NotLeaderOrFollower, UnknownTopicOrPartition, and InvalidTopic
@@ -381,7 +386,7 @@ class ReplicaManager:
         hosted = self._hosted.find(partition)
         if hosted.leading is None:
             return records  # `append` refuses them.
-        return hosted.intake.admit(records, self._clock.wall_ms())
+        return hosted.intake.admit(records, self._clock.wall_ms(), is_sampled)
 
     def append(
         self,

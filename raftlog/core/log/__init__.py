@@ -4,6 +4,7 @@ producers.py          idempotent producers: duplicates, sequence gaps, epochs. S
 unknown_producers.py  how a new leader handles a producer whose earlier batches it lacks
 transactions.py       open transactions, the last stable offset, and the guard against late batches
 intake.py             validation and recompression of clients' batches, by the topic's config
+sampling.py           which of a connection's other batches are validated
 mirrored.py           the batches that a mirror topic accepts, at their own offsets
 epochs.py             the leader epoch cache
 compaction.py         which records of a compacted log are kept

@@ -7,6 +7,7 @@ opens a batch only in these cases:
 - The batch's largest timestamp is out of bounds. The error must name the records.
 - The batch's largest timestamp is before that of its first record. The header must be corrected.
 - The topic is compacted, or limits how old timestamps may be.
+- The batch is sampled: see sampling.py. It is then validated, but never changed.
 
 Source: KIP-280 (keys), KIP-32, KIP-937 (timestamps), KIP-390 (levels), KIP-467 (errors of single
 records).
@@ -14,12 +15,12 @@ records).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from raftlog.config.topic import TopicConfig
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, InvalidRecord, InvalidTimestamp, MessageTooLarge
+from raftlog.errors import InvalidRecord, InvalidTimestamp, MessageTooLarge
 from raftlog.protocol.batches import (
     COMPRESSION_MASK,
     HEADER_BYTES,
@@ -29,14 +30,9 @@ from raftlog.protocol.batches import (
     peek,
     validate,
 )
-from raftlog.protocol.compression import Compression, compress, decompress_bounded
-from raftlog.protocol.partial_batches import (
-    RecordSummary,
-    largest_timestamp_ms,
-    out_of_range,
-    summarize_records,
-    without_key,
-)
+from raftlog.protocol.compression import Compression, compress
+from raftlog.protocol.produced_content import produced_content, scan_at_once
+from raftlog.protocol.record_scan import UNBOUNDED_MS, RecordScan
 
 # The largest size of a decompressed batch, as a multiple of `max.message.bytes`. This protects
 # against decompression bombs.
@@ -52,8 +48,6 @@ OPENED_INLINE_CONTENT_BYTES_MAX: Final = 8 * 1024
 INT64_MAX: Final = 2**63 - 1  # As a limit, this means "unlimited".
 # A limit for future timestamps that no batch can meet, so that every batch is opened.
 ALWAYS: Final = -(2**65)
-# In the response for one batch, which must not be larger than the request.
-RECORD_ERRORS_MAX: Final = 1000
 
 # Kafka's default level means the fast compressor, every other one the thorough.
 _LZ4_FASTEST_LEVEL: Final = 9
@@ -108,20 +102,26 @@ class Intake:
             and max_timestamp_ms - now_ms <= self._ahead_ms_max
         )
 
-    def admit(self, records: Buffer, now_ms: int) -> Buffer | UnopenedBatch:
+    def admit(
+        self, records: Buffer, now_ms: int, is_sampled: bool = False
+    ) -> Buffer | UnopenedBatch | SampledBatch:
         """Return a client's records in the form in which they are to be appended.
 
         Nearly always, the header shows that they can stay as they are. A batch that is too large to
-        open on the event loop is returned as an `UnopenedBatch`.
+        open on the event loop is returned as an `UnopenedBatch`. A batch that is to be opened only
+        because it `is_sampled` is returned as a `SampledBatch`.
 
         `now_ms` is wall time. Raises as `validate` and `open`.
         """
         attributes, base_timestamp_ms, max_timestamp_ms = peek(records)
-        if self.is_closed(attributes, base_timestamp_ms, max_timestamp_ms, now_ms):
+        is_closed = self.is_closed(attributes, base_timestamp_ms, max_timestamp_ms, now_ms)
+        if is_closed and not is_sampled:
             return records
         headers = validate(records, batch_bytes_max=self.message_bytes_max)
         if len(headers) > 1:
             raise InvalidRecord(f"{len(headers)} record batches where one is expected")
+        if is_closed:
+            return SampledBatch(self, bytes(records), headers[0], now_ms)
         if len(records) <= OPENED_INLINE_BYTES_MAX:
             try:
                 return self.open(
@@ -151,23 +151,26 @@ class Intake:
         the decompressed records.
 
         Raises:
+            MalformedBatch: The records can't be read.
             InvalidTimestamp, InvalidRecord: With the errors of single records.
             MessageTooLarge: Also if the batch is too large only after its conversion.
         """
         if header.attributes & LOG_APPEND_TIME:
             raise InvalidTimestamp("Producer should not set timestamp type to LogAppendTime.")
-        try:
-            bound = self.content_bytes_max if content_bytes_max is None else content_bytes_max
-            content = decompress_bounded(
-                memoryview(batch)[HEADER_BYTES:], header.compression, size_bytes_max=bound
-            )
-            records = summarize_records(content, header)
-        except CorruptMessage as error:
-            # Not retriable: the CRC was right, so the producer wrote it like this.
-            raise InvalidRecord(str(error)) from None
-        self._check_records(records, now_ms)
+        bound = self.content_bytes_max if content_bytes_max is None else content_bytes_max
+        content = produced_content(header, batch, size_bytes_max=bound)
+        oldest_ms, newest_ms = self._time_bounds_ms(now_ms)
+        scan = RecordScan(
+            header,
+            is_exact=True,
+            needs_keys=self._is_compacted,
+            oldest_ms=oldest_ms,
+            newest_ms=newest_ms,
+        )
+        scan_at_once(scan, content)
+        self.check_records(scan, now_ms)
 
-        corrected = header._replace(max_timestamp_ms=largest_timestamp_ms(records))
+        corrected = header._replace(max_timestamp_ms=scan.largest_ms)
         if self._codec is None or header.compression == self._codec:
             if corrected.max_timestamp_ms == header.max_timestamp_ms:
                 return batch
@@ -184,23 +187,31 @@ class Intake:
             )
         return converted
 
-    def _check_records(self, records: Sequence[RecordSummary], now_ms: int) -> None:
-        oldest_ms = now_ms - self._before_ms_max
-        newest_ms = min(now_ms + self._after_ms_max, INT64_MAX)
-        if self._is_compacted:
-            keyless = without_key(records)
-            if keyless:
-                message = "Compacted topic cannot accept message without key"
-                raise InvalidRecord(
-                    f"{message} ({len(keyless)} of {len(records)} records)",
-                    record_errors=[(index, message) for index in keyless[:RECORD_ERRORS_MAX]],
-                )
-        outside = out_of_range(records, oldest_ms=oldest_ms, newest_ms=newest_ms)
-        if outside:
+    def sample_scan(self, header: BatchHeader, now_ms: int) -> RecordScan:
+        """Return the scan for a sampled batch. Its topic allows null keys and old timestamps."""
+        newest_ms = UNBOUNDED_MS if self._after_ms_max == INT64_MAX else now_ms + self._after_ms_max
+        return RecordScan(
+            header, is_exact=False, needs_keys=False, oldest_ms=-UNBOUNDED_MS, newest_ms=newest_ms
+        )
+
+    def _time_bounds_ms(self, now_ms: int) -> tuple[int, int]:
+        return now_ms - self._before_ms_max, min(now_ms + self._after_ms_max, INT64_MAX)
+
+    def check_records(self, scan: RecordScan, now_ms: int) -> None:
+        """Raise InvalidRecord or InvalidTimestamp if a scan found records that break the rules."""
+        count = scan.header.record_count
+        if scan.keyless:
+            message = "Compacted topic cannot accept message without key"
+            raise InvalidRecord(
+                f"{message} ({scan.keyless_count} of {count} records)",
+                record_errors=[(index, message) for index in scan.keyless],
+            )
+        if scan.out_of_range:
+            oldest_ms, newest_ms = self._time_bounds_ms(now_ms)
             bounds = f"The timestamp should be within [{oldest_ms}, {newest_ms}]"
             raise InvalidTimestamp(
-                f"One or more records have been rejected due to invalid timestamp ({len(outside)} "
-                f"of {len(records)}). {bounds}",
+                "One or more records have been rejected due to invalid timestamp "
+                f"({scan.out_of_range_count} of {count}). {bounds}",
                 record_errors=[
                     (
                         index,
@@ -209,7 +220,7 @@ class Intake:
                             f"range. {bounds}"
                         ),
                     )
-                    for index, timestamp_ms in outside[:RECORD_ERRORS_MAX]
+                    for index, timestamp_ms in scan.out_of_range
                 ],
             )
 
@@ -229,6 +240,15 @@ class UnopenedBatch(NamedTuple):
         Any thread may call this. Raises as `Intake.open`.
         """
         return self.intake.open(self.batch, self.header, now_ms=self.now_ms)
+
+
+class SampledBatch(NamedTuple):
+    """A client's batch that may be appended as it is, once its records are validated."""
+
+    intake: Intake
+    batch: bytes
+    header: BatchHeader
+    now_ms: int
 
 
 def _level(codec: Compression | None, config: TopicConfig) -> int | None:

@@ -29,7 +29,7 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.compression import decompress_bounded
 from raftlog.records.text.lines import Consumed, Headers
-from raftlog.text.shell import shell_command
+from raftlog.text.shell import shell_command, with_options
 
 from .batch_order import Order, check_order
 from .old_formats import message_size_at, old_records
@@ -47,6 +47,30 @@ class DamagedBatch(ClientError):
     """A batch can't be read, and another try will not change that."""
 
 
+class _MalformedRecords(CorruptMessage):
+    """The records of a batch can't be read, although its CRC is correct."""
+
+    code = CorruptMessage.code
+
+    def __init__(self, reason: object, header: BatchHeader) -> None:
+        super().__init__(str(reason))
+        self.end_offset = header.end_offset
+
+
+def _skip_advice(key: TopicPartition, end_offset: int) -> str:
+    """Return advice for a malformed batch. All replicas have the same, so no repair helps."""
+    place = with_options([key.topic], "--partition", key.partition, "--offset", end_offset)
+    consume = shell_command("raftlog", "consume", *place)
+    reset = shell_command(
+        *("raftlog", "groups", "reset-offsets", "GROUP"),
+        *(f"--topic={key.topic}:{key.partition}", "--to-offset", end_offset, "--execute"),
+    )
+    return (
+        "Its CRC is correct, so its producer wrote it like this. "
+        f"Read the records after it with `{consume}`, or move a group past it with `{reset}`"
+    )
+
+
 def scrub_advice(key: TopicPartition) -> str:
     """Return advice for a damaged batch.
 
@@ -60,6 +84,8 @@ def unreadable(key: TopicPartition, offset: int, reason: object, broker: str) ->
     """Return the error for a damaged batch. `broker` names its sender, or is empty."""
     source = f"; it came from {broker}" if broker else ""
     problem = f"{key}: the batch at offset {offset} can't be read: {reason}{source}"
+    if isinstance(reason, _MalformedRecords):
+        return DamagedBatch(f"{problem}. {_skip_advice(key, reason.end_offset)}")
     return DamagedBatch(f"{problem}. {scrub_advice(key)}")
 
 
@@ -258,10 +284,8 @@ class Batches:
             self.end_offset = header.base_offset + header.last_offset_delta + 1
             if not aborts.is_hidden(header) and self.end_offset > self.offset:
                 content = data[start + HEADER_BYTES : position]
-                if compression := header.attributes & COMPRESSION_MASK:
-                    content = bytes(
-                        decompress_bounded(content, compression, size_bytes_max=size_bytes_max)
-                    )
+                if header.attributes & COMPRESSION_MASK:
+                    content = _decompressed(header, content, size_bytes_max)
                 wanted_end = self.end_offset if end is None else min(end, self.end_offset)
                 yield Packed(content, header, self.key, self.offset, wanted_end, self.broker)
             self.offset = max(self.offset, self.end_offset)
@@ -286,6 +310,13 @@ class Batches:
                 if record.offset in wanted:
                     yield record
         self.offset = max(self.offset, self.end_offset)
+
+
+def _decompressed(header: BatchHeader, payload: bytes, size_bytes_max: int) -> bytes:
+    try:
+        return bytes(decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max))
+    except CorruptMessage as error:
+        raise _MalformedRecords(error, header) from None
 
 
 def _records(packed: Packed) -> Iterator[Consumed]:
@@ -369,7 +400,9 @@ def _records(packed: Packed) -> Iterator[Consumed]:
                 f"it has more than the {header.record_count} records that it claims"
             )
     except IndexError:
-        raise CorruptMessage("one of its records is malformed") from None
+        raise _MalformedRecords("one of its records is malformed", header) from None
+    except CorruptMessage as error:
+        raise _MalformedRecords(error, header) from None
 
 
 def headers_at(content: bytes, at: int) -> tuple[Headers, int]:

@@ -3,10 +3,10 @@
 A request is handled in these steps:
 
 1. Each batch is authorized, checked and appended, in the order of the request.
-2. Two kinds of batches are appended late. A large batch that must be compressed again goes to a
-   thread first. The first batch of a transaction in a partition waits until the transaction
-   coordinator has confirmed the transaction (KIP-890). Meanwhile the connection handles no other
-   request, so a producer's batches are appended in the order in which it sent them.
+2. Two kinds of batches are appended late. A large batch that must be opened waits for a thread
+   first. The first batch of a transaction in a partition waits until the transaction coordinator
+   has confirmed the transaction (KIP-890). Meanwhile the connection handles no other request, so a
+   producer's batches are appended in the order in which it sent them.
 3. The response is sent when every partition has the acks that the request asks for, or an error.
 
 A mirror's request has its own transactional id, and its own rule: see `core/log/mirrored.py`.
@@ -17,14 +17,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.replication.batch_validator import openers
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.transactions.verification import TransactionVerifier
 from raftlog.core.coordinators.transactions.transaction import Producer
-from raftlog.core.log.intake import UnopenedBatch
+from raftlog.core.log.intake import SampledBatch, UnopenedBatch
+from raftlog.core.log.sampling import Sampler
 from raftlog.core.log.transactions import Verification
 from raftlog.core.metadata.features import TRANSACTION_VERSION
 from raftlog.core.metadata.image import MetadataImage
@@ -34,6 +35,7 @@ from raftlog.errors import (
     ErrorCode,
     InvalidRecord,
     InvalidTxnState,
+    MalformedBatch,
     NotEnoughReplicas,
     TransactionalIdAuthorizationFailed,
     UnknownTopicId,
@@ -41,7 +43,7 @@ from raftlog.errors import (
     error_for,
 )
 from raftlog.ids import MIRROR_TRANSACTIONAL_ID, NodeId, TopicName, TopicPartition
-from raftlog.network.connection import RequestContext, Response
+from raftlog.network.connection import RequestContext, Response, ServerConnection
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import (
@@ -90,8 +92,8 @@ UNDECIDED: Final = frozenset(
         ErrorCode.operation_not_attempted,
     }
 )
-# Threads that decompress and compress batches. They take CPU time from the event loop.
-OPENERS_MAX: Final = 2
+LOGGED_CLIENTS_MAX: Final = 1000  # Clients whose malformed batches are not logged again.
+LOGGED_CLIENT_ID_LENGTH_MAX: Final = 200
 
 _OK: Final = ErrorCode.none
 
@@ -103,9 +105,7 @@ _ProducedTopics: TypeAlias = list[tuple[Topic, list[ProducedPartition]]]
 _Waiting: TypeAlias = "tuple[_Place, TopicPartition, asyncio.Future[Appended]]"
 # A batch that cannot be appended at once: a thread has to open (decompress) it, or the coordinator
 # has to confirm its transaction.
-_Late: TypeAlias = tuple[_Place, TopicPartition, bytes | UnopenedBatch]
-
-_openers: Final = ThreadPoolExecutor(OPENERS_MAX, thread_name_prefix="raftlog-opener")
+_Late: TypeAlias = tuple[_Place, TopicPartition, bytes | UnopenedBatch | SampledBatch]
 
 logger = logging.getLogger(__name__)
 
@@ -124,13 +124,15 @@ class ProduceHandler:
         self._metadata = metadata
         self._verifier = verifier
         self._access = access
+        self._validator = replicas.validator
+        self._logged_clients: set[tuple[str, str, TopicName]] = set()
 
     @answers(Api(ApiKey.PRODUCE, (3, 13), needs=OPEN, charge=Charge.PRODUCED_BYTES, is_raw=True))
     def produce(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
         """Answer Produce. Errors are per partition.
 
         With acks=0 and acks=1 the batches are appended when this returns, except large ones that a
-        thread has to compress again, and those that begin a transaction.
+        thread has to open, and those that begin a transaction.
 
         An error with acks=0 closes the connection, as in Kafka: the client gets no response, but
         then asks for new metadata.
@@ -141,6 +143,8 @@ class ProduceHandler:
         topics: _ProducedTopics = []
         waiting: list[_Waiting] = []
         late: list[_Late] = []
+        validator = self._validator
+        sampler = context.connection.sampler or sampler_of(context.connection)
 
         # This loop is not split into functions, because it runs for every batch. A partition whose
         # outcome is not known yet gets a placeholder, which is replaced before the response.
@@ -152,24 +156,34 @@ class ProduceHandler:
                     name = self._name(topic, index)
                     if self._access is not None:
                         _check_access(self._access, context, request, name.topic)
-                    batch = self._replicas.admit(
-                        name, _checked(request, records, context.api_version)
+                    sent = _checked(request, records, context.api_version)
+                    is_sampled = validator.opens_all or not sampler.skips(
+                        sent[ATTRIBUTES_POSITION] & COMPRESSION_MASK, len(sent)
                     )
-                    if isinstance(batch, UnopenedBatch):
-                        late.append(((outcomes, len(outcomes)), name, batch))
-                        outcomes.append(ProducedPartition(index, _OK))
-                        continue
+                    batch = self._replicas.admit(name, sent, is_sampled)
+                    if isinstance(batch, tuple):  # It is not opened yet.
+                        if (
+                            late
+                            or isinstance(batch, UnopenedBatch)
+                            or not validator.passes_at_once(batch, sampler)
+                        ):
+                            late.append(((outcomes, len(outcomes)), name, batch))
+                            outcomes.append(ProducedPartition(index, _OK))
+                            continue
+                        batch = sent
                     appended = self._replicas.append(
                         name, batch, acks=request.acks, timeout_ms=request.timeout_ms
                     )
                 except InvalidTxnState:
                     # The producer has no open transaction in the partition yet. The batch is
                     # copied, because the receive buffer is reused as soon as this method returns.
-                    assert not isinstance(batch, UnopenedBatch)
+                    assert not isinstance(batch, tuple)
                     late.append(((outcomes, len(outcomes)), name, bytes(batch)))
                     outcomes.append(ProducedPartition(index, _OK))
                     continue
                 except Exception as error:
+                    if isinstance(error, MalformedBatch):
+                        self._suspect(context, name, error)
                     outcomes.append(self.refused(topic, index, error))
                     continue
                 if isinstance(appended, asyncio.Future):
@@ -263,8 +277,10 @@ class ProduceHandler:
         for place, name, batch in late:
             outcomes, index = place
             try:
-                opened.append((place, name, await _open(batch)))
+                opened.append((place, name, await self._open(context, batch)))
             except Exception as error:
+                if isinstance(error, MalformedBatch):
+                    self._suspect(context, name, error)
                 outcomes[index] = self.refused(name.topic, name.partition, error)
 
         verified: Mapping[TopicPartition, Verification | ApiError] = {}
@@ -304,6 +320,39 @@ class ProduceHandler:
             _check_unacknowledged(topics)
             return None
         return [self.encode(context, topics)]
+
+    async def _open(
+        self, context: RequestContext, batch: bytes | UnopenedBatch | SampledBatch
+    ) -> Buffer:
+        """Return a batch as it is to be appended. Raises as `Intake.open`."""
+        if isinstance(batch, bytes):
+            return batch
+        if isinstance(batch, SampledBatch):
+            await self._validator.validate(batch, sampler_of(context.connection))
+            return batch.batch
+        return await asyncio.get_running_loop().run_in_executor(openers, batch.open)
+
+    def _suspect(
+        self, context: RequestContext, name: TopicPartition, error: MalformedBatch
+    ) -> None:
+        """Open all further batches of a connection. Log its client once, even if it reconnects."""
+        sampler_of(context.connection).suspect()
+        client_id = (context.client_id or "")[:LOGGED_CLIENT_ID_LENGTH_MAX]
+        client = (context.client_host, client_id, name.topic)
+        if client in self._logged_clients:
+            return
+        if len(self._logged_clients) >= LOGGED_CLIENTS_MAX:
+            self._logged_clients.clear()
+        self._logged_clients.add(client)
+        logger.warning(
+            "refused a malformed batch for %s from client %r (%s at %s): %s. Fix or upgrade this "
+            "producer. Until then, set log.validate.all.batches=true to refuse all such batches",
+            name,
+            client_id,
+            context.principal,
+            context.connection.peer,
+            error,
+        )
 
     async def _verify(
         self, api_version: int, transactional_id: str, batches: Mapping[TopicPartition, Buffer]
@@ -437,11 +486,11 @@ def endpoints_of(image: MetadataImage, node_ids: set[NodeId], listener: str) -> 
     return found
 
 
-async def _open(batch: bytes | UnopenedBatch) -> Buffer:
-    """Return a batch as it is to be appended. Raises as `UnopenedBatch.open`."""
-    if isinstance(batch, bytes):
-        return batch
-    return await asyncio.get_running_loop().run_in_executor(_openers, batch.open)
+def sampler_of(connection: ServerConnection) -> Sampler:
+    """Return the connection's sampler. Its first produce request creates it."""
+    sampler: Sampler = connection.sampler or Sampler()
+    connection.sampler = sampler
+    return sampler
 
 
 def _refusal(code: ErrorCode) -> ApiError:

@@ -42,7 +42,7 @@ from raftlog.protocol.produce import (
     parse_produce_request,
 )
 from raftlog.server.apis.fetch_in_sync import LastReplicaFetch
-from raftlog.server.apis.produce import ProduceHandler
+from raftlog.server.apis.produce import ProduceHandler, sampler_of
 from raftlog.server.apis.produce_returning_clients import ReturningClients
 from raftlog.server.authorization.access import Access
 from raftlog.server.dispatch.quotas import QuotaMeter
@@ -74,6 +74,7 @@ class LastRequest:
         "produce",
         "repeated",
         "response",
+        "sampler",
         "topics",
     )
 
@@ -99,6 +100,7 @@ class LastRequest:
         self.response = RepeatedResponse(context.api_version, self.topics)
         # All matching requests share this context. It has the correlation id of the first one.
         self.context = context
+        self.sampler = sampler_of(context.connection)
         self.body_offset = body_offset
         self.hosted = hosted
         self.names = names
@@ -247,7 +249,7 @@ class ProduceFastPath:
         if len(batches) == 1:
             partition = last.hosted[0].get(index)
             if partition is None or not appends.take(
-                partition, copy, start, end, request, last.is_transactional
+                partition, copy, start, end, request, last.is_transactional, last.sampler
             ):
                 _forget_unless_leader(connection, partition)
                 return None
@@ -264,16 +266,18 @@ class ProduceFastPath:
         appends = self._appends
         outcomes: dict[int, _Outcome] = {}
         taken: list[Partition] = []
+        skip_bytes = last.sampler.skip_bytes.copy()
         for place, (index, start, end) in enumerate(batches):
             partition = last.hosted[place].get(index)
             sender = FastPathBatch(request, outcomes, place, index)
             if partition is None or not appends.take(
-                partition, frame, start, end, sender, last.is_transactional
+                partition, frame, start, end, sender, last.is_transactional, last.sampler
             ):
                 _forget_unless_leader(last.context.connection, partition)
                 # The general path handles the whole request, and would append these a second time.
                 for each in taken:
                     appends.give_back(each)
+                last.sampler.skip_bytes = skip_bytes  # It must also sample the same batches.
                 return False
             taken.append(partition)
         return True

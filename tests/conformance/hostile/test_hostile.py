@@ -38,7 +38,6 @@ from hostile_node import (
 )
 from hostile_requests import KNOWN_TOPIC, NODE_ID, HostileRequests, good_batch
 
-from raftlog.core.log import intake
 from raftlog.errors import ErrorCode
 from raftlog.protocol import batches
 from raftlog.protocol.apis import ApiKey, api_name
@@ -344,24 +343,18 @@ def bombs() -> dict[Compression, bytes]:
     }
 
 
-def test_a_compression_bomb_is_stored_unopened(
+def test_a_compression_bomb_is_stored_without_being_expanded(
     cluster: Cluster, bombs: dict[Compression, bytes], watched: LogCheck
 ) -> None:
-    """The broker does not open the batch, whether it is a bomb or garbage."""
+    """Kafka accepts it, so a sample that reaches its limit must not refuse it."""
     port = port_of(cluster, "broker")
     topic = f"bombs-{uuid.uuid4().hex[:8]}"
     cluster.create_topic(topic, partitions=1, replicas=1)
     garbage = batch(attributes=int(Compression.ZSTD))
     before = memory_bytes()
-    with (
-        mock.patch.object(batches, "decompress") as opened,
-        mock.patch.object(intake, "decompress_bounded") as opened_at_intake,
-    ):
-        for number in range(20):
-            assert produced(port, bombs[Compression.GZIP], topic=topic) == (ErrorCode.none, number)
-        assert produced(port, garbage, topic=topic)[0] is ErrorCode.none
-    assert not opened.called
-    assert not opened_at_intake.called
+    for number in range(20):
+        assert produced(port, bombs[Compression.GZIP], topic=topic) == (ErrorCode.none, number)
+    assert produced(port, garbage, topic=topic)[0] is ErrorCode.invalid_record
     assert memory_bytes() - before < BOMB_BYTES
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from asking import router_of
 
+from raftlog.broker.replication.batch_validator import BatchValidator
 from raftlog.broker.cluster.producer_ids import ProducerIds
 from raftlog.broker.replication.partitions.reads import (
     EpochEnd,
@@ -57,6 +58,7 @@ class Replicas:
     archive = None
 
     def __init__(self) -> None:
+        self.validator = BatchValidator(opens_all=False)
         self.appended: list[tuple[TopicPartition, bytes, int, int]] = []
         self.append_result: Any = Appended(40, 40, -1, 70, 3)
         self.fetched: list[tuple[FetchLimits, Sequence[FetchTarget]]] = []
@@ -78,7 +80,7 @@ class Replicas:
         if partition != ("t", 0):
             raise UnknownTopicOrPartition
 
-    def admit(self, partition: TopicPartition, records: Any) -> Any:
+    def admit(self, partition: TopicPartition, records: Any, is_sampled: bool) -> Any:
         return records
 
     def append(self, partition: TopicPartition, records: Any, *, acks: int, timeout_ms: int) -> Any:
@@ -220,7 +222,7 @@ class World:
         frame = messages.encode_request(api_key, version, 5, "me", fields)
         header = messages.parse_request_header(frame)
         connection: Any = types.SimpleNamespace(
-            peer="127.0.0.1:9", sends_files=False, last_fetched=None
+            peer="127.0.0.1:9", sends_files=False, last_fetched=None, sampler=None
         )
         self.context = RequestContext(connection, *header[:4], "PLAINTEXT")
         return self.router.dispatch(self.context, memoryview(frame)[header.body_offset :])

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from raftlog.broker.replication.batch_validator import BatchValidator
 from raftlog.core.log.intake import UnopenedBatch
 from raftlog.errors import InvalidTimestamp, NotEnoughReplicas
 from raftlog.ids import TopicPartition
@@ -44,6 +45,7 @@ class Replicas:
 
     def __init__(self) -> None:
         self.intake = Intake()
+        self.validator = BatchValidator(opens_all=False)
         self.appended: list[tuple[int, bytes]] = []
         self.error: Exception | None = None
         self.acks: asyncio.Future[Appended] | None = None
@@ -51,7 +53,7 @@ class Replicas:
     def topic_name(self, topic_id: object) -> str:
         return "t"
 
-    def admit(self, partition: TopicPartition, records: Any) -> Any:
+    def admit(self, partition: TopicPartition, records: Any, is_sampled: bool) -> Any:
         if partition.partition == 0:
             return UnopenedBatch(self.intake, bytes(records), parse_header(records), 5)  # type: ignore[arg-type]
         return records
@@ -77,6 +79,7 @@ class Replicas:
 class Connection:
     peer = "127.0.0.1:9"
     frames_taken = 0
+    sampler = None
 
     def take_frames(self) -> None:
         self.frames_taken += 1

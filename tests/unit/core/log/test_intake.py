@@ -23,8 +23,7 @@ from hypothesis import strategies as st
 from raftlog import compiled
 from raftlog.config.loading import load
 from raftlog.config.topic import TopicConfig
-from raftlog.core.log import intake
-from raftlog.core.log.intake import DECOMPRESSED_TO_MESSAGE_MAX, RECORD_ERRORS_MAX, Intake
+from raftlog.core.log.intake import DECOMPRESSED_TO_MESSAGE_MAX, Intake
 from raftlog.errors import ErrorCode, InvalidRecord, InvalidTimestamp, MessageTooLarge
 from raftlog.protocol import batches
 from raftlog.protocol.batches import (
@@ -38,7 +37,7 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.checksum import portable_extend
 from raftlog.protocol.compression import compress
-from tests.compiling import needs_source
+from raftlog.protocol.record_scan import RECORD_ERRORS_MAX
 
 T0 = 1_700_000_000_000
 NAMES = {
@@ -324,13 +323,11 @@ def test_clients_may_not_set_log_append_time() -> None:
             admitted(rules, batch)
 
 
-@needs_source
-def test_at_most_so_many_record_errors(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_at_most_so_many_record_errors() -> None:
     assert RECORD_ERRORS_MAX * 200 < 1 << 20
-    monkeypatch.setattr(intake, "RECORD_ERRORS_MAX", 3)
-    with pytest.raises(InvalidTimestamp, match="50 of 50") as caught:
-        admitted(intake_of(), encode_batch([Record(0, T0 * 2, None, b"x")] * 50))
-    assert len(caught.value.record_errors) == 3
+    with pytest.raises(InvalidTimestamp, match="1500 of 1500") as caught:
+        admitted(intake_of(), encode_batch([Record(0, T0 * 2, None, b"x")] * 1500))
+    assert len(caught.value.record_errors) == RECORD_ERRORS_MAX
 
 
 # --- keys -----------------------------------------------------------------------------------------

@@ -1,0 +1,99 @@
+"""Decompresses a produced batch, and accepts the same framing as Kafka's Java codecs.
+
+Stored batches are read with compression.py alone, which also reads linked LZ4 blocks.
+
+Threads call these functions. The module is not compiled, because a compiled loop would block all
+other threads.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, MalformedBatch
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader
+from raftlog.protocol.compression import SNAPPY_SIZE_CUT_OFF, Compression, decompress_bounded
+from raftlog.protocol.partial_batches import COPY_BYTES, copied_parts
+from raftlog.protocol.record_scan import RecordScan
+
+_LZ4_MAGIC: Final = b"\x04\x22\x4d\x18"
+_LZ4_HEADER_BYTES: Final = 7  # Magic, flags, block size and checksum.
+_LZ4_INDEPENDENT: Final = 0x20
+_LZ4_BLOCK_CHECKSUMS: Final = 0x10
+_LZ4_CONTENT_SIZE: Final = 0x08
+_LZ4_CONTENT_CHECKSUM: Final = 0x04
+_LZ4_DICTIONARY: Final = 0x01
+_LZ4_BLOCK_SIZE_MASK: Final = 0x7FFFFFFF
+_GZIP_WINDOW_BITS: Final = 31
+
+# Parts of the errors for flaws that Kafka's codecs ignore. A test checks these texts.
+_IGNORED_BY_KAFKA: Final = ("contentChecksum_invalid", "frameSize_wrong", SNAPPY_SIZE_CUT_OFF)
+
+
+def produced_content(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
+    """Return the decompressed records, if both Kafka and raftlog can decompress them.
+
+    Raises MalformedBatch, or MessageTooLarge beyond `size_bytes_max`.
+    """
+    payload = memoryview(batch)[HEADER_BYTES:]
+    codec = header.compression
+    if codec == Compression.LZ4:
+        payload = payload[: _lz4_frame_bytes(payload)]
+    try:
+        content = decompress_bounded(payload, codec, size_bytes_max=size_bytes_max)
+    except CorruptMessage as error:
+        raise MalformedBatch(str(error)) from None
+    if isinstance(content, bytes) or len(content) <= COPY_BYTES:
+        return bytes(content)
+    return b"".join(copied_parts(content))
+
+
+def sampled_content(header: BatchHeader, batch: bytes, *, size_bytes_max: int) -> bytes | None:
+    """Like `produced_content`, but return None for a flaw in the framing that Kafka ignores."""
+    try:
+        return produced_content(header, batch, size_bytes_max=size_bytes_max)
+    except MalformedBatch as error:
+        if any(text in str(error) for text in _IGNORED_BY_KAFKA):
+            return None
+        if header.compression == Compression.GZIP and _is_padded_gzip(batch, size_bytes_max):
+            return None
+        raise
+
+
+def scan_at_once(scan: RecordScan, content: bytes) -> None:
+    """Take all steps of a scan. Other threads can run between them. Raises MalformedBatch."""
+    for _ in scan.steps(content):
+        pass
+
+
+def _is_padded_gzip(batch: bytes, size_bytes_max: int) -> bool:
+    """True if the batch has an intact gzip member, and then bytes that do not begin another."""
+    inflater = zlib.decompressobj(_GZIP_WINDOW_BITS)
+    try:
+        inflater.decompress(memoryview(batch)[HEADER_BYTES:], size_bytes_max)
+    except zlib.error:
+        return False
+    return inflater.eof and not inflater.unused_data.startswith(b"\x1f\x8b")
+
+
+def _lz4_frame_bytes(payload: memoryview) -> int:
+    """Return the size of the first frame. Kafka reads no further. Raises MalformedBatch."""
+    if len(payload) < _LZ4_HEADER_BYTES or bytes(payload[: len(_LZ4_MAGIC)]) != _LZ4_MAGIC:
+        raise MalformedBatch("the records are not an LZ4 frame")
+    flags = payload[len(_LZ4_MAGIC)]
+    if not flags & _LZ4_INDEPENDENT or flags & _LZ4_DICTIONARY:
+        raise MalformedBatch(
+            "the LZ4 frame has linked blocks or a dictionary, which Java clients can't read"
+        )
+
+    position = _LZ4_HEADER_BYTES + (8 if flags & _LZ4_CONTENT_SIZE else 0)
+    checksum_bytes = 4 if flags & _LZ4_BLOCK_CHECKSUMS else 0
+    # Each block begins with its size. The size 0 is the end mark.
+    while size := int.from_bytes(payload[position : position + 4], "little") & _LZ4_BLOCK_SIZE_MASK:
+        position += 4 + size + checksum_bytes
+    position += 8 if flags & _LZ4_CONTENT_CHECKSUM else 4
+    if position > len(payload):
+        raise MalformedBatch("the LZ4 frame is cut off")
+    return position

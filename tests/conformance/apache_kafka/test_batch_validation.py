@@ -1,0 +1,49 @@
+"""Apache Kafka 4.4 and raftlog accept the same batches."""
+
+from __future__ import annotations
+
+import gzip
+import random
+from pathlib import Path
+
+import pytest
+
+from raftlog import Admin
+from raftlog.errors import ErrorCode
+from raftlog.testing import Cluster
+from tests import odd_batches
+from tests.kafka_node import running_kafka
+from tests.odd_batches import ACCEPTED, BADLY_COMPRESSED, GOOD, GZIP, MALFORMED, batch_of
+from tests.seeds import SEED
+from tests.waiting import eventually
+
+
+def answers(address: str, batches: dict[str, bytes]) -> dict[str, ErrorCode]:
+    with Admin(address, timeout_s=60) as admin:
+        admin.create_topic("odd", partitions=1)
+    eventually(lambda: odd_batches.produce(address, "odd", GOOD) == [ErrorCode.none])
+    return {
+        name: ErrorCode(*odd_batches.produce(address, "odd", batch))
+        for name, batch in batches.items()
+    }
+
+
+@pytest.mark.long
+def test_the_first_batch_of_a_connection_gets_kafkas_answer(tmp_path: Path) -> None:
+    batches = ACCEPTED | MALFORMED | BADLY_COMPRESSED
+    rng = random.Random(SEED)
+    for _ in range(600):
+        content, count = odd_batches.mutated_records(rng)
+        batches[f"{count} plain {content.hex()}"] = batch_of(content, count=count)
+        batches[f"{count} gzip {content.hex()}"] = batch_of(gzip.compress(content), GZIP, count=count)
+    with running_kafka(tmp_path) as address:
+        kafka = answers(address, batches)
+    with Cluster(1) as cluster:
+        ours = answers(cluster.bootstrap_servers, batches)
+
+    # Kafka has no error code for an exception that it does not expect, as from a codec.
+    documented = (ErrorCode.unknown_server_error, ErrorCode.invalid_record)
+    differences = {name: (kafka[name], ours[name]) for name in batches if kafka[name] != ours[name]}
+    assert not {name: codes for name, codes in differences.items() if codes != documented}
+    assert [name for name in ACCEPTED if kafka[name]] == []
+    assert differences.keys() & odd_batches.REFUSED.keys() == BADLY_COMPRESSED.keys()

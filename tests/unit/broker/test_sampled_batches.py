@@ -1,0 +1,182 @@
+"""Which produced batches are validated, and that the producers of valid ones notice nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from replica_harness import Broker, settings_of
+from test_gathered_produce import Wire, of, one
+
+from raftlog.core.log.sampling import FIRST_BATCHES, Sampler, opening_work
+from raftlog.errors import ErrorCode
+from raftlog.protocol.batches import EPOCH_END, Compression, iterate_batches
+from tests.odd_batches import ACCEPTED, GOOD, NONE, REFUSED, batch_of, records
+from tests.waiting import until
+
+OK = ErrorCode.none
+INVALID = ErrorCode.invalid_record
+BAD = REFUSED["too few records"]
+LARGE_BAD = REFUSED["a large batch with a byte too many"]
+
+
+class World:
+    def __init__(self, broker: Broker, directory: Path, is_fast_path: bool) -> None:
+        self.broker = broker
+        self.connect = functools.partial(Wire, broker, is_fast_path=is_fast_path)
+        self._directory = directory
+
+    async def sampled_wire(self) -> Wire:
+        """Return a connection whose first uncompressed batches were good."""
+        wire = self.connect()
+        assert set(await codes(wire, *[GOOD] * FIRST_BATCHES)) == {OK}
+        return wire
+
+    def validate_all(self) -> None:
+        settings = settings_of(self._directory, 1, {"log.validate.all.batches": "true"})
+        self.broker.manager.reconfigure(settings)
+
+
+@pytest.fixture(params=[True, False], ids=["fast-path", "general-path"])
+def run(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+    async def main(test: Callable[[World], Awaitable[None]], settings: Any) -> None:
+        async with one(tmp_path, *[(1,)] * FIRST_BATCHES, settings=settings) as (_, broker):
+            await test(World(broker, tmp_path, request.param))
+
+    return lambda test, settings=None: asyncio.run(main(test, settings))
+
+
+async def codes(wire: Wire, *batches: bytes) -> list[int]:
+    """Pipeline a request for each batch, and return the error codes."""
+    before = len(wire.answers())
+    wire.send(*(wire.produce({0: batch}) for batch in batches))
+    await until(lambda: len(wire.answers()) == before + len(batches))
+    return [code for ((code, _),) in wire.answers()[before:]]
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_malformed_batches_are_refused_and_logged_once(
+    run: Any, policy: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def test(world: World) -> None:
+        for name, batch in REFUSED.items():
+            assert await codes(world.connect(), batch) == [INVALID], name
+        assert world.broker.log().log_end_offset == 0
+
+    run(test, {"log.cleanup.policy": policy})
+    (line,) = (line for line in caplog.messages if "malformed" in line)
+    assert "t-0 from client 'client' (User:ANONYMOUS at 127.0.0.1:4321): record 2" in line
+
+
+def test_what_kafka_accepts_is_stored_unchanged(run: Any) -> None:
+    async def test(world: World) -> None:
+        for name, batch in ACCEPTED.items():
+            assert await codes(world.connect(), batch) == [OK], name
+        stored = world.broker.log().read(0, size_bytes_max=1 << 20, end_offset=3 * len(ACCEPTED))
+        assert [bytes(batch[EPOCH_END:]) for _, batch in iterate_batches(stored)] == [
+            batch[EPOCH_END:] for batch in ACCEPTED.values()
+        ]
+
+    run(test)
+
+
+def test_other_errors_keep_their_codes(run: Any) -> None:
+    async def test(world: World) -> None:
+        future = batch_of(records(delta_ms=2**50))
+        assert await codes(world.connect(), BAD[:-1] + b"!", LARGE_BAD, future) == [
+            ErrorCode.corrupt_message,
+            ErrorCode.message_too_large,
+            ErrorCode.invalid_timestamp,
+        ]
+
+    run(test, {"message.max.bytes": "1000"})
+
+
+def test_each_codec_has_its_first_batches_and_a_bad_one_ends_the_sampling(run: Any) -> None:
+    async def test(world: World) -> None:
+        wire = await world.sampled_wire()
+        assert await codes(wire, BAD, REFUSED["gzip cut short"]) == [OK, INVALID]
+        wire.connection.release_memory()
+        assert await codes(wire, *[GOOD, BAD] * 10) == [OK, INVALID] * 10
+        assert await codes(await world.sampled_wire(), BAD) == [OK]
+
+    run(test)
+
+
+def test_a_producer_that_turns_bad_is_found(run: Any) -> None:
+    async def test(world: World) -> None:
+        wire = await world.sampled_wire()
+        found = []
+        for _ in range(12):
+            found += await codes(wire, *[BAD] * 50)
+        assert set(found[found.index(INVALID) :]) == {INVALID}
+
+    run(test)
+
+
+@pytest.mark.parametrize("bad", [BAD, LARGE_BAD], ids=["small", "large"])
+def test_only_the_bad_partition_of_a_request_is_refused(run: Any, bad: bytes) -> None:
+    async def test(world: World) -> None:
+        wire = world.connect()
+        wire.send(wire.produce(dict(enumerate([GOOD] * (FIRST_BATCHES - 1) + [bad]))))
+        await until(wire.answers)
+        assert wire.answers() == [[(OK, 0)] * (FIRST_BATCHES - 1) + [(INVALID, -1)]]
+        assert world.broker.log().log_end_offset == 3
+
+    run(test)
+
+
+def test_the_setting_applies_to_open_connections(run: Any) -> None:
+    async def test(world: World) -> None:
+        wires = [await world.sampled_wire() for _ in range(2)]
+        world.validate_all()
+        assert await codes(wires[0], GOOD, BAD) == [OK, INVALID]
+        assert await codes(wires[1], ACCEPTED["large"], LARGE_BAD) == [OK, INVALID]
+        assert await codes(wires[0], ACCEPTED["zstd, 36 MB"]) == [ErrorCode.message_too_large]
+
+    run(test)
+
+
+def test_pipelined_requests_keep_their_order(run: Any) -> None:
+    async def test(world: World) -> None:
+        values = [str(number) * (1 if number % 3 else 20_000) for number in range(30)]
+        batches = [
+            of(7, number, value, compression=(Compression.GZIP, Compression.ZSTD)[number % 2])
+            for number, value in enumerate(values)
+        ]
+        assert set(await codes(world.connect(), *batches)) == {OK}
+        assert world.broker.values() == values
+
+    run(test)
+
+
+def test_the_first_batches_of_many_connections_take_many_turns(run: Any) -> None:
+    async def test(world: World) -> None:
+        batch = batch_of(records(range(1500)), count=1500)
+        for _ in range(40):
+            wire = world.connect()
+            wire.send(wire.produce({0: batch}))
+        appended = 0
+        while appended < 40:
+            await asyncio.sleep(0)
+            before = appended
+            appended = world.broker.log().log_end_offset // 1500
+            assert appended - before <= 6
+
+    run(test)
+
+
+@pytest.mark.parametrize(("count", "first", "skipped_min"), [(1, 4, 150), (9000, 1, 5000)])
+def test_more_is_skipped_after_more_work(count: int, first: int, skipped_min: int) -> None:
+    sampler = Sampler()
+    opened = []
+    for number in range(30_000):
+        if not sampler.skips(NONE, count * 110):
+            sampler.opened(NONE, opening_work(NONE, content_bytes=count * 110, item_count=count))
+            opened.append(number)
+    assert opened[:first] == list(range(first))
+    assert opened[first] > skipped_min
