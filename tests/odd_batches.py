@@ -58,7 +58,9 @@ def gzipped(content: bytes) -> bytes:
 
 def xerial(*blocks: bytes) -> bytes:
     packed = [snappy.compress(block) for block in blocks]
-    return b"\x82SNAPPY\0\0\0\0\1\0\0\0\1" + b"".join(len(each).to_bytes(4) + each for each in packed)
+    return b"\x82SNAPPY\0\0\0\0\1\0\0\0\1" + b"".join(
+        len(each).to_bytes(4) + each for each in packed
+    )
 
 
 def lz4_frame(content: bytes, **options: object) -> bytes:
@@ -121,13 +123,13 @@ MALFORMED = {
     "null header key": batch_of(records(headers=b"\2\1\1")),
     "header count -1": batch_of(records(headers=b"\1")),
     "a varint of six bytes": batch_of(records(value=b"\x82\x80\x80\x80\x80\0v")),
-    "gzip, all deltas 0": gzipped(records((0, 0, 0))),
-    "gzip, delta outside": gzipped(records((0, 1, 6))),
     "gzip, too few records": gzipped(records((0, 1))),
     "gzip, header cut off": gzipped(records(headers=b"\2\2h\2v")[:-1]),
 }
 # Kafka answers UNKNOWN_SERVER_ERROR for these.
 BADLY_COMPRESSED = {
+    "gzip, all deltas 0": gzipped(records((0, 0, 0))),
+    "gzip, delta outside": gzipped(records((0, 1, 6))),
     "gzip cut short": batch_of(gzip.compress(SMALL)[:-12], GZIP),
     "gzip without a trailer": batch_of(gzip.compress(SMALL)[:-8], GZIP),
     "false snappy flag": batch_of(SMALL, SNAPPY),
@@ -167,6 +169,8 @@ ACCEPTED = {
     "lz4 content checksum": batch_of(lz4_frame(SMALL, content_checksum=True)[:-4] + b"1234", LZ4),
     "lz4 content size": batch_of(_sized_lz4_header + lz4_frame(SMALL)[7:], LZ4),
     "zstd as a stream": batch_of(_stream.compress(LARGE) + _stream.flush(), ZSTD),
-    "zstd, two frames": batch_of(zstandard.compress(SMALL[:5]) + zstandard.compress(SMALL[5:]), ZSTD),
+    "zstd, two frames": batch_of(
+        zstandard.compress(SMALL[:5]) + zstandard.compress(SMALL[5:]), ZSTD
+    ),
     "zstd, 36 MB": batch_of(zstandard.compress(records(value=sized(bytes(12_000_000)))), ZSTD),
 }

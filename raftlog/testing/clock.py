@@ -232,7 +232,9 @@ def date_new_records(node: Node, clock: AdvancedClock) -> None:
     assert node.broker is not None
     replicas = node.broker.replicas
     admit = replicas.admit
-    replicas.admit = lambda partition, records: admit(partition, clock.date(records))  # type: ignore[method-assign]
+    replicas.admit = lambda partition, records, is_sampled=False: admit(  # type: ignore[method-assign]
+        partition, clock.date(records), is_sampled
+    )
 
 
 async def _advance(clock: AdvancedClock, passed_ms: int, nodes: list[Node]) -> None:

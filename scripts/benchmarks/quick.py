@@ -64,7 +64,16 @@ class CountedBroker:
         ]
         with (directory / "log").open("wb") as log:
             self.process = subprocess.Popen(
-                [*command, sys.executable, "-P", "-c", BROKER, str(directory), SEGMENT_SETTING, *settings],
+                [
+                    *command,
+                    sys.executable,
+                    "-P",
+                    "-c",
+                    BROKER,
+                    str(directory),
+                    SEGMENT_SETTING,
+                    *settings,
+                ],
                 env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": "0"},
                 stdout=log,
                 stderr=log,

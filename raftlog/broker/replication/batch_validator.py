@@ -17,11 +17,11 @@ from typing import Final
 from raftlog.core.log.intake import OPENED_INLINE_BYTES_MAX, STORED_CONTENT_BYTES_MAX, SampledBatch
 from raftlog.core.log.sampling import Sampler, opening_work
 from raftlog.errors import ApiError, MessageTooLarge
-from raftlog.protocol.produced_content import sampled_content, scan_at_once
+from raftlog.protocol.produced_content import sampled_content
 
 # Decompressed. Java's producer fills batches up to 16 KiB.
 INLINE_CONTENT_BYTES_MAX: Final = 17 * 1024
-TURN_WORK_MAX: Final = 6_000_000  # For all connections together: about 2 ms.
+TURN_WORK_MAX: Final = 4_000_000  # For all connections together: about 2 ms.
 # Each of these batches is in memory decompressed, and takes one step in each turn.
 STEPWISE_BATCHES_MAX: Final = 4
 # A sample ends after this many records and headers. A kilobyte of zstd can have millions, and other
@@ -56,7 +56,8 @@ class BatchValidator:
             if content is None:
                 return False
             content_bytes = len(content)
-            scan_at_once(scan, content)
+            for _ in scan.steps(content):
+                return False  # It needs more than one step.
             intake.check_records(scan, now_ms)
         except ApiError:
             return False

@@ -68,7 +68,15 @@ class JointAppends:
     The clocks are read once for all of them.
     """
 
-    __slots__ = ("_clock", "_gathered", "_validator", "now_ms", "now_wall_ms", "replicas", "size_bytes")
+    __slots__ = (
+        "_clock",
+        "_gathered",
+        "_validator",
+        "now_ms",
+        "now_wall_ms",
+        "replicas",
+        "size_bytes",
+    )
 
     def __init__(self, replicas: ReplicaManager, clock: Clock) -> None:
         self.replicas = replicas

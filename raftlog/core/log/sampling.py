@@ -15,10 +15,10 @@ from raftlog.protocol.batches import COMPRESSION_MASK
 
 FIRST_BATCHES: Final = 4  # For each codec.
 # A batch that takes more work, about that for 1,000 records, is the last of the first batches.
-FIRST_BATCH_WORK_MAX: Final = 3_500_000
+FIRST_BATCH_WORK_MAX: Final = 7_000_000
 
 BATCH_WORK: Final = 50_000
-ITEM_WORK: Final = 3_500  # For a record or a record header.
+ITEM_WORK: Final = 7_000  # For a record or a record header.
 BYTE_WORK: Final = (1, 30, 10, 10, 20)  # For a decompressed byte, by codec.
 
 # Appending a batch costs as much as appending this many more bytes.

@@ -170,7 +170,7 @@ class ProduceHandler:
                             late.append(((outcomes, len(outcomes)), name, batch))
                             outcomes.append(ProducedPartition(index, _OK))
                             continue
-                        batch = sent
+                        batch = batch.batch
                     appended = self._replicas.append(
                         name, batch, acks=request.acks, timeout_ms=request.timeout_ms
                     )

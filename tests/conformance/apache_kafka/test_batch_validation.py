@@ -35,7 +35,9 @@ def test_the_first_batch_of_a_connection_gets_kafkas_answer(tmp_path: Path) -> N
     for _ in range(600):
         content, count = odd_batches.mutated_records(rng)
         batches[f"{count} plain {content.hex()}"] = batch_of(content, count=count)
-        batches[f"{count} gzip {content.hex()}"] = batch_of(gzip.compress(content), GZIP, count=count)
+        batches[f"{count} gzip {content.hex()}"] = batch_of(
+            gzip.compress(content), GZIP, count=count
+        )
     with running_kafka(tmp_path) as address:
         kafka = answers(address, batches)
     with Cluster(1) as cluster:

@@ -13,7 +13,7 @@ from raftlog.core.log.sampling import FIRST_BATCHES
 from raftlog.errors import ErrorCode
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.odd_batches import ACCEPTED, GOOD, REFUSED, SMALL, gzipped, produce
+from tests.odd_batches import ACCEPTED, GOOD, REFUSED, SMALL, batch_of, gzipped, produce, records
 from tests.waiting import eventually
 
 
@@ -45,13 +45,19 @@ def test_the_advice_for_a_stored_malformed_batch_works(cluster: Cluster, name: s
 
 
 def test_stored_linked_lz4_blocks_are_read_and_compacted(cluster: Cluster) -> None:
+    newer = batch_of(records(key=b"\2n", delta_ms=1000))
     good = ACCEPTED["lz4, large blocks"]
     store_unopened(cluster, "linked", good=good, bad=REFUSED["linked lz4 blocks"])
     with Admin(cluster.bootstrap_servers) as admin:
         assert len(list(admin.consume("linked"))) == 18
         configs = {"cleanup.policy": "compact", "max.compaction.lag.ms": 1}
         admin.alter_configs("topic", "linked", configs=configs)
-        eventually(lambda: [each.offset for each in admin.consume("linked")] == [17])
+
+        def is_compacted() -> bool:
+            produce(cluster.bootstrap_servers, "linked", newer)  # This rolls the segment.
+            return min(each.offset for each in admin.consume("linked")) == 17
+
+        eventually(is_compacted)
 
 
 def test_a_client_without_acks_may_disconnect_while_its_batch_is_opened(cluster: Cluster) -> None:
@@ -66,5 +72,7 @@ def test_the_setting_is_changed_at_run_time() -> None:
     with Cluster(1) as cluster:
         servers = cluster.bootstrap_servers
         cluster.create_topic("t", partitions=1, replicas=1)
-        run_here("configs", "set", "broker", "default", "log.validate.all.batches=true", "-b", servers)
+        run_here(
+            "configs", "set", "broker", "default", "log.validate.all.batches=true", "-b", servers
+        )
         eventually(lambda: produce(servers, "t", *batches)[-1] == ErrorCode.invalid_record)

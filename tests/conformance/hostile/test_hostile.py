@@ -15,7 +15,6 @@ import uuid
 import zlib
 from collections.abc import Iterator
 from typing import Any
-from unittest import mock
 
 import pytest
 from hostile_node import (
@@ -39,7 +38,6 @@ from hostile_node import (
 from hostile_requests import KNOWN_TOPIC, NODE_ID, HostileRequests, good_batch
 
 from raftlog.errors import ErrorCode
-from raftlog.protocol import batches
 from raftlog.protocol.apis import ApiKey, api_name
 from raftlog.protocol.batches import Compression, Record, encode_batch
 from raftlog.protocol.checksum import crc32c

@@ -94,7 +94,9 @@ def test_the_scan_agrees_with_a_plain_parser(seed: int) -> None:
         assert scan.largest_ms == max(times)
         assert scan.keyless == [index for index, (_, is_null) in enumerate(expected) if is_null]
         assert scan.out_of_range == [
-            (index, time_ms) for index, time_ms in enumerate(times) if time_ms - TIME_MS not in (0, 1)
+            (index, time_ms)
+            for index, time_ms in enumerate(times)
+            if time_ms - TIME_MS not in (0, 1)
         ]
     assert min(outcomes["accepted"], outcomes["refused"]) > 400
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from asking import router_of
 
-from raftlog.broker.replication.batch_validator import BatchValidator
 from raftlog.broker.cluster.producer_ids import ProducerIds
+from raftlog.broker.replication.batch_validator import BatchValidator
 from raftlog.broker.replication.partitions.reads import (
     EpochEnd,
     Fetched,
