@@ -152,10 +152,20 @@ class RepairAttempt:
             # Include the records that were appended since the inspection.
             offsets = log.offsets_of(segment)
             missing = await self._rewrite(segment, found)
+            new = log.segments.holding(offsets.start)
+            # The same batches with other gaps show that the wrong offset was corrected.
+            if (
+                not missing
+                and new.size_bytes == segment.size_bytes
+                and segment.known_gaps_crc not in (None, 0, new.known_gaps_crc)
+            ):
+                log.damage.doubt(offsets, found.reason)
 
         # An inspection that stopped at damage says nothing about the files derived from batches.
-        if found.problem is None:
-            await self._rebuild_derived(segment, found)
+        if found.problem is None and found.are_epochs_wrong:
+            await self._rebuild_epochs()
+        if found.problem is None and found.is_aborted_wrong:
+            self._rebuild_aborted(segment)
         if is_rewritten and not self._needs_replay(offsets):
             await self._check_aborted(offsets)
 
@@ -233,12 +243,6 @@ class RepairAttempt:
             must_be_complete=found.is_unreadable and not self.sources.node_ids and not is_accepted,
         )
         return await self.segments.replace(segment, how)
-
-    async def _rebuild_derived(self, segment: Segment, found: Inspection) -> None:
-        if found.are_epochs_wrong:
-            await self._rebuild_epochs()
-        if found.is_aborted_wrong:
-            self._rebuild_aborted(segment)
 
     async def _rebuild_epochs(self) -> None:
         if await self.log.rebuild_epochs():

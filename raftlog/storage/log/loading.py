@@ -550,7 +550,7 @@ class Loader:
             # After a crash, the file has no epochs that begin above the recovery point.
             epochs=self.stored_epochs.known_below(self._torn_offset),
             is_closed=is_closed,
-            is_end_known=is_closed,
+            is_end_known=is_closed or (self.clean_shutdown and segment.is_sealed_at(end_offset)),
         )
 
     async def _repair(self, number: int) -> bool:
@@ -973,7 +973,7 @@ class Loader:
             self.snapshots.truncate(-1)
             end_offset = start_offset
         active = self.segments[-1]
-        if self._is_flushed_as_sealed(active, end_offset):
+        if self._is_flushed_as_sealed(active, closed_offset or end_offset):
             active.gaps_crc = active.known_gaps_crc
         active.seal = None
         self.epochs.truncate_from_end(end_offset)
