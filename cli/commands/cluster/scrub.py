@@ -97,8 +97,8 @@ def show(result: Scrub) -> None:
     size = size_text(sum(broker.checked_bytes for broker in result.brokers))
     complete_count = sum(broker.error is None for broker in result.brokers)
     open_count = sum(found.is_open for found in result.damage)
-    summary = "no damage was found"
-    if result.damage:
-        repaired_count = sum(found.state in ("repaired", "rebuilt") for found in result.damage)
-        summary = f"{repaired_count:,} repaired, {open_count:,} still damaged"
+    repaired_count = sum(found.state in ("repaired", "rebuilt") for found in result.damage)
+    summary = f"{repaired_count:,} repaired, {open_count:,} still damaged"
+    if not result.damage:
+        summary = f"no damage was found ({summary})"
     print_text(f"checked {size} on {counted(complete_count, 'broker')}: {summary}")

@@ -142,7 +142,7 @@ def test_a_scrub_repairs_a_replica_and_all_tools_show_it(site: Site) -> None:
     )
     assert site.metric(1, "kafka_log_scrub_completed_timestamp_seconds") > 0
     assert site.run("cluster", "scrub", "orders")[0].endswith(
-        " on 2 brokers: no damage was found\n"
+        " on 2 brokers: no damage was found (0 repaired, 0 still damaged)\n"
     )
 
     page = site.broker_page(1)
