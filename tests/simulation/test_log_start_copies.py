@@ -41,7 +41,10 @@ class LostCheckpoint(Scene):
             path = f"/node-{FIRST}/{file}"
             if self._cluster.disks[FIRST].exists(path):
                 self._wounds.harm(FIRST, None, path, Harm(harms.MISSING, range(1)))
-        assert await deleter._delete(START_OFFSET)
+        if EPOCHS in self.lost_files:  # Beyond the fault model, the node may forget the deletion.
+            del self._starts._written[FIRST]
+        else:
+            assert await deleter._delete(START_OFFSET)
         await self._cluster.kill(FIRST, power_loss=True)
 
         self._cluster.start(FIRST)

@@ -1,8 +1,8 @@
 """One attempt to repair one log.
 
 1. Each suspected segment is inspected. An intact one is opened to readers again.
-2. A damaged segment is rewritten with its intact batches. The missing batches come from other
-   replicas or from the archive.
+2. A damaged segment is fetched from other replicas or from the archive, if they have all of it
+   without gaps. Otherwise it is rewritten with its intact batches, and only the others are fetched.
 3. A compacted log is copied whole, from one replica that has no damage. Replicas compact
    differently, so a mix of their batches could bring back a deleted key. A doubtful log is also
    copied whole.
@@ -23,8 +23,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
@@ -38,7 +40,12 @@ from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, In
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import Piece, RepairPostponed, Replacement, SegmentRepairs
+from raftlog.storage.log.segment_replacement import (
+    RepairPostponed,
+    Replacement,
+    SegmentReplacer,
+    no_copies,
+)
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS
@@ -48,11 +55,12 @@ COMMIT_POLLS: Final = 100
 COPYING_REASON: Final = "the log is being copied from another replica"
 MORE_DAMAGE: Final = "more damage was found, and another replica may have those records"
 
-logger = logging.getLogger(__name__)
+# Operators set its level by this name.
+logger = logging.getLogger("raftlog.broker.repair.log_repair")
 
 
 @dataclass(frozen=True, kw_only=True)
-class LogRepair:
+class RepairAttempt:
     """One repair attempt. Create a new object for each attempt.
 
     Its methods raise RepairPostponed, StorageError and KafkaStorageError.
@@ -61,7 +69,7 @@ class LogRepair:
     partition: Partition
     log: Log
     directory: LogDirectory
-    segments: SegmentRepairs
+    segments: SegmentReplacer
     sources: RepairSources
     history: ScrubHistory
     hand_over: Callable[[], Awaitable[None]]  # Lets another replica lead, if this one does.
@@ -115,7 +123,7 @@ class LogRepair:
         # An earlier attempt may have found the damage, and have left only placeholders.
         reason = found.problem or log.damage.confirmed_reason(offsets)
 
-        if found.is_layout_wrong:
+        if found.is_seal_wrong:
             # Some batch has a wrong offset, but it is unknown which. Only step 3 can repair that.
             log.damage.doubt(offsets, found.reason)
             log.damage.replace(offsets, ())
@@ -144,10 +152,20 @@ class LogRepair:
             # Include the records that were appended since the inspection.
             offsets = log.offsets_of(segment)
             missing = await self._rewrite(segment, found)
+            new = log.segments.holding(offsets.start)
+            # The same batches with other gaps show that the wrong offset was corrected.
+            if (
+                not missing
+                and new.size_bytes == segment.size_bytes
+                and segment.known_gaps_crc not in (None, 0, new.known_gaps_crc)
+            ):
+                log.damage.doubt(offsets, found.reason)
 
         # An inspection that stopped at damage says nothing about the files derived from batches.
-        if found.problem is None:
-            await self._rebuild_derived(segment, found)
+        if found.problem is None and found.are_epochs_wrong:
+            await self._rebuild_epochs()
+        if found.problem is None and found.is_aborted_wrong:
+            self._rebuild_aborted(segment)
         if is_rewritten and not self._needs_replay(offsets):
             await self._check_aborted(offsets)
 
@@ -201,21 +219,30 @@ class LogRepair:
 
     async def _rewrite(self, segment: Segment, found: Inspection) -> list[range]:
         """Write the segment again, and return the offsets that are still missing."""
-        is_accepted = self._is_accepted(self.log.offsets_of(segment))
+        offsets = self.log.offsets_of(segment)
+        # The sources send only committed records that are not deleted.
+        is_offered = (
+            self.log.log_start_offset <= offsets.start
+            and offsets.stop <= self.partition.high_watermark
+        )
+        may_mix = not self._needs_whole_copy and self.log.expected(segment).is_dense
+        if found.problem is not None and self.sources.node_ids and is_offered and may_mix:
+            # Next to damage, the offsets and epochs of this replica's batches are only inferred.
+            copies = partial(self.sources.pieces, takes_gaps=False)
+            with suppress(RepairPostponed):
+                return await self.segments.replace(
+                    segment, Replacement(copies=copies, is_copied_whole=True, must_be_complete=True)
+                )
+        is_accepted = self._is_accepted(offsets)
         how = Replacement(
-            copies=_no_copies if self._needs_whole_copy else self.sources.pieces,
+            # A log that is copied whole must not mix in batches.
+            copies=no_copies if self._needs_whole_copy else self.sources.pieces,
             keeps_original=found.problem is not None,
             # A read error may be temporary. Without other replicas, the file stays in use until
             # the operator accepts its loss.
             must_be_complete=found.is_unreadable and not self.sources.node_ids and not is_accepted,
         )
         return await self.segments.replace(segment, how)
-
-    async def _rebuild_derived(self, segment: Segment, found: Inspection) -> None:
-        if found.are_epochs_wrong:
-            await self._rebuild_epochs()
-        if found.is_aborted_wrong:
-            self._rebuild_aborted(segment)
 
     async def _rebuild_epochs(self) -> None:
         if await self.log.rebuild_epochs():
@@ -415,9 +442,3 @@ class LogRepair:
             name=self.partition.name,
             offsets=offsets,
         )
-
-
-async def _no_copies(offsets: range) -> AsyncIterator[Piece]:
-    """Report all offsets as not found. A log that is copied whole must not mix in batches."""
-    if offsets:
-        yield offsets
