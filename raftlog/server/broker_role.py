@@ -362,6 +362,7 @@ class BrokerRole:
             auto_topics=self.auto_topics,
             rng=environment.random,
             clock=environment.clock,
+            is_cut_off=lambda: self.replicas.is_cut_off,
         )
         self.telemetry = TelemetryHandlers(
             settings, metadata=metadata, clock=environment.clock, rng=environment.random

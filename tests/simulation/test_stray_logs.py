@@ -36,9 +36,9 @@ async def create_again(cluster: OperatedCluster) -> None:
     await cluster.create("orders")
 
 
-async def move(cluster: OperatedCluster) -> None:
-    assert await cluster._client().reassign({ORDERS: (1, 2)}) == [ErrorCode.none]
-    await cluster.until(lambda: cluster.newest.partition(ORDERS).replicas == (1, 2))
+async def move(cluster: OperatedCluster, replicas: tuple[int, ...] = (1, 2)) -> None:
+    assert await cluster._client().reassign({ORDERS: replicas}) == [ErrorCode.none]
+    await cluster.until(lambda: cluster.newest.partition(ORDERS).replicas == replicas)
 
 
 async def missed(change: Change, **options: object) -> OperatedCluster:
@@ -105,3 +105,13 @@ def test_a_moved_log_stays_and_is_named_if_the_other_replicas_are_damaged() -> N
     damaged = ReplicaRead(error_code=ErrorCode.none, next_offset=1, is_whole=False)
     with mock.patch.object(ReplicaReads, "read", return_value=damaged):
         virtual_time.run(main())
+
+
+def test_a_moved_log_stays_if_only_one_replica_remains() -> None:
+    async def main() -> None:
+        cluster = await missed(lambda cluster: move(cluster, (2,)))
+        [name] = left(cluster)
+        [finding] = findings(cluster)
+        assert name in finding.text
+
+    virtual_time.run(main())

@@ -149,11 +149,14 @@ class GroupHandlers:
         # The wait must not reveal whether a topic exists that the client may not see.
         access = self._access
         awaited = [topic for topic in topics if access is None or access.describes(context, topic)]
+        # A consumer that ends meanwhile must not join, or its group would wait for it.
+        context.cancel_on_close = True
         with contextlib.suppress(RequestTimedOut):
             await self._metadata.wait_for(
                 lambda image: all(topic in image.topics for topic in awaited),
                 timeout_ms=min(TOPICS_WAIT_MS, join.rebalance_timeout_ms),
             )
+        context.cancel_on_close = False
 
     @answers(Api(ApiKey.SYNC_GROUP, (0, 5), needs=READ_GROUP))
     async def sync_group(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import Awaitable, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from typing import Any, Final
 
 from raftlog.broker.cluster.auto_topics import AutoTopics
@@ -49,8 +49,10 @@ class ClusterHandlers:
         auto_topics: AutoTopics,
         rng: random.Random,
         clock: Clock,
+        is_cut_off: Callable[[], bool] = lambda: False,
     ) -> None:
         self._settings = settings
+        self._is_cut_off = is_cut_off
         self._clock = clock
         # The nodes that may be dead, each with the time in ms at which its connection was lost.
         self._suspects: dict[NodeId, int] = {}
@@ -76,7 +78,8 @@ class ClusterHandlers:
             needs=guards.metadata,
             differs=(
                 "It may wait until a dead leader is replaced. "
-                "It lists a broker for 5 s after it was fenced."
+                "It lists a broker for 5 s after it was fenced. "
+                "A broker names itself as the controller."
             ),
         )
     )
@@ -87,8 +90,8 @@ class ClusterHandlers:
 
         Creates an unknown topic if the client and auto.create.topics.enable allow it.
 
-        `controller_id` is a random live broker, as in KRaft. It forwards the clients' requests to
-        the real controller.
+        `controller_id` is a live broker, as in KRaft. It forwards the clients' requests to the real
+        controller.
 
         Source: KIP-4, KIP-516, KIP-700.
         """
@@ -170,7 +173,7 @@ class ClusterHandlers:
         return {
             "brokers": live + self._recently_fenced.listed(image, context.listener),
             "cluster_id": self._cluster_id,
-            "controller_id": self._random_broker(live),
+            "controller_id": self._forwarding_broker(live),
             "topics": topics,
             "cluster_authorized_operations": _cluster_operations(request),
         }
@@ -323,6 +326,16 @@ class ClusterHandlers:
                 break
             room -= len(numbers)
         return {"topics": topics, "next_cursor": next_cursor}
+
+    def _forwarding_broker(self, live: list[dict[str, Any]]) -> NodeId:
+        """Return this broker if it can forward requests, and otherwise a random one.
+
+        librdkafka's admin client keeps waiting for a controller that is down while it has another
+        connection. If it loses its only one, it asks for new metadata.
+        """
+        random_id = self._random_broker(live)
+        own_id = self._settings.node_id
+        return random_id if self._is_fenced(own_id) or self._is_cut_off() else own_id
 
     def _random_broker(self, brokers: list[dict[str, Any]]) -> NodeId:
         if not brokers:

@@ -73,6 +73,7 @@ class Setup:
     def __init__(self, *, auto_create: bool = True) -> None:
         self.follower = MetadataFollower(MetadataImage())
         self.created: list[str] = []
+        self.is_cut_off = False
         self.handlers = ClusterHandlers(
             load(
                 overrides={
@@ -86,6 +87,7 @@ class Setup:
             metadata=self.follower,
             auto_topics=SimpleNamespace(create=self.created.extend),  # type: ignore[arg-type]
             rng=random.Random(1),
+            is_cut_off=lambda: self.is_cut_off,
             clock=VirtualClock(asyncio.get_running_loop()),
         )
         self.publish(image(1, leader=1))
@@ -170,7 +172,6 @@ def test_a_dead_broker_is_listed_for_a_while_but_leads_nothing() -> None:
         answer = setup.ask()
         assert sorted(listed(answer)) == [1, 2, 3]
         assert answer["topics"][0]["partitions"][0]["offline_replicas"] == [1]
-        assert {setup.ask()["controller_id"] for _ in range(50)} == {2, 3}
         await asyncio.sleep(5.1)
         assert listed(setup.ask()) == [2, 3]
 
@@ -266,5 +267,20 @@ def test_all_topics_are_described_in_slices_from_one_image(monkeypatch: pytest.M
         assert [topic["name"] for topic in (await asking)["topics"]] == sorted(topics)
         assert sum(described) == 1000
         assert max(described) <= PARTITIONS_PER_SLICE
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("fenced", "is_cut_off", "named"), [(1, False, {2}), (2, False, {1, 3}), (1, True, {2, 3})]
+)
+def test_a_broker_that_can_forward_names_itself_as_the_controller(
+    fenced: int, is_cut_off: bool, named: set[int]
+) -> None:
+    async def main() -> None:
+        setup = Setup()
+        setup.is_cut_off = is_cut_off
+        setup.publish(image(2, leader=3, fenced=frozenset({fenced})))
+        assert {setup.ask()["controller_id"] for _ in range(50)} == named
 
     run(main())

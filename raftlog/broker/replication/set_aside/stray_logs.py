@@ -86,8 +86,7 @@ class StrayLogs:
             logger.info("%s: deleting the log, because the replica was moved away", replica.name)
             return path
         logger.warning(
-            "%s was moved away, but no in-sync replica has confirmed that it is intact: "
-            "its log is kept as %s",
+            "%s was moved away, but this may be its last intact copy: its log is kept as %s",
             replica.name,
             path,
         )
@@ -95,10 +94,12 @@ class StrayLogs:
         return None
 
     async def _is_intact_elsewhere(self, replica: MovedReplica) -> bool:
-        """True if an in-sync replica knows of no damage in its log."""
+        """True if several replicas are in sync, and one of them knows of no damage."""
         state = self._hosted.image.partition(replica.name)
+        if state is None or len(state.isr) < 2:
+            return False  # A single replica may have damage that it has not noticed yet.
         offsets = range(replica.end_offset, replica.end_offset + 1)
-        for node_id in filter(self._reads.can_ask, state.isr if state else ()):
+        for node_id in filter(self._reads.can_ask, state.isr):
             with contextlib.suppress(RaftlogError, TimeoutError):
                 async with asyncio.timeout(TIMEOUT_S):
                     found = await self._reads.read(node_id, replica, offsets, is_check_only=True)
