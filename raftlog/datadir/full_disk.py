@@ -9,8 +9,9 @@ The steps are:
 2. Choose the oldest segments, and confirm those of tiered topics with the store.
 3. Show the plan.
 4. Remove the mark of a clean shutdown, then delete the segments, oldest first.
+5. Store where the logs begin, if there is room for that.
 
-It must work without a free byte, so it writes only empty files. After each step, the directory
+It must work without a free byte, so step 4 writes only empty files. After each step, the directory
 looks as after a crash during retention. Every release and Apache Kafka can start from that.
 """
 
@@ -352,6 +353,20 @@ def _carry_out(directory: Path, plan: FreeingPlan) -> None:
     files.sync_directory(str(directory))
     for deletion in plan.deletions:
         _delete(Path(deletion.directory), deletion)
+    with contextlib.suppress(StorageError):  # The disk may still be full, or lack that checkpoint.
+        _store_first_segments(directory, plan.deletions)
+
+
+def _store_first_segments(directory: Path, deletions: Sequence[Deletion]) -> None:
+    """Let the next start notice if more segments are gone. A `.deleted` file excuses any number."""
+    files = OsFiles()
+    path = directory / checkpoints.FIRST_SEGMENTS
+    entries, tags = checkpoints.read(files, str(path), checkpoints.TaggedOffsets.parse)
+    for deletion in deletions:
+        if deletion.name in entries:
+            entries[deletion.name] = deletion.end_offset * checkpoints.FIRST_SEGMENT_FACTOR
+    files.replace(str(path), checkpoints.format_offsets(entries, tags))
+    inherit_owner(path)
 
 
 def _delete(log: Path, deletion: Deletion) -> None:

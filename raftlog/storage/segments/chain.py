@@ -10,7 +10,7 @@ roll        The seal is synced before the recovery point passes its end. After a
             that end at or above that point are recovered and sealed again.
 truncation  The recovery point is lowered first.
 deletion    A `.log.deleted` file stays until the checkpoint has the new first segment. This covers
-            retention, a log that starts again, and `raftlog disk free`, which can't write.
+            retention, a log that starts again, and `raftlog disk free`.
 compaction  The new segment has its seal before the swap, so either chain is whole.
 repair      A segment is sealed as far as it was written. The rest is a hole.
 """

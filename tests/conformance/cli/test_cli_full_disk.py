@@ -17,6 +17,7 @@ from raftlog.client.session import Session
 from raftlog.datadir import full_disk, uploads
 from raftlog.doctor import diagnosis
 from raftlog.doctor import directory as doctor_directory
+from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
 from raftlog.local.files.node_files import write_properties
 from raftlog.protocol.batches import Compression, Record
@@ -114,6 +115,39 @@ def test_an_interrupted_run_leaves_a_log_that_opens(
         run_here("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute", status=1)
     cluster.restart(1)
     assert offsets(cluster) == [2, 3, 4]
+
+
+def test_a_segment_that_is_lost_after_the_deleted_ones_is_repaired(tmp_path: Path) -> None:
+    with Cluster(3, directory=str(tmp_path)) as cluster:
+        cluster.create_topic("orders", config=CONFIG)
+        write(cluster, RECORDS)
+        directory = log_directory(cluster, 1)
+        cluster.stop(1)
+        run_here("disk", "free", str(directory), "orders", "--size", "1MiB", "--execute")
+        lost = directory / f"orders-0/{2:020}.log"
+        content = lost.read_bytes()
+        lost.unlink()
+        cluster.restart(1)
+        run_here("cluster", "scrub", "-b", cluster.bootstrap_servers)
+        assert min(directory.glob("orders-0/*.log")) == lost
+        assert lost.read_bytes() == content
+
+
+def test_a_disk_that_stays_full_needs_no_checkpoint(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    directory = log_directory(cluster, 1)
+    cluster.stop(1)
+
+    def refuse(self: full_disk.OsFiles, path: str, content: bytes) -> None:
+        raise StorageError("No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(full_disk.OsFiles, "replace", refuse)
+        run_here("disk", "free", str(directory), "orders", "--size", "1MiB", "--execute")
+    cluster.restart(1)
+    assert offsets(cluster) == [2, 3, 4]
+    assert "are lost" not in caplog.text
 
 
 def test_a_stray_segment_is_not_taken_for_the_end_of_another_one(cluster: Cluster) -> None:
