@@ -200,8 +200,7 @@ class LogCheck:
         """Return the hole before the first segment, if there is one."""
         for hole in self._chain.holes:
             if hole.stop == _base_of(self.segments[0]):
-                path = self._path / file_name(hole.start, LOG_SUFFIX)
-                return DamagedSegment(str(path), "the file is missing", self._undeleted([hole]))
+                return self._missing_file(hole)
         return None
 
     def breaks_chain(self, place: int) -> bool:
@@ -212,7 +211,7 @@ class LogCheck:
         )
 
     def _strays_among(self, segments: list[Segment]) -> list[Segment]:
-        """Return the segments that begin inside an earlier one. A start sets them aside."""
+        """Return the segments that begin inside an earlier one. A start takes them out."""
         leftovers = {link.base_offset for link in self._chain.leftovers}
         strays = []
         previous: Segment | None = None
@@ -337,7 +336,13 @@ class LogCheck:
                 lost.append(range(next_offset, expected.end_offset))
             if not lost and not is_corrected:
                 return None  # This is only a torn write, which the next start truncates.
+        if len(lost) == 1 and lost[0] in self._chain.holes and not is_corrected:
+            return self._missing_file(lost[0])
         return DamagedSegment(str(path), found.problem, self._undeleted(lost))
+
+    def _missing_file(self, hole: range) -> DamagedSegment:
+        path = self._path / file_name(hole.start, LOG_SUFFIX)
+        return DamagedSegment(str(path), "the file is missing", self._undeleted([hole]))
 
     def _undeleted(self, ranges: list[range]) -> tuple[range, ...]:
         """Return the parts of the ranges from the log start offset on."""

@@ -41,7 +41,11 @@ NOT_REPAIRED: Final = (
 )
 CORRECTED: Final = "No record is lost: the running node corrects the segment from its own bytes."
 STRAY: Final = "No record is lost. The next start removes the file."
-LEFTOVER: Final = "No record is lost. The next start sets the file aside."
+LEFTOVER: Final = "No record is lost. The next start renames the file to *.damaged."
+LOST_START: Final = (
+    "The partition has no other replica, so the next start gives these records up. "
+    "If you have the files, put them back first."
+)
 
 
 @dataclass
@@ -192,4 +196,7 @@ def _damages_of(
             continue
         offsets = listed(offsets_text(lost.start, lost.stop) for lost in segment.lost)
         text = f"offsets {offsets} in {segment.path} are damaged: {segment.problem}"
-        yield Damage(text, meaning, path=segment.path, others=(scrub, give_up))
+        if is_only_replica and segment == log.lost_start():
+            yield Damage(text, LOST_START, path=segment.path)
+        else:
+            yield Damage(text, meaning, path=segment.path, others=(scrub, give_up))

@@ -13,7 +13,7 @@ from raftlog.ids import NO_TIMESTAMP
 from raftlog.protocol.batches import BatchHeader, read_varint
 
 STEP_ITEMS: Final = 250  # Records and record headers in one step. They take about 1 ms.
-# In the response for one batch, which must not be larger than the request.
+# The errors reported for one batch. More could make the response larger than the request.
 RECORD_ERRORS_MAX: Final = 1000
 UNBOUNDED_MS: Final = 2**72  # Beyond any timestamp that a record can encode.
 INT32_VARINT_BYTES_MAX: Final = 5

@@ -14,7 +14,7 @@ from typing import Final
 from raftlog.protocol.batches import COMPRESSION_MASK
 
 FIRST_BATCHES: Final = 4  # For each codec.
-# A batch that takes more work, about that for 1,000 records, is the last of the first batches.
+# About 1,000 records. After a batch with more work, the remaining first batches are not opened.
 FIRST_BATCH_WORK_MAX: Final = 7_000_000
 
 BATCH_WORK: Final = 50_000

@@ -49,7 +49,7 @@ from raftlog.server.dispatch.api import Api, answers
 
 DEAD: Final = "Dead"  # The state of a group that does not exist.
 TOPICS_WAIT_MS: Final = 3_000  # Kafka's default of `group.initial.rebalance.delay.ms`.
-AWAITED_TOPICS_MAX: Final = 100  # Of one subscription. Each new image is checked for them.
+AWAITED_TOPICS_MAX: Final = 100  # Per subscription. Each new image is checked for them.
 
 
 class GroupHandlers:

@@ -275,8 +275,15 @@ class _Walk:
     def _check_seal(self, seal: Seal) -> None:
         if self.position < seal.size_bytes and self.result.ends_early:
             raise self._lacks_end()
-        # A file of another size may be an older version, from before a compaction.
-        if self.position != seal.size_bytes or seal.gaps_crc not in (None, self.result.gaps_crc):
+        # A file of another size may be an older version, from before a compaction. Without
+        # compaction, a larger one is the original, which an operator has put over its placeholders.
+        has_valid_size = self.position == seal.size_bytes or (
+            self.position > seal.size_bytes
+            and self._expected.is_dense
+            and self.next_offset == seal.end_offset
+            and not self.result.gaps_crc
+        )
+        if not has_valid_size or seal.gaps_crc not in (None, self.result.gaps_crc):
             self.result.is_seal_wrong = True
             raise CorruptMessage("the offsets of the batches differ from their checksum")
 

@@ -183,7 +183,7 @@ class LogFlusher:
         """Return the segments that a flush has to sync.
 
         They include the segment that ends at the recovery point, because its time index got one
-        more entry when it was sealed.
+        more entry, and it got its seal, when it was closed.
         """
         segments = self._segments.ending_at(self.recovery_point)
         if self.recovery_point >= end_offset and not self.has_unsynced_cut:

@@ -371,7 +371,7 @@ class Loader:
 
     def _set_aside(self, leftovers: list[Segment], reason: str) -> None:
         for segment in leftovers:
-            logger.warning("%s is a leftover, and is set aside: %s", segment.path(), reason)
+            logger.warning("%s is a leftover, and leaves the log: %s", segment.path(), reason)
             if segment.size_bytes:
                 self._repairer.keep(file_name(segment.base_offset, LOG_SUFFIX))
             segment.remove()

@@ -341,11 +341,15 @@ class LogChecks(LogState):
     # --- seals ---
 
     async def _adopt(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
-        """Seal what an inspection has found in an intact segment. A known fact never changes."""
+        """Seal what an inspection has found in an intact segment. Known gaps never change."""
         if found.problem is not None or not expected.is_closed:
             return
         segment.ends_early = found.ends_early
-        if segment.seal is None or (segment.seal.gaps_crc is None and not found.missing):
+        if (
+            segment.seal is None
+            or segment.seal.size_bytes < segment.size_bytes  # The original file was put back.
+            or (segment.seal.gaps_crc is None and not found.missing)
+        ):
             segment.gaps_crc = found.gaps_crc
             segment.seal = segment.seal_at(expected.end_offset)
             try:

@@ -4,13 +4,13 @@ Invariant: the seals form a chain from the log's stored start to its active segm
 its sealed size, and the next one begins at its sealed end. A segment without a seal promises
 nothing, until an inspection adopts it.
 
-A node promises after it has written, and withdraws the promise before it destroys:
+These orders of writing keep a crash from looking like a loss:
 
 roll        The seal is synced before the recovery point passes its end. After a crash, the segments
             that end at or above that point are recovered and sealed again.
 truncation  The recovery point is lowered first.
 deletion    A `.log.deleted` file stays until the checkpoint has the new first segment. This covers
-            retention, a log that starts again, and `raftlog disk free`, which can't write.
+            retention, `LogSegments.start_at`, and `raftlog disk free`, which can't write.
 compaction  The new segment has its seal before the swap, so either chain is whole.
 repair      A segment is sealed as far as it was written. The rest is a hole.
 """

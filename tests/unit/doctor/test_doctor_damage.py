@@ -259,7 +259,7 @@ def test_a_hole_in_the_chain_is_named(sealed: Path, lost: str, text: str) -> Non
     (sealed / f"orders-0/{10:020}.log").touch()
     (sealed / lost).unlink()
     (found,) = texts(sealed)
-    assert found.startswith(f"offsets {text} in")
+    assert found == f"offsets {text} in {sealed / lost} are damaged: the file is missing"
 
 
 def test_a_leftover_is_no_loss(sealed: Path) -> None:

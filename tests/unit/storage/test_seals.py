@@ -23,6 +23,7 @@ from test_compaction_rounds import DIRECTORY, NoPace, clean, filled
 from raftlog.broker.repair import own_copy
 from raftlog.errors import ErrorCode, RecordsDamaged
 from raftlog.storage.log.log import Log
+from raftlog.storage.log.segment_replacement import SegmentReplacer
 from raftlog.storage.segments.segment_checksums import Seal, with_gap
 from raftlog.testing.simulation.memory_files import MemoryFile, MemoryFiles
 
@@ -91,6 +92,25 @@ def test_a_truncation_leaves_no_false_seal() -> None:
     copy(log, 3).roll()
     assert run(log.inspect(log.segments.holding(0))).problem is None
     assert log.segments.holding(0).seal.gaps_crc == with_gap(0, start_offset=1, end_offset=2)
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_a_lost_file_can_be_put_back_unless_it_may_be_outdated(policy: str) -> None:
+    files = MemoryFiles()
+    log = copy(new_log(files, segment_bytes=2 * SIZE), *range(5))
+    path = log.segments.holding(2).path()
+    run(log.close())
+    files.rename(path, f"{path}.saved")
+    log = open_log(files, recovery_point=5, clean_shutdown=True)
+    run(SegmentReplacer(log, files, ManualClock()).insert_missing(range(2, 4)))
+    run(log.close())
+
+    files.rename(f"{path}.saved", path)
+    config = config_of(cleanup_policy=(policy,))
+    log = open_log(files, config=config, recovery_point=5, clean_shutdown=True)
+    found = run(log.inspect(log.segments.holding(2)))
+    assert (found.problem is None) == (policy == "delete")
+    assert bool(restarted(files, log).check_chain(0).resized) == (policy == "compact")
 
 
 def test_a_segment_is_adopted_once() -> None:

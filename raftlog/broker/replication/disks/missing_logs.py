@@ -82,7 +82,7 @@ class MissingLogs(OccasionalWork):
         self._node_id = hosted.node_id
         self._on_placed = on_placed
         self._on_accepted = on_accepted
-        # True if the previous process kept the inventories and the segment counts up to date.
+        # True if the previous process kept the inventories and the first segments up to date.
         self._kept_inventories = False
         # True if it kept the checksums of segments up to date.
         self._kept_checksums = True
