@@ -4,7 +4,7 @@ Invariant: the seals form a chain from the log's stored start to its active segm
 its sealed size, and the next one begins at its sealed end. A segment without a seal promises
 nothing, until an inspection adopts it.
 
-A node promises after it has written, and withdraws the promise before it destroys:
+These orders of writing keep a crash from looking like a loss:
 
 roll        The seal is synced before the recovery point passes its end. After a crash, the segments
             that end at or above that point are recovered and sealed again.
