@@ -107,15 +107,20 @@ async def _check_next(log: Log, offsets: range) -> tuple[Offset, int]:
     offset = offsets.start
     segment = log.segments.holding(offset)
     whole = log.offsets_of(segment)
-    if segment.known_gaps_crc and whole.stop <= offsets.stop and not log.damage:
-        # Only an inspection compares the gaps with the seal, and the copy will get a new seal.
-        await log.require_intact(segment)
-        return whole.stop, segment.size_bytes
-    batches = await log.read_checked(
-        offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True
-    )
-    ends = (header.end_offset for _, header in iterate_headers(batches))
-    return max(ends, default=offset), len(batches)
+    may_inspect = segment.known_gaps_crc and whole.stop <= offsets.stop and not log.damage
+    if not may_inspect or offset > whole.start:
+        batches = await log.read_checked(
+            offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True
+        )
+        headers = [header for _, header in iterate_headers(batches)]
+        end_offset = headers[-1].end_offset if headers else offset
+        # A follower that has only missed a leader epoch may be past all gaps of a large segment.
+        is_dense = 0 < sum(each.last_offset_delta + 1 for each in headers) == end_offset - offset
+        if is_dense or not may_inspect:
+            return end_offset, len(batches)
+    # Only an inspection compares the gaps with the seal, and the copy will get a new seal.
+    await log.require_intact(segment)
+    return whole.stop, segment.size_bytes
 
 
 async def _read(

@@ -211,6 +211,27 @@ def test_one_pass_verifies_the_gaps_for_a_follower(state: str, read: Counter[str
     assert 0 < read["bytes"] < 1.5 * partition.log.segments.size_bytes
 
 
+def test_a_follower_past_the_last_gap_causes_no_inspection(read: Counter[str]) -> None:
+    """It also asks for a check if it has missed a leader epoch."""
+    partition = SimpleNamespace(log=copy(with_gaps("active", ManualClock()), *range(999, 1020)))
+    read.clear()
+    offsets = range(1000, 2**63 - 1)
+    found = run(own_copy.answer(partition, offsets, high_watermark=0, is_check_only=True))
+    assert (found.error_code, found.next_offset) == (ErrorCode.none, 1020)
+    assert read["bytes"] < 1.5 * 20 * SIZE
+
+
+@pytest.mark.parametrize("start_offset", [0, 1, 100])
+def test_a_batch_that_has_moved_inside_a_gap_is_not_verified(start_offset: int) -> None:
+    log = copy(new_log(MemoryFiles()), *range(100), 104, 108)
+    log.segments.active.file.write_at(100 * SIZE, ((105).to_bytes(8),))
+    offsets = range(start_offset, 2**63 - 1)
+    partition = SimpleNamespace(log=log)
+    found = run(own_copy.answer(partition, offsets, high_watermark=0, is_check_only=True))
+    assert log.damage
+    assert found.error_code or found.next_offset <= 100
+
+
 def test_the_cleaner_counts_its_inspections_for_its_limit(monkeypatch, read: Counter[str]) -> None:
     async def spend(_: NoPace, size_bytes: int) -> None:
         read["spent"] += size_bytes
