@@ -897,7 +897,7 @@ class Loader:
             return
         expected = self._expected(number)
         seal = segment.seal
-        if expected.end_offset == self.recovered_offset or (
+        if self.recovered_offset in (expected.end_offset, self.recovery_point) or (
             seal is not None and seal.gaps_crc and seal == segment.seal_at(seal.end_offset)
         ):
             return
