@@ -201,9 +201,19 @@ class TlsTransport(asyncio.Protocol):
 
     def resume_reading(self) -> None:
         self._is_read_paused = False
-        self._socket.resume_reading()
-        if self._handshake.done() and (self._received.pending or self._tls.pending()):
-            asyncio.get_running_loop().call_soon(self._read)
+        if self._handshake.done():
+            asyncio.get_running_loop().call_soon(self._read_backlog)
+        else:
+            self._socket.resume_reading()
+
+    def _read_backlog(self) -> None:
+        """Deliver what arrived before a pause, and only then read from the socket again.
+
+        Otherwise the end of the stream could overtake the last requests of a client with acks=0.
+        """
+        self._read()
+        if not (self._is_read_paused or self.is_closing()):
+            self._socket.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._socket.set_write_buffer_limits(high, low)
@@ -238,7 +248,8 @@ class TlsTransport(asyncio.Protocol):
                 return
             if len(rest) < len(space):
                 self._connection.buffer_updated(len(space) - len(rest))
-            if is_ended and not self._connection.eof_received():
+            # A paused connection still has requests to handle. The next read finds the end again.
+            if is_ended and not self._is_read_paused and not self._connection.eof_received():
                 self.close()
         self._send()  # For example an answer to a change of keys.
 

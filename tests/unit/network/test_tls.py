@@ -9,9 +9,11 @@ import errno
 import logging
 import os
 import ssl
+import struct
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
+from socket import create_connection
 from typing import Any, cast
 
 import pytest
@@ -462,6 +464,53 @@ def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> Non
         assert found == b"".join(response)
 
     run(main())
+
+
+@pytest.mark.parametrize("sends_close_notify", [True, False])
+@pytest.mark.parametrize("size_bytes", [10, 700])
+def test_all_requests_before_a_close_are_handled(
+    run: Any, sends_close_notify: bool, size_bytes: int
+) -> None:
+    """A producer with acks=0 closes without waiting, even while a request holds its connection."""
+    count = 200
+    handled: list[int] = []
+    closed = asyncio.Event()
+
+    def dispatch(context: RequestContext, body: memoryview) -> Any:
+        if context.correlation_id == 0:
+            context.connection.on_close(closed.set)
+            context.connection.pause(100)  # So that the rest arrives together with the end.
+            return [b"hello"]
+        if not closed.is_set():
+            handled.append(context.correlation_id)
+        context.holds_connection = context.correlation_id % 70 == 1
+        return asyncio.sleep(0.02) if context.holds_connection else None
+
+    def frame(number: int) -> bytes:
+        return struct.pack(">ihhih", 10 + size_bytes, 0, 7, number, -1) + bytes(size_bytes)
+
+    def send(port: int) -> None:
+        context = ssl.create_default_context(cadata=AUTHORITY.certificate)
+        plain = create_connection(("127.0.0.1", port))
+        with context.wrap_socket(plain, server_hostname="127.0.0.1") as link:
+            link.sendall(frame(0) + frame(1))
+            link.recv(100)
+            link.sendall(b"".join(map(frame, range(2, count))))
+            if sends_close_notify:
+                link.unwrap()
+
+    async def main() -> None:
+        node = settings(as_text(NODE))
+        listener = Listener(
+            OsNetwork(), "127.0.0.1", 0, dispatch, listener_name="CONTROLLER", settings=node
+        )
+        await listener.start()
+        await asyncio.to_thread(send, listener.port)
+        await closed.wait()
+        await listener.close()
+
+    run(main())
+    assert handled == list(range(1, count))
 
 
 def test_a_client_that_sends_many_requests_at_once(run: Any) -> None:
