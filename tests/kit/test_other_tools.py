@@ -14,6 +14,7 @@ import pytest
 from kafka import KafkaProducer
 
 from raftlog.testing import Cluster
+from tests.odd_batches import ACCEPTED, produce
 
 TIMEOUT_S = 120
 
@@ -135,11 +136,14 @@ def test_a_node_can_be_killed_after_a_fork() -> None:
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
 def test_a_cluster_can_start_after_a_fork() -> None:
-    def use_in_child(cluster: Cluster) -> None:
+    def use(cluster: Cluster) -> None:
         with cluster:
             cluster.create_topic("orders")
+            # A thread validates this batch.
+            assert produce(cluster.bootstrap_servers, "orders", ACCEPTED["large"]) == [0]
 
-    child = multiprocessing.get_context("fork").Process(target=use_in_child, args=(Cluster(1),))
+    use(Cluster(1))
+    child = multiprocessing.get_context("fork").Process(target=use, args=(Cluster(1),))
     child.start()
     child.join(TIMEOUT_S)
     assert child.exitcode == 0

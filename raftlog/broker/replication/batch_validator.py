@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from raftlog.core.log.intake import OPENED_INLINE_BYTES_MAX, STORED_CONTENT_BYTES_MAX, SampledBatch
 from raftlog.core.log.sampling import Sampler, opening_work
 from raftlog.errors import ApiError, MessageTooLarge
 from raftlog.protocol.produced_content import sampled_content
+from raftlog.system.descriptors import after_fork
 
 # Decompressed. Java's producer fills batches up to 16 KiB.
 INLINE_CONTENT_BYTES_MAX: Final = 17 * 1024
@@ -30,7 +31,14 @@ SAMPLED_ITEMS_MAX: Final = 200_000
 # Threads that decompress and compress batches. They take CPU time from the event loop.
 OPENERS_MAX: Final = 2
 
-openers: Final = ThreadPoolExecutor(OPENERS_MAX, thread_name_prefix="raftlog-opener")
+
+@cache
+def openers() -> ThreadPoolExecutor:
+    """Return this process's threads for opening batches."""
+    return ThreadPoolExecutor(OPENERS_MAX, thread_name_prefix="raftlog-opener")
+
+
+after_fork(openers.cache_clear)  # A forked test would inherit the pool without its threads.
 
 
 class BatchValidator:
@@ -104,7 +112,7 @@ class BatchValidator:
             size_bytes_max = max(size_bytes_max, intake.content_bytes_max)
         decompress = partial(sampled_content, header, batch, size_bytes_max=size_bytes_max)
         try:
-            return await asyncio.get_running_loop().run_in_executor(openers, decompress)
+            return await asyncio.get_running_loop().run_in_executor(openers(), decompress)
         except (MessageTooLarge, MemoryError):
             if opens_all:
                 raise

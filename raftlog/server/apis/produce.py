@@ -330,7 +330,7 @@ class ProduceHandler:
         if isinstance(batch, SampledBatch):
             await self._validator.validate(batch, sampler_of(context.connection))
             return batch.batch
-        return await asyncio.get_running_loop().run_in_executor(openers, batch.open)
+        return await asyncio.get_running_loop().run_in_executor(openers(), batch.open)
 
     def _suspect(
         self, context: RequestContext, name: TopicPartition, error: MalformedBatch
