@@ -165,6 +165,7 @@ ACCEPTED = {
         lz4_frame(LARGE, store_size=True, content_checksum=True, block_checksum=True), LZ4
     ),
     "lz4, large blocks": batch_of(lz4_frame(LARGE, block_size=lz4.frame.BLOCKSIZE_MAX4MB), LZ4),
+    "lz4, empty last block": batch_of(lz4_frame(SMALL)[:-1] + b"\x80" + bytes(4), LZ4),
     "lz4 with padding": batch_of(lz4_frame(SMALL) + b"padding", LZ4),
     "lz4 content checksum": batch_of(lz4_frame(SMALL, content_checksum=True)[:-4] + b"1234", LZ4),
     "lz4 content size": batch_of(_sized_lz4_header + lz4_frame(SMALL)[7:], LZ4),

@@ -26,6 +26,7 @@ _LZ4_CONTENT_SIZE: Final = 0x08
 _LZ4_CONTENT_CHECKSUM: Final = 0x04
 _LZ4_DICTIONARY: Final = 0x01
 _LZ4_BLOCK_SIZE_MASK: Final = 0x7FFFFFFF
+_LZ4_EMPTY_BLOCK: Final = b"\0\0\0\x80"
 _GZIP_WINDOW_BITS: Final = 31
 
 # Parts of the errors for flaws that Kafka's codecs ignore. A test checks these texts.
@@ -93,6 +94,9 @@ def _lz4_frame_bytes(payload: memoryview) -> int:
     # Each block begins with its size. The size 0 is the end mark.
     while size := int.from_bytes(payload[position : position + 4], "little") & _LZ4_BLOCK_SIZE_MASK:
         position += 4 + size + checksum_bytes
+    # Kafka takes an empty block for the end mark, so only the last block may be empty.
+    if payload[position : position + 4] == _LZ4_EMPTY_BLOCK:
+        position += 4 + checksum_bytes
     position += 8 if flags & _LZ4_CONTENT_CHECKSUM else 4
     if position > len(payload):
         raise MalformedBatch("the LZ4 frame is cut off")
