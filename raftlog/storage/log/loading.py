@@ -901,9 +901,11 @@ class Loader:
             seal is not None and seal.gaps_crc and seal == segment.seal_at(seal.end_offset)
         ):
             return
-        if expected.is_closed or gap.start_offset < self.recovery_point:
-            await self._begin_again_if_damaged(number)
         confirmed_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
+        overlaps_next = expected.is_closed and self.recovered_offset > expected.end_offset
+        # Otherwise the batch was not flushed, and bad bytes after it are a torn write.
+        if overlaps_next or gap.start_offset < confirmed_offset:
+            await self._begin_again_if_damaged(number)
         if self.recovered_offset <= confirmed_offset:
             return
 
