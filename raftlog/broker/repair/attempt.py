@@ -152,14 +152,6 @@ class RepairAttempt:
             # Include the records that were appended since the inspection.
             offsets = log.offsets_of(segment)
             missing = await self._rewrite(segment, found)
-            new = log.segments.holding(offsets.start)
-            # The same batches with other gaps show that the wrong offset was corrected.
-            if (
-                not missing
-                and new.size_bytes == segment.size_bytes
-                and segment.known_gaps_crc not in (None, 0, new.known_gaps_crc)
-            ):
-                log.damage.doubt(offsets, found.reason)
 
         # An inspection that stopped at damage says nothing about the files derived from batches.
         if found.problem is None and found.are_epochs_wrong:

@@ -31,6 +31,7 @@ CHUNK_BYTES: Final = 1024 * 1024
 BATCHES_PER_SLICE: Final = 400  # Checked in one turn of the event loop, in about a millisecond.
 NEVER: Final = 2**63 - 1  # Larger than any offset, position or timestamp.
 MISSING_REASON: Final = "the records were damaged, and no other copy has replaced them yet"
+SEAL_REASON: Final = "the offsets of the batches differ from their checksum"
 ABORTED_REASON: Final = "the index of aborted transactions does not match the segment"
 
 
@@ -278,7 +279,7 @@ class _Walk:
         # A file of another size may be an older version, from before a compaction.
         if self.position != seal.size_bytes or seal.gaps_crc not in (None, self.result.gaps_crc):
             self.result.is_seal_wrong = True
-            raise CorruptMessage("the offsets of the batches differ from their checksum")
+            raise CorruptMessage(SEAL_REASON)
 
     def _check_rest(self, rest: range) -> None:
         """Check the offsets between the last batch and the next segment."""

@@ -25,12 +25,25 @@ class SegmentWriter:
     """Fills a new segment with batches, in order. Each method raises StorageError."""
 
     def __init__(
-        self, segment: Segment, files: Files, epochs: EpochCache, *, timestamp_ms: int
+        self,
+        segment: Segment,
+        files: Files,
+        epochs: EpochCache,
+        *,
+        timestamp_ms: int,
+        former: Seal | None = None,
     ) -> None:
-        """Placeholders get `timestamp_ms`, so that retention does not delete them too early."""
+        """Placeholders get `timestamp_ms`, so that retention does not delete them too early.
+
+        `former` is the seal of the segment that the new one replaces.
+        """
         self.segment = segment
         self.end_offset: Offset = segment.base_offset
         self.missing: list[range] = []  # The offsets of the placeholders that wait for a repair.
+        # The sealed bytes were written again with other gaps. If they are this replica's own
+        # batches, one has a wrong offset, and it is unknown which.
+        self.contradicts_seal = False
+        self._former = former
         self._files = files
         self._epochs = epochs
         self._timestamp_ms = timestamp_ms
@@ -48,6 +61,9 @@ class SegmentWriter:
         self.segment.write((batch,))
         self.segment.added_batch(header)
         self.end_offset = header.end_offset
+        former = self._former
+        if former and former.gaps_crc and former.size_bytes == self.segment.size_bytes:
+            self.contradicts_seal = not self.missing and former.gaps_crc != self.segment.gaps_crc
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
         """Append placeholders for as many of `offsets` as fit. `end_offset` tells how many did.
@@ -65,11 +81,10 @@ class SegmentWriter:
             self.missing.append(offsets)
             self.end_offset = offsets.stop
 
-    async def finish(self, aborted: AbortedIndex, *, former: Seal | None = None) -> None:
+    async def finish(self, aborted: AbortedIndex) -> None:
         """Sync the segment, read it back to verify it, and then write its indexes and its seal.
 
-        The segment takes the entries of `aborted` whose markers are within its offsets. `former` is
-        the seal of the segment that it replaces.
+        The segment takes the entries of `aborted` whose markers are within its offsets.
 
         Raises StorageError if the new segment reads back damaged: no repair works on such a disk.
         """
@@ -92,7 +107,7 @@ class SegmentWriter:
             raise StorageError(
                 f"{segment.path()} is damaged just after it was written: {found.problem}"
             )
-        if self.missing and former is not None and former.gaps_crc != 0 and not segment.gaps_crc:
+        if self.missing and self._former and self._former.gaps_crc != 0 and not segment.gaps_crc:
             segment.gaps_crc = None  # The placeholders may cover all gaps of the damaged segment.
         segment.seal = segment.seal_at(self.end_offset)
         await segment.sync_all()

@@ -21,7 +21,7 @@ from raftlog.core.log.placeholders import Placeholder
 from raftlog.environment import Clock
 from raftlog.errors import StorageError
 from raftlog.ids import Offset
-from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.inspection import SEAL_REASON, ExpectedSegment
 from raftlog.storage.damage.intact_batches import Salvaged, batch_at, salvage
 from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.damage.segment_writer import SegmentWriter
@@ -143,10 +143,17 @@ class StartupRepair:
         repaired.create()
         try:
             writer = SegmentWriter(
-                repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms()
+                repaired,
+                self.directory.files,
+                epochs,
+                timestamp_ms=segment.newest_ms(),
+                former=segment.seal,
             )
             await self._copy_intact(segment, expected, writer, torn_offset)
-            await writer.finish(segment.aborted, former=segment.seal)
+            await writer.finish(segment.aborted)
+            if writer.contradicts_seal:
+                self.damage.doubt(range(segment.base_offset, writer.end_offset), SEAL_REASON)
+                await self.damage.save(self.directory)
         except BaseException:
             repaired.remove()
             raise

@@ -23,12 +23,14 @@ from typing import Final, TypeAlias
 from raftlog.core.log.placeholders import Placeholder, is_missing
 from raftlog.environment import Clock, Files
 from raftlog.errors import RaftlogError, StorageError
+from raftlog.storage.damage.inspection import SEAL_REASON
 from raftlog.storage.damage.intact_batches import Salvaged, salvage
 from raftlog.storage.damage.segment_writer import SegmentWriter
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import AbortedIndex
 from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_checksums import Seal
 from raftlog.storage.segments.segment_files import LOG_SUFFIX, file_name
 from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
 
@@ -111,7 +113,7 @@ class SegmentReplacer:
 
         # The new segment is written, synced and read again before it takes the old one's place.
         self._require_unchanged(changes)
-        writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment))
+        writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment), former=segment.seal)
         try:
             await self._fill(writer, segment, offsets, how, changes)
             rest = range(writer.end_offset, offsets.stop)
@@ -121,7 +123,11 @@ class SegmentReplacer:
                     f"offsets {first.start} to {first.stop - 1} can't be read, "
                     "and have no other copy"
                 )
-            await writer.finish(segment.aborted, former=segment.seal)
+            await writer.finish(segment.aborted)
+            if writer.contradicts_seal and not how.is_copied_whole:
+                self._require_unchanged(changes)
+                log.damage.doubt(offsets, SEAL_REASON)
+                await log.save_damage()  # The swap replaces the seal, which is the only proof.
             self._require_unchanged(changes)
             # Retention uses this time for a segment without timestamps.
             modified_ms = self._files.modified_ms(segment.path())
@@ -165,9 +171,13 @@ class SegmentReplacer:
                 await writer.segment.remove_unless_used()
         await self._files.sync_directory_later(self._log.directory)
 
-    def _begin(self, offsets: range, *, timestamp_ms: int) -> SegmentWriter:
+    def _begin(
+        self, offsets: range, *, timestamp_ms: int, former: Seal | None = None
+    ) -> SegmentWriter:
         segment = self._log.segments.begin_cleaned(offsets.start)
-        return SegmentWriter(segment, self._files, self._log.epochs, timestamp_ms=timestamp_ms)
+        return SegmentWriter(
+            segment, self._files, self._log.epochs, timestamp_ms=timestamp_ms, former=former
+        )
 
     def _newest_ms(self, segment: Segment) -> int:
         try:

@@ -84,6 +84,30 @@ def test_a_sealed_gap_is_not_cut_if_the_recovery_point_is_lost(last_offset: int)
     assert open_log(files).log_end_offset == last_offset + 1
 
 
+def test_a_torn_write_after_an_unflushed_gap_is_no_damage() -> None:
+    files = MemoryFiles()
+    log = copy(new_log(files), 0, 4, 5)
+    log.roll()
+    log.segments.holding(0).file.truncate(3 * SIZE - 1)
+    log = open_log(files, recovery_point=1)
+    assert not log.damage
+    assert log.log_end_offset == 1
+
+
+@pytest.mark.parametrize("next_offset", [None, 9, 12], ids=["active", "closed", "ends with a gap"])
+@pytest.mark.parametrize(("claimed_offset", "is_doubtful"), [(1, True), (99, False)])
+def test_a_start_compares_corrected_offsets_with_the_seal(next_offset, claimed_offset, is_doubtful):
+    """If 5 reads as 1, the intact batch before it seems to belong at 0."""
+    files = MemoryFiles()
+    log = copy(new_log(files), 4, 5, 6, 8)
+    if next_offset is not None:
+        log.roll(next_offset)
+    run(log.flush())
+    log.segments.holding(0).file.write_at(SIZE, (claimed_offset.to_bytes(8),))
+    for _ in range(2):
+        assert open_log(files, recovery_point=9).damage.is_doubtful == is_doubtful
+
+
 def test_a_truncation_leaves_no_false_seal() -> None:
     log = copy(new_log(MemoryFiles()), 0, 2, 4)
     log.roll()
