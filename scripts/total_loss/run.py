@@ -24,9 +24,10 @@ from clusters.local_cluster import HOST, NodeEnded, wait_until
 from confluent_kafka import KafkaException, Producer
 
 from raftlog import Admin, ClientError
+from raftlog.core.archive.progress import positions_of
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes, raftlog_command, start_process, stop_processes
-from raftlog.storage.archive.archived_backups import read_progress
+from raftlog.storage.archive.archived_backups import read_reports
 from raftlog.storage.archive.archived_cluster import read_state
 from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.storage.stores.opening import open_url
@@ -175,7 +176,7 @@ class Run:
         store = open_url(str(self.archive))
         try:
             image = (await read_state(store, notice=print)).image
-            positions = await read_progress(store, notice=print)
+            positions = positions_of(await read_reports(store, notice=print))
             moments = await list_moments(store)
         finally:
             await store.close()

@@ -15,14 +15,14 @@ import pytest
 
 from raftlog.broker.archive import partition_backup as copying
 from raftlog.core.archive.backups import BACKUPS, HEAD, Head, backup_key, parse_key
-from raftlog.core.archive.progress import PROGRESS, Position
+from raftlog.core.archive.progress import PROGRESS, Position, positions_of
 from raftlog.core.archive.status import PartitionStatus
 from raftlog.ids import TRANSACTION_STATE_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.sources import read_whole
 from raftlog.slices import at_once
-from raftlog.storage.archive.archived_backups import list_backups, read_head, read_progress
+from raftlog.storage.archive.archived_backups import list_backups, read_head, read_reports
 from raftlog.storage.compaction.compaction_round import CompactionRound
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
@@ -94,7 +94,7 @@ async def restored(scene: Scene) -> list[tuple[int, bytes | None]]:
 
 
 async def position(scene: Scene) -> Position | None:
-    return (await read_progress(scene.store.client(), notice=pytest.fail)).get(
+    return positions_of(await read_reports(scene.store.client(), notice=pytest.fail)).get(
         (scene.cluster.newest.topics[TOPIC].topic_id, 0)
     )
 

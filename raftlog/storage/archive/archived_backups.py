@@ -26,11 +26,10 @@ from raftlog.core.archive.backups import (
 )
 from raftlog.core.archive.envelope import unpack
 from raftlog.core.archive.objects import LOG
-from raftlog.core.archive.progress import PROGRESS, Position, Progress, positions_of
+from raftlog.core.archive.progress import PROGRESS, Progress
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
-from raftlog.ids import TopicId
 from raftlog.storage.stores.limits import LIST_BYTES_MAX, get_limited
 
 KEYS_PER_SLICE: Final = 100  # Parsed in one turn of the event loop, in about a millisecond.
@@ -97,13 +96,6 @@ def _described(name: ArchiveName, piece: Piece) -> str:
         f"{backup_key(name, piece.stamp)}{LOG}, "
         f"which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
     )
-
-
-async def read_progress(
-    store: ObjectStore, *, notice: Callable[[str], None]
-) -> dict[tuple[TopicId, int], Position]:
-    """Return the last reported position of each partition, by topic id and partition index."""
-    return positions_of(await read_reports(store, notice=notice))
 
 
 async def read_reports(store: ObjectStore, *, notice: Callable[[str], None]) -> list[Progress]:

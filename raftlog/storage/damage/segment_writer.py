@@ -89,9 +89,8 @@ class SegmentWriter:
         Raises StorageError if the new segment reads back damaged: no repair works on such a disk.
         """
         segment = self.segment
-        for place in range(len(aborted)):
-            if segment.base_offset <= aborted[place].last_offset < self.end_offset:
-                segment.aborted.append(aborted[place])
+        for transaction in aborted.ending_in(range(segment.base_offset, self.end_offset)):
+            segment.aborted.append(transaction)
         segment.complete()
         expected = ExpectedSegment(
             base_offset=segment.base_offset,

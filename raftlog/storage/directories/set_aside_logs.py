@@ -19,6 +19,7 @@ import asyncio
 import hashlib
 import os
 import re
+from contextlib import closing
 from typing import Final
 
 import msgspec
@@ -168,14 +169,7 @@ def _parse(path: str, content: bytes) -> SetAsideInfo | None:
 
 def size_of(files: Files, path: str) -> int:
     """Return the bytes that the segments have now. Raises StorageError."""
-    size_bytes = 0
-    for segment in segments_in(files, path):
-        file = files.open(segment)
-        try:
-            size_bytes += file.size()
-        finally:
-            file.close()
-    return size_bytes
+    return sum(map(files.size, segments_in(files, path)))
 
 
 def describe(
@@ -223,11 +217,8 @@ async def complete(files: Files, path: str, aside: SetAsideInfo) -> None:
 
 async def _sync(files: Files, path: str) -> None:
     for segment in segments_in(files, path):
-        file = files.open(segment)
-        try:
+        with closing(files.open(segment)) as file:
             await file.sync_later()
-        finally:
-            file.close()
     await files.sync_directory_later(path)
 
 

@@ -13,6 +13,7 @@ import logging
 import os
 from bisect import insort
 from collections.abc import Callable, Collection, Generator, Sequence
+from contextlib import closing
 from typing import Final
 
 from raftlog.core.log.producers import ProducerStates
@@ -89,11 +90,8 @@ class ProducerSnapshots:
         Return True if the snapshot is on disk, and `is_wanted` is still true.
         """
         path = checkpoints.write_temporary(self._directory.files, self._path(offset), content)
-        file = self._directory.files.open(path)
-        try:
+        with closing(self._directory.files.open(path)) as file:
             await file.sync_later()
-        finally:
-            file.close()
         if not is_wanted() or not self._try_finish(os.path.basename(path), offset):
             return False
         await self._directory.sync_later()

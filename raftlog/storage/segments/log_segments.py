@@ -230,13 +230,12 @@ class LogSegments:
 
         The result may also include later transactions.
         """
-        place = max(bisect_right(self._bases, start_offset) - 1, 0)
-        segment = self._segments[place]
+        segment = self.holding(start_offset)
         end_offset = (
             segment.offset_behind(start_offset, size_bytes) if segment.is_index_loaded else None
         )
         if end_offset is None:
-            end_offset = self._bases[place + 1] if segment is not self.active else OFFSET_MAX
+            end_offset = self.end_of(segment, OFFSET_MAX)
         return self.aborted_between(start_offset, end_offset)
 
     def with_aborted(self) -> list[Segment]:

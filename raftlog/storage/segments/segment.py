@@ -145,8 +145,7 @@ class Segment(CheckedSegment):
             )
             if index.written_count == len(index) and not index.is_file_longer and is_there:
                 continue
-            file = self._directory.files.open(path, create=True)
-            try:
+            with closing(self._directory.files.open(path, create=True)) as file:
                 start = index.written_count * entry_bytes
                 # Avoid a needless truncation: after one to size 0, ext4 flushes the file on close.
                 if file.size() != start:
@@ -154,8 +153,6 @@ class Segment(CheckedSegment):
                 content = index.unwritten()
                 if content:
                     file.write_at(start, (content,))
-            finally:
-                file.close()
             index.written_count = len(index)
             index.is_file_longer = False
             self._unsynced.append(suffix)
@@ -400,7 +397,9 @@ class Segment(CheckedSegment):
             for count, (_, header, _) in enumerate(found):
                 if header.base_offset < next_offset or header.last_offset >= self.index_end:
                     on_batches(found[:count])
-                    return f"offset {header.base_offset} where {next_offset} or more is expected"
+                    return (
+                        f"offset {header.base_offset} where {next_offset} or more is expected"
+                    )
                 # A placeholder for deleted offsets has no epoch, because the log has forgotten it.
                 if header.end_offset > forgotten_offset and header.leader_epoch != NO_LEADER_EPOCH:
                     # An older epoch shows a batch that was truncated before the crash.
@@ -430,7 +429,6 @@ class Segment(CheckedSegment):
         end = self.file.size()
         self.size_bytes = end
         start = self.index.last_position
-        end_offset = self.base_offset
         problem: str | None = None
         if start and not await run_cold(self, index_checks.fits(self.index, start, end)):
             start = 0
@@ -443,14 +441,13 @@ class Segment(CheckedSegment):
             for position, header, _ in found:
                 self._recent_ends.append(header.last_offset)
                 self._recent_positions.append(position)
-                end_offset = header.end_offset
             del self._recent_ends[:-RECENT_BATCHES_MAX]
             del self._recent_positions[:-RECENT_BATCHES_MAX]
         self._bytes_since_entry = end - start
         indexed_ms, _ = self.time_index.last_entry
         if self.max_timestamp_ms > indexed_ms:
             problem = problem or "the time index lacks the largest timestamp"
-        return end_offset, scan.problem or problem
+        return self.end_offset, scan.problem or problem
 
     def roll_timestamp_ms(self) -> int | None:
         """Return the timestamp from which `segment.ms` counts: that of the first batch, or None.

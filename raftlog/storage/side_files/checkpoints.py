@@ -15,7 +15,7 @@ import json
 import logging
 import uuid
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import lru_cache
 from itertools import repeat
 from types import MappingProxyType
@@ -109,15 +109,12 @@ def write_temporary(files: Files, path: str, content: Buffer) -> str:
 
 
 def _write(files: Files, path: str, content: Buffer) -> None:
-    file = files.open(path, create=True)
-    try:
+    with closing(files.open(path, create=True)) as file:
         # The file may have content, for example from before a crash. Truncate it only then, because
         # ext4 flushes a file when it is closed after a truncation to 0.
         if file.size():
             file.truncate(0)
         file.write_at(0, (content,))
-    finally:
-        file.close()
 
 
 async def pause_if_many(log_count: int) -> None:
@@ -183,21 +180,7 @@ def read_epochs(files: Files, path: str, topic_id: TopicId) -> EpochCache:
 
 
 def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
-    return _offsets_in(text, entry_count=len(entry_lines(text)))
-
-
-def _offsets_in(text: str, *, entry_count: int) -> dict[TopicPartition, Offset]:
-    """Parse the entries of an offset checkpoint.
-
-    This converts whole columns and bypasses the constructor of TopicPartition, which takes a third
-    of the time.
-    """
-    fields = text.split()[2:]
-    if len(fields) != 3 * entry_count:
-        raise ValueError("an entry does not have three fields")
-    pairs = zip(fields[0::3], map(int, fields[1::3]), strict=True)
-    names = map(tuple.__new__, repeat(TopicPartition), pairs)
-    return dict(zip(names, map(int, fields[2::3]), strict=True))
+    return TaggedOffsets.parse(text).offsets
 
 
 class TaggedOffsets(NamedTuple):
@@ -209,7 +192,13 @@ class TaggedOffsets(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> TaggedOffsets:
         lines = entry_lines(text)
-        offsets = _offsets_in(text, entry_count=len(lines))
+        fields = text.split()[2:]
+        if len(fields) != 3 * len(lines):
+            raise ValueError("an entry does not have three fields")
+        # Converting whole columns, without TopicPartition's constructor, takes a third of the time.
+        pairs = zip(fields[0::3], map(int, fields[1::3]), strict=True)
+        names = map(tuple.__new__, repeat(TopicPartition), pairs)
+        offsets = dict(zip(names, map(int, fields[2::3]), strict=True))
         tags = tags_in(lines, bits=TAG_BITS)
         is_unique = len(tags) == len(offsets)  # Only a manual edit lists a log twice.
         return cls(offsets, dict(zip(offsets, tags, strict=True)) if is_unique else {})

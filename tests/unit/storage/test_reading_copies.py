@@ -13,13 +13,13 @@ from raftlog.core.archive import progress
 from raftlog.core.archive.backups import HEAD, Head, Piece, Stamp, backup_key, unmerged_count
 from raftlog.core.archive.envelope import NewerFormat, pack, seal
 from raftlog.core.archive.objects import BLOCK_BYTES, LOG, MANIFEST, Indexes, encode_objects
-from raftlog.core.archive.progress import Entry, Position, Progress, progress_key
+from raftlog.core.archive.progress import Entry, Position, Progress, positions_of, progress_key
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.errors import ObjectDamaged
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.checksum import crc32c
 from raftlog.restore.sources import READ_BYTES, read_whole
-from raftlog.storage.archive.archived_backups import list_backups, read_head, read_progress
+from raftlog.storage.archive.archived_backups import list_backups, read_head, read_reports
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_store import MemoryStore
 
@@ -135,7 +135,7 @@ def test_the_latest_leader_says_where_a_partition_begins() -> None:
             found, version=progress.VERSION
         )
     store.objects[progress_key(generation=1, node_id=2, counter=2)] = b"damaged"
-    assert virtual_time.run(read_progress(store.client(), notice=notices.append)) == {
+    assert positions_of(virtual_time.run(read_reports(store.client(), notice=notices.append))) == {
         (NAME.topic_id, 3): Position(80, 5, 8, 30, 15, 70)
     }
     assert len(notices) == 1
