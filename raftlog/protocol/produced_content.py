@@ -95,7 +95,7 @@ def _lz4_frame_bytes(payload: memoryview) -> int:
     while size := int.from_bytes(payload[position : position + 4], "little") & _LZ4_BLOCK_SIZE_MASK:
         position += 4 + size + checksum_bytes
     # Kafka takes an empty block for the end mark, so only the last block may be empty.
-    if payload[position : position + 4] == _LZ4_EMPTY_BLOCK:
+    if bytes(payload[position : position + 4]) == _LZ4_EMPTY_BLOCK:
         position += 4 + checksum_bytes
     position += 8 if flags & _LZ4_CONTENT_CHECKSUM else 4
     if position > len(payload):
