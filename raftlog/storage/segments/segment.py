@@ -397,9 +397,7 @@ class Segment(CheckedSegment):
             for count, (_, header, _) in enumerate(found):
                 if header.base_offset < next_offset or header.last_offset >= self.index_end:
                     on_batches(found[:count])
-                    return (
-                        f"offset {header.base_offset} where {next_offset} or more is expected"
-                    )
+                    return f"offset {header.base_offset} where {next_offset} or more is expected"
                 # A placeholder for deleted offsets has no epoch, because the log has forgotten it.
                 if header.end_offset > forgotten_offset and header.leader_epoch != NO_LEADER_EPOCH:
                     # An older epoch shows a batch that was truncated before the crash.
