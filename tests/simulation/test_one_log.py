@@ -8,10 +8,12 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.seeds import SEED
+from tests.simulation.cluster.damage.harms import MISSING
 from tests.simulation.one_log import cases, histories
 from tests.simulation.one_log.checks import Case, violation_in
 from tests.simulation.one_log.histories import HISTORIES, Steps
 from tests.simulation.one_log.limits import limit_of
+from tests.simulation.one_log.replica import Replica
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -35,6 +37,19 @@ def failures_of(family: Family, history: Steps, *, count_max: int | None = None)
 @pytest.mark.parametrize("history", HISTORIES)
 def test_a_lost_segment_is_noticed_and_repaired(history: Steps) -> None:
     assert not failures_of(cases.lost_segments, history)
+
+
+def test_the_seal_of_a_lost_first_segment_admits_its_gaps() -> None:
+    async def history(replica: Replica) -> None:
+        await histories.write(replica, "k_kkk kkkk kk")
+        await replica.stop()
+
+    lost = [
+        case
+        for case in cases.damages(history, random.Random(SEED))
+        if case.damage.harm.kind == MISSING and case.damage.path.endswith(f"{0:020}.log")
+    ]
+    assert [violation_in(case) for case in lost] == [None] * 3
 
 
 @pytest.mark.parametrize("family", FAMILIES)

@@ -301,11 +301,15 @@ class Loader:
 
         Temporary files are removed. So are the side files of a segment that is gone. A later
         segment with that base offset would use them, and a stale `.txnindex` would hide records.
+        Only the seal of a lost first segment stays, for `SegmentReplacer.insert_missing`.
         """
+        first_seal = None
+        if self.first_offset is not None and any(name.endswith(LOG_SUFFIX) for name in names):
+            first_seal = file_name(self.first_offset, CHECKSUMS_SUFFIX)
         for name in list(names):
             stem, dot, ending = name.rpartition(".")
             is_stray = stem + LOG_SUFFIX not in names and dot + ending in DERIVED_SUFFIXES
-            if ending == "tmp" or (is_stray and stem.isdecimal()):
+            if ending == "tmp" or (is_stray and stem.isdecimal() and name != first_seal):
                 self.directory.remove(name)
                 names.remove(name)
             elif dot + ending == LOG_SUFFIX and stem.isdecimal():

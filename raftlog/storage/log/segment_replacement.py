@@ -158,7 +158,10 @@ class SegmentReplacer:
         """Add a segment with a placeholder for a hole. It is as old as the next segment."""
         changes = self._log.segments.changes
         modified_ms = self._log.segments.holding(offsets.stop).modified_ms()
-        writer = self._begin(offsets, timestamp_ms=modified_ms)
+        lost = self._log.segments.new_segment(offsets.start)
+        with suppress(ValueError, StorageError):  # If its seal is left, that may admit gaps.
+            lost.load_checksums()
+        writer = self._begin(offsets, timestamp_ms=modified_ms, former=lost.seal)
         try:
             writer.append_placeholder(Placeholder.MISSING, offsets)
             await writer.finish(AbortedIndex())
@@ -171,9 +174,7 @@ class SegmentReplacer:
                 await writer.segment.remove_unless_used()
         await self._files.sync_directory_later(self._log.directory)
 
-    def _begin(
-        self, offsets: range, *, timestamp_ms: int, former: Seal | None = None
-    ) -> SegmentWriter:
+    def _begin(self, offsets: range, *, timestamp_ms: int, former: Seal | None) -> SegmentWriter:
         segment = self._log.segments.begin_cleaned(offsets.start)
         return SegmentWriter(
             segment, self._files, self._log.epochs, timestamp_ms=timestamp_ms, former=former
