@@ -227,6 +227,7 @@ class ReplicaRoles:
                     self._delete_log(next(iter(self._to_delete)), changes)
                 while self._later and not changes.is_full:
                     name, _ = self._later.popitem(last=False)
+                    self._remove_if_stray(name, changes)
                     if name.topic in self._hosted.image.topics:
                         self._apply_one(name, changes)
         self._leaders.apply(self._hosted.image)
@@ -492,6 +493,18 @@ class ReplicaRoles:
         if partition is not None and self._logs.get(name) is partition.log:
             changes.logs_left -= 1
             self._leaders.aside.remove(partition)
+
+    def _remove_if_stray(self, name: TopicPartition, changes: _Changes) -> None:
+        """Remove a log that was deleted or moved away while it waited for its first role."""
+        if name in self._hosted.by_name or name in self._to_delete:
+            return
+        log = self._logs.get(name)
+        directory = self._logs.directory_of(name)
+        if log is None or directory is None or self._is_assigned(self._hosted.image, log):
+            return
+        changes.logs_left -= 1
+        self._leaders.aside.remove_stray(directory, log)
+        self._leaders.aside.wake()
 
     def _set_strays_aside(self, image: MetadataImage) -> None:
         """Take logs out of use that the image does not assign here, and duplicates."""
