@@ -499,6 +499,8 @@ async def test_a_group_topic_that_can_not_be_created_holds_up_no_connection(scen
 
     await scene.create(2)
     await scene.cluster.stop(3)
+    # A stopped broker would still get a replica.
+    await scene.ask_leader(ApiKey.UNREGISTER_BROKER, {"broker_id": 3}, version=0)
     for _ in range(4):
         await find()
     async with asyncio.timeout(0.5):
