@@ -10,6 +10,7 @@ import contextvars
 import random
 from typing import Any
 from unittest import mock
+from unittest.mock import patch
 
 import pytest
 
@@ -17,8 +18,9 @@ from raftlog.broker.archive.manager import UPLOADING
 from raftlog.broker.archive.segment_objects import Source
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition
 from raftlog.core.archive.objects import BLOCK_BYTES
+from raftlog.core.controller import placement
 from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.errors import ErrorCode, StorageError
+from raftlog.errors import ErrorCode, InvalidReplicationFactor, StorageError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches
 from raftlog.protocol.messages import ApiKey
@@ -498,14 +500,11 @@ async def test_a_group_topic_that_can_not_be_created_holds_up_no_connection(scen
         return answer.coordinators[0].error_code
 
     await scene.create(2)
-    await scene.cluster.stop(3)
-    # A stopped broker would still get a replica.
-    await scene.ask_leader(ApiKey.UNREGISTER_BROKER, {"broker_id": 3}, version=0)
-    for _ in range(4):
-        await find()
-    async with asyncio.timeout(0.5):
-        assert await find() == ErrorCode.coordinator_not_available
-    await scene.start(3)
+    with patch.object(placement, "_check_replication_factor", side_effect=InvalidReplicationFactor):
+        for _ in range(4):
+            await find()
+        async with asyncio.timeout(0.5):
+            assert await find() == ErrorCode.coordinator_not_available
     await find()
     await asyncio.sleep(QUIET_S)
     assert await find() == ErrorCode.none
