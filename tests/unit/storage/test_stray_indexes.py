@@ -12,6 +12,7 @@ from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.segment_files import (
+    CHECKSUMS_SUFFIX,
     DERIVED_SUFFIXES,
     LOG_SUFFIX,
     SUFFIXES,
@@ -46,17 +47,18 @@ def files_beside(segment: Path) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("count", "base_offset"),
-    [(3, 0), (3, 3), (3, 6), (1, 0)],
+    ("count", "base_offset", "kept"),
+    # The seal of a first segment stays, because it tells the repair whether gaps are valid.
+    [(3, 0, [CHECKSUMS_SUFFIX]), (3, 3, []), (3, 6, []), (1, 0, [])],
     ids=["first", "middle", "last", "only"],
 )
-def test_a_start_removes_all_files_of_a_lost_segment(
-    tmp_path: Path, count: int, base_offset: int
+def test_a_start_removes_the_files_of_a_lost_segment(
+    tmp_path: Path, count: int, base_offset: int, kept: list[str]
 ) -> None:
     async def main() -> None:
         lost = await lose_segment(tmp_path, count=count, base_offset=base_offset)
         async with opened(tmp_path):
-            assert files_beside(lost) == []
+            assert files_beside(lost) == kept
 
     run(main())
 
