@@ -14,6 +14,7 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
+from .checks.clients import backlog_notes
 from .checks.damage import repair_notes, scrub_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
@@ -77,6 +78,8 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     routine = versions if all_run(facts, RELEASE) else []
     if "archive" not in ignored:
         notes += archive_notes(facts)
+    if "lag" not in ignored:
+        notes += backlog_notes(facts)
     if "scrubs" not in ignored:
         scrubs = scrub_notes(facts)
         notes += scrubs + repair_notes(facts)

@@ -125,7 +125,7 @@ class Directory(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """How far a group with members has read one partition.
+    """How far a group has read one partition.
 
     `recent` is the first offset that is younger than FAR_BEHIND_MS. `safe` is the first offset that
     is younger than DANGER_SHARE of the retention. Each is None if it is not known, and `safe` also
@@ -233,6 +233,8 @@ class Facts:
     directories: Sequence[Directory] | None = None
     health: Mapping[int, HealthReport] | None = None  # By the brokers that report it.
     readings: Sequence[Reading] | None = None
+    # The growing backlog of each consumer group without members, in records.
+    backlogs: Mapping[str, int] | None = None
     # When each group has rebalanced lately, oldest first.
     rebalances: Mapping[str, Sequence[int]] | None = None
     clocks: Sequence[Clock] | None = None

@@ -78,7 +78,7 @@ from .facts import (
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
 from .queues import queues_of
-from .reading import active_groups, readings_of, rebalances_of
+from .reading import active_groups, growing_backlogs, readings_of, rebalances_of, stopped_groups
 
 if TYPE_CHECKING:
     from raftlog.jobs.status import JobStatus
@@ -526,11 +526,14 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "rebalances": lambda look: rebalances_of(
         look.brokers, groups_of(look), look.facts, now_ms=now_ms()
     ),
+    "backlogs": lambda look: growing_backlogs(
+        look.brokers, groups_of(look, stopped_groups), now_ms=now_ms()
+    ),
 }
 
 
-def groups_of(look: Look) -> Sequence[str]:
-    """Return the groups that have members, without those in which a job chooses its machine."""
+def groups_of(look: Look, find: Callable[[Brokers], list[str]] = active_groups) -> Sequence[str]:
+    """Return the groups that `find` lists, without those in which a job chooses its machine."""
     has_groups = any(topic.name == GROUP_METADATA_TOPIC for topic in look.metadata.topics)
-    groups = active_groups(look.brokers) if has_groups else ()
+    groups = find(look.brokers) if has_groups else ()
     return [group for group in groups if not group.startswith(JOB_TOPIC_PREFIX)]

@@ -1,7 +1,8 @@
-"""Finds out how far the groups with members have read, and how often they rebalance."""
+"""Finds out how far the groups have read, and how often they rebalance."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
@@ -23,10 +24,13 @@ from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import iterate_batches
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
+from .checks.queues import UNATTENDED_MS_MAX
 from .facts import Clock, Facts, Reading
 
 _GroupPartition: TypeAlias = tuple[str, TopicPartition]
 
+# Kafka's tools invent such a group for each run.
+THROWAWAY_PREFIXES: Final = ("console-consumer-", "perf-consumer-")
 LATELY_MS: Final = 600_000  # Rebalances are counted over this time.
 # For reading the recent records of coordinators.
 FETCH_LIMITS: Final = FetchLimits(
@@ -37,6 +41,37 @@ FETCH_LIMITS: Final = FetchLimits(
 def active_groups(brokers: Brokers) -> list[str]:
     """Return the groups that have members. Raises ClientError."""
     return [group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS]
+
+
+def stopped_groups(brokers: Brokers) -> list[str]:
+    """Return the consumer groups without members, except throwaway ones. Raises ClientError."""
+    return [
+        group.name
+        for group in list_groups(brokers)
+        if group.state in WITHOUT_MEMBERS
+        and group.type != SHARE
+        and not group.name.startswith(THROWAWAY_PREFIXES)
+    ]
+
+
+def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) -> dict[str, int]:
+    """Return each group's lag in the topics that still get records. Raises ClientError.
+
+    A group is left out if its records have waited no longer than a deployment takes.
+    """
+    behind = [one for one in readings_of(brokers, groups, Facts(), now_ms=now_ms) if one.lag > 0]
+    topics = {
+        one.partition.topic for one in behind if one.recent is not None and one.recent < one.end
+    }
+    growing = [one for one in behind if one.partition.topic in topics]
+    ends = {one.partition: one.end for one in growing}
+    fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
+    late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
+    backlogs: Counter[str] = Counter()
+    for one in growing:
+        if one.group in late:
+            backlogs[one.group] += one.lag
+    return backlogs
 
 
 def _positions_of(

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from raftlog.text.display import counted, duration_text
+from raftlog.text.display import counted, duration_text, printable
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Reading
@@ -82,6 +82,23 @@ def check_lag(facts: Facts) -> Iterator[Finding]:
                 (Fix(_describe(group, "--watch"), "shows whether it catches up, and when"),),
                 (f"group {group}", *map(str, names)),
             )
+
+
+def backlog_notes(facts: Facts) -> list[str]:
+    """Name the consumer groups without members whose backlog grows, all in one line.
+
+    This is not a finding, because a batch job between its runs looks like a program that has died.
+    """
+    if not facts.backlogs:
+        return []
+    groups = [
+        f"{printable(group)} ({counted(lag, 'record')})"
+        for group, lag in sorted(facts.backlogs.items())
+    ]
+    return [
+        f"{listed(groups, 'group')} {verb(len(groups), 'has', 'have')} a growing backlog and no "
+        "members: start the consumers, unless they run on a schedule"
+    ]
 
 
 def _by_group(facts: Facts) -> dict[str, list[Reading]]:
@@ -172,6 +189,7 @@ def check_transactions(facts: Facts) -> Iterator[Finding]:
 __all__ = [
     "DANGER_SHARE",
     "FAR_BEHIND_MS",
+    "backlog_notes",
     "check_lag",
     "check_lost_records",
     "check_rebalances",

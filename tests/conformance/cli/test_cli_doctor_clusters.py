@@ -64,6 +64,26 @@ def test_a_healthy_cluster_and_one_without_a_broker(
     )
 
 
+def test_a_growing_backlog_without_members_is_only_a_note(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
+    cli = CommandLine(raftlog_cluster_factory(nodes=1), capfd)
+    for topic, age_s in {"orders": 600, "retired": 7200, "fresh": -600}.items():
+        cli("topics", "create", topic, "-p", "1")
+        produce(cli.cluster, topic, {0: 5}, first_ms=int(time.time() - age_s) * 1000)
+    for group, topic, position in (
+        ("invoices", "orders", "--to-earliest"),
+        ("console-consumer-1", "orders", "--to-earliest"),
+        ("finished", "orders", "--to-latest"),
+        ("abandoned", "retired", "--to-earliest"),
+        ("deploying", "fresh", "--to-earliest"),
+    ):
+        cli("groups", "reset-offsets", group, "-t", topic, position, "--execute")
+    note, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
+    assert note.startswith("group invoices (5 records) has a growing backlog and no members")
+    assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
+
+
 def test_a_group_that_loses_records(cli: CommandLine) -> None:
     from confluent_kafka import Consumer
 
