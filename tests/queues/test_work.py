@@ -442,3 +442,32 @@ def test_consume_keeps_its_locks_in_a_backlog(cluster: Cluster, admin: Admin, na
             time.sleep(6)
     assert lags[:2] == [3, 2]  # A crash would not repeat the whole fetch.
     assert cluster.lag(name) == 0
+
+
+@pytest.mark.long
+def test_a_broken_worker_uses_one_attempt_of_each_job(
+    cluster: Cluster, servers: str, admin: Admin
+) -> None:
+    name = "bad-deployment"
+    cluster.create_topic(name, partitions=2)
+    admin.alter_configs("group", name, configs=QUICK_RETRIES)
+    jobs = [b"%02d" % number for number in range(40)]
+    admin.produce(name, jobs)
+    done = []
+    failures: Counter[bytes] = Counter()
+
+    def healthy(job: Any) -> None:
+        done.append(job.value)
+        eventually(lambda: failures)
+        time.sleep(0.05)
+
+    def broken(job: Any) -> None:
+        failures[job.value] += 1
+        raise ImportError
+
+    with working(servers, name, healthy):
+        eventually(lambda: done)
+        with working(servers, name, broken, threads=8):
+            cluster.wait_until_consumed(name, timeout=WAIT_S)
+    assert sorted(done) == jobs
+    assert set(failures.values()) == {1}

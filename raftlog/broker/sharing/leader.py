@@ -42,6 +42,7 @@ from raftlog.core.sharing.records_in_flight import (
     RecordsInFlight,
     StoredBatch,
 )
+from raftlog.core.sharing.sessions import ShareSessions
 from raftlog.environment import Clock, Timer, in_memory
 from raftlog.errors import (
     ApiError,
@@ -138,6 +139,7 @@ class SharePartitionLeader:
         *,
         random: Random,
         config: Callable[[], ShareConfig],
+        sessions: ShareSessions,
         counts: ShareCounts,
         has_waited: bool,
         on_dead_letters: Callable[[SharePartitionLeader, Sequence[DeadLetters]], None],
@@ -149,6 +151,7 @@ class SharePartitionLeader:
         self._clock = clock
         self._random = random
         self.config = config
+        self._sessions = sessions
         self._on_dead_letters = on_dead_letters
         self._has_waited = has_waited  # True if the back-offs of all stored records have ended.
         self._state_epoch = 0
@@ -156,7 +159,8 @@ class SharePartitionLeader:
         self.error: ApiError | None = None  # Why it can't be used any more.
         self._record_bytes = RECORD_BYTES_MIN  # The estimated size of a record.
         self._spare_bytes = SPARE_BYTES_MAX
-        self._waiting: dict[asyncio.Future[None], None] = {}  # The fetches, in arrival order.
+        # The fetches in arrival order, each with its member.
+        self._waiting: dict[asyncio.Future[None], str] = {}
         # Done when the log has new records. None if no fetch waits for them.
         self._data: asyncio.Future[None] | None = None
         self._timer: Timer | None = None
@@ -328,19 +332,19 @@ class SharePartitionLeader:
 
     # --- Waiting fetches ---
 
-    def wait(self, woken: asyncio.Future[None]) -> None:
+    def wait(self, woken: asyncio.Future[None], member: str) -> None:
         """Queue a fetch.
 
         `woken` is done when a record may be available that no earlier fetch wants.
         """
-        self._waiting[woken] = None
+        self._waiting[woken] = member
         self.wake()
 
     def stop_waiting(self, woken: asyncio.Future[None]) -> None:
         self._waiting.pop(woken, None)
 
     def wake(self) -> None:
-        """Wake the fetch that has waited longest, if a record is available.
+        """Wake the first waiting fetch for which a record is available.
 
         That fetch must call `wake` again after it has acquired its records.
         """
@@ -350,11 +354,14 @@ class SharePartitionLeader:
             for woken in self._waiting:
                 _wake(woken)
             self._waiting.clear()
-        elif self.next_offset() is not None:
-            woken = next(iter(self._waiting))
-            del self._waiting[woken]
-            _wake(woken)
-        elif self._data is None:
+            return
+        if self.next_offset() is not None:
+            for woken, member in self._waiting.items():
+                if not self._has_retries() or self.next_offset(member) is not None:
+                    del self._waiting[woken]
+                    _wake(woken)
+                    return
+        if self._data is None:
             self._data = self.watch(self._data_arrived)
 
     def watch(self, on_data: Callable[[], None], *, size_bytes: int = 1) -> asyncio.Future[None]:
@@ -376,8 +383,8 @@ class SharePartitionLeader:
 
     # --- Delivering ---
 
-    def next_offset(self) -> Offset | None:
-        """Return the offset of the first record that can be delivered now, or None."""
+    def next_offset(self, member: str = "") -> Offset | None:
+        """Return the first offset that `member` (by default, any member) can get now, or None."""
         records = self.records
         if records is None:
             return None
@@ -386,13 +393,28 @@ class SharePartitionLeader:
         if records.end >= self.partition.high_watermark and not records.available_count:
             return None
         config = self.config()
-        offset = records.next_offset(config.rules)
+        offset = records.next_offset(config.rules, member, self._active_members())
         end = (
             self.partition.last_stable_offset
             if config.isolation is Isolation.READ_COMMITTED
             else self.partition.high_watermark
         )
         return offset if offset is not None and offset < end else None
+
+    def _has_retries(self) -> bool:
+        """True if records are available after a back-off. Only those depend on the member."""
+        if self.records is None or not self.records.available_count:
+            return False
+        return self.config().rules.backoff is not None
+
+    def _active_members(self) -> frozenset[str]:
+        """Return the members that can take a retry, or none if there are no retries."""
+        if not self._has_retries():
+            return frozenset()
+        place = (self.key.topic_id, self.key.partition)
+        return self._sessions.active_members(
+            self.key.group_id, place, now_ms=self._clock.expiry_ms()
+        )
 
     def _skip_deleted(self, records: RecordsInFlight, log_start: Offset) -> None:
         first = records.start
@@ -433,6 +455,7 @@ class SharePartitionLeader:
             count_max=count_max,
             is_strict=is_strict,
             aborted=fetched.aborted,
+            active=self._active_members(),
         )
         self._spare_bytes = SPARE_BYTES_MAX
         if count := acquired.record_count:

@@ -77,17 +77,17 @@ async def serve(
                 partition.wake()  # The next waiting fetch may acquire what is left.
         if results or is_last:
             return results
-        await _wait(partitions, deadline_s)
+        await _wait(fetch.member, partitions, deadline_s)
 
 
-async def _wait(partitions: Sequence[SharePartitionLeader], deadline_s: float) -> None:
+async def _wait(member: str, partitions: Sequence[SharePartitionLeader], deadline_s: float) -> None:
     """Return when one of the share partitions may have something, or at the deadline."""
     loop = asyncio.get_running_loop()
     woken: asyncio.Future[None] = loop.create_future()
     timer = loop.call_at(deadline_s, _end, woken)
     try:
         for partition in partitions:
-            partition.wait(woken)
+            partition.wait(woken, member)
         await woken
     except asyncio.CancelledError:
         for partition in partitions:
@@ -169,7 +169,7 @@ async def _take_from(
     for _ in range(READS_WITHOUT_RECORDS_MAX):
         if not partition.is_current:
             raise partition.not_current()
-        offset = partition.next_offset()
+        offset = partition.next_offset(fetch.member)
         if offset is None:
             return None
         log = partition.partition.log
@@ -248,7 +248,7 @@ async def _missing_bytes(
     for partition in partitions:
         if not partition.is_current:
             return 0
-        offset = partition.next_offset()
+        offset = partition.next_offset(fetch.member)
         if offset is not None:
             try:
                 fetched = await read_log(

@@ -185,6 +185,7 @@ class ShareGroups:
             partition = self._partitions.get(SharePartition(session.group, topic_id, index))
             if partition is not None:
                 partition.release(session.member)
+                partition.wake()  # Records that others have failed may have waited for it.
         if not self.sessions.has_members(session.group):
             self._forget_soon(session.group)
 
@@ -202,6 +203,7 @@ class ShareGroups:
 
         Wait until there is a record or an error, for at most the fetch's `wait_ms_max`.
         """
+        session.fetched_ms = self._clock.expiry_ms()
         if session.new_places:
             await self._verify(session, [place for place in places if place in session.new_places])
         # The session may have ended meanwhile. Its end would not release records acquired later.
@@ -282,6 +284,7 @@ class ShareGroups:
             self._clock,
             random=self._random,
             config=partial(self._config, key.group_id),
+            sessions=self.sessions,
             counts=self.counts.setdefault(key.group_id, ShareCounts()),
             has_waited=self._waited.pop(key, None) == partition.leader_epoch,
             on_dead_letters=self._on_dead_letters,

@@ -3,6 +3,8 @@
 They reach from the first unfinished record to the last delivered one. A member acquires a record,
 and holds its lock until it acknowledges the record or the lock expires. A released or expired
 record becomes available again after the group's back-off, until it reaches the delivery limit.
+In a group with a back-off, it then goes to an active member that has not failed it, if there is
+one. So one broken member can't use up its deliveries.
 
 Only unfinished records count against the limit of locks. So any number of finished records can
 follow a slow one, and no step of a delivery may walk over all spans.
@@ -90,6 +92,11 @@ class Delivery(Struct, frozen=True, gc=False):
     next_state: State | None = None
     is_rejected: bool = False  # By a member. Otherwise there were too many deliveries.
     is_dropped: bool = False  # True if `next_state` gives it up without a dead letter.
+    failed_by: frozenset[str] = frozenset()  # The members that have released it. Not stored.
+
+    def is_for_others(self, member: str, active: frozenset[str]) -> bool:
+        """True if `member` has failed it, and one of the `active` members has not."""
+        return member in self.failed_by and not active <= self.failed_by
 
     @property
     def is_available(self) -> bool:
@@ -248,14 +255,18 @@ class RecordsInFlight:
 
     # --- Delivering ---
 
-    def next_offset(self, rules: Rules) -> Offset | None:
-        """Return the next offset to deliver.
+    def next_offset(
+        self, rules: Rules, member: str = "", active: frozenset[str] = frozenset()
+    ) -> Offset | None:
+        """Return the next offset to deliver to a member. `active` is as in `acquire`.
 
         Return None if no record is available again and too many are unfinished.
         """
         spans = self._spans
         if spans.counts[_READY]:
-            return next(spans.of_kind(_READY))[0]
+            for first, _, delivery in spans.of_kind(_READY):
+                if not delivery.is_for_others(member, active):
+                    return first
         return spans.end if self.unfinished_count < rules.locks_max else None
 
     def acquire(
@@ -269,6 +280,7 @@ class RecordsInFlight:
         count_max: int,
         is_strict: bool = False,
         aborted: Iterable[tuple[ProducerId, Offset]] = (),
+        active: frozenset[str] = frozenset(),
     ) -> Acquired:
         """Deliver records to a member.
 
@@ -280,6 +292,7 @@ class RecordsInFlight:
             is_strict: Deliver at most `count_max` records. Otherwise the member gets whole batches,
                 and may get more.
             aborted: The producer and the first offset of each aborted transaction in `batches`.
+            active: The members that can take the records that this member has failed.
 
         Raises:
             CorruptMessage: A batch is malformed.
@@ -313,7 +326,13 @@ class RecordsInFlight:
 
             take_max = left if is_strict else next_offset - first
             taken, may_continue = self._take(
-                first, next_offset, acquired, rules, take_max, has_others=bool(ranges)
+                first,
+                next_offset,
+                acquired,
+                rules,
+                take_max,
+                has_others=bool(ranges),
+                active=active,
             )
             if taken:
                 begin = begin if ranges else position
@@ -333,6 +352,7 @@ class RecordsInFlight:
         count_max: int,
         *,
         has_others: bool,
+        active: frozenset[str],
     ) -> tuple[list[tuple[Offset, Offset, int]], bool]:
         """Deliver the available records of one batch.
 
@@ -347,7 +367,7 @@ class RecordsInFlight:
         taken: list[tuple[Offset, Offset, int]] = []
         in_flight = list(spans.between(first, end)) if self.available_count else []
         for start, stop, delivery in in_flight:
-            if not delivery.is_available:
+            if not delivery.is_available or delivery.is_for_others(acquired.member, active):
                 continue
             if count_max <= 0:
                 break
@@ -362,7 +382,9 @@ class RecordsInFlight:
                     stop = start + 1
                 else:
                     stop = start + max((stop - start) >> (count - throttled_from), 1)
-            spans.set(start, stop, replace(acquired, deliveries=count))
+            spans.set(
+                start, stop, replace(acquired, deliveries=count, failed_by=delivery.failed_by)
+            )
             taken.append((start, stop - 1, count))
             count_max -= stop - start
             if is_throttled:
@@ -642,6 +664,8 @@ def _decided(kind: Acknowledgement, rules: Rules, delivery: Delivery) -> Deliver
         return replace(delivery, next_state=State.ARCHIVED)
     is_rejected = kind is Acknowledgement.REJECT
     if not is_rejected and delivery.deliveries < rules.deliveries_max:
+        if rules.backoff is not None:
+            delivery = replace(delivery, failed_by=delivery.failed_by | {delivery.member})
         return replace(delivery, next_state=State.AVAILABLE)
     if rules.has_dead_letters:
         return replace(delivery, next_state=State.ARCHIVING, is_rejected=is_rejected)
@@ -658,6 +682,8 @@ def _done(delivery: Delivery) -> Delivery:
 
 def _plain(state: State, delivery: Delivery) -> Delivery:
     """Return a delivery in `state` that has no member and no lock, but keeps its count."""
+    if state is State.AVAILABLE:
+        return Delivery(state, delivery.deliveries, failed_by=delivery.failed_by)
     return Delivery(
         state, delivery.deliveries, is_rejected=delivery.is_rejected and state is State.ARCHIVING
     )

@@ -16,6 +16,9 @@ from raftlog.ids import EPOCH_MAX, GroupId, TopicId
 
 INITIAL_EPOCH: Final = 0
 FINAL_EPOCH: Final = -1
+# A member is active for this long after a fetch. So a member that hangs, or runs a slow job, holds
+# up the records that others have failed for at most this long.
+ACTIVE_MS: Final = 60_000
 
 Place: TypeAlias = tuple[TopicId, int]
 
@@ -23,12 +26,13 @@ Place: TypeAlias = tuple[TopicId, int]
 class ShareSession:
     """One session. Its next request must have `epoch`."""
 
-    __slots__ = ("epoch", "group", "member", "new_places", "partitions")
+    __slots__ = ("epoch", "fetched_ms", "group", "member", "new_places", "partitions")
 
     def __init__(self, group: GroupId, member: str, partitions: Iterable[Place]) -> None:
         self.group = group
         self.member = member
         self.epoch = 1
+        self.fetched_ms = 0  # When its last fetch began.
         self.partitions: dict[Place, None] = dict.fromkeys(partitions)
         self.new_places = set(self.partitions)  # Not yet fetched in this session.
 
@@ -53,7 +57,7 @@ class ShareSessions:
 
     def __init__(self) -> None:
         self._sessions: dict[tuple[GroupId, str], ShareSession] = {}
-        self._counts: dict[GroupId, int] = {}
+        self._by_group: dict[GroupId, set[ShareSession]] = {}
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -74,7 +78,7 @@ class ShareSessions:
                 "the most it may have (group.share.max.share.sessions)"
             )
         session = self._sessions[group, member] = ShareSession(group, member, partitions)
-        self._counts[group] = self._counts.get(group, 0) + 1
+        self._by_group.setdefault(group, set()).add(session)
         return session
 
     def advance(self, group: GroupId, member: str, epoch: int) -> ShareSession:
@@ -101,10 +105,20 @@ class ShareSessions:
         if self._sessions.get((session.group, session.member)) is not session:
             return False
         del self._sessions[session.group, session.member]
-        self._counts[session.group] -= 1
-        if not self._counts[session.group]:
-            del self._counts[session.group]
+        self._by_group[session.group].remove(session)
+        if not self._by_group[session.group]:
+            del self._by_group[session.group]
         return True
 
     def has_members(self, group: GroupId) -> bool:
-        return group in self._counts
+        return group in self._by_group
+
+    def active_members(self, group: GroupId, place: Place, *, now_ms: int) -> frozenset[str]:
+        """Return the members that have recently fetched from a partition, and have not left it."""
+        return frozenset(
+            session.member
+            for session in self._by_group.get(group, ())
+            if place in session.partitions
+            and place not in session.new_places
+            and now_ms < session.fetched_ms + ACTIVE_MS
+        )

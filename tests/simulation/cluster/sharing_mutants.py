@@ -111,7 +111,7 @@ def records_of_all_members_released() -> Any:
 
 @mutant("released records are overlooked")
 def released_records_overlooked() -> Any:
-    return mock.patch.object(RecordsInFlight, "next_offset", lambda self, rules: self.end)
+    return mock.patch.object(RecordsInFlight, "next_offset", lambda self, *_: self.end)
 
 
 @mutant("a back-off does not grow with the deliveries")
