@@ -287,8 +287,8 @@ class TableClient(RecordAdmin):
         """Choose the columns of a topic.
 
         The sample comes from the offsets `within`, unless these are empty. With `late`, reading
-        the table raises ReadAgain at a value that needs another type. If `late` allows no restart,
-        all records `within` are checked here instead.
+        the table raises ReadAgain at a value that needs another type or a new column. If `late`
+        allows no restart, all records `within` are checked here instead.
         """
         hidden: list[HiddenRegistry] = []
 
@@ -314,19 +314,17 @@ class TableClient(RecordAdmin):
                 # Values come first, because they decide whether keys may look for a registry.
                 values.add(raw)
                 keys.add(raw)
+            retained = partial(self.retained, topic)
+            if cut.is_latest and values.is_guessing:
+                values.keep_latest(scanner, cut, retained, sample)
             values.end_sample()
             is_partial = values.record_count < count_of(sampled)
             if late is not None and is_partial:
                 for raw in late.records[topic.name]:
-                    values.add(raw)
+                    values.add_late(raw)
                 if not late.may_restart:
-                    values.cover(
-                        scanner,
-                        cut,
-                        partial(self.retained, topic),
-                        warn=events.warn,
-                        is_for_sql=is_for_sql,
-                    )
+                    values.cover(scanner, cut, retained, is_for_sql=is_for_sql)
+                values.warn_of_shapes(events.warn)
 
         if hidden:
             events.warn(
@@ -345,6 +343,8 @@ class TableClient(RecordAdmin):
         table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
         table.value_formats = values.formats
         table.guessed = of_values
+        table.latest = values.latest
+        table.may_lack_fields = is_partial and not values.is_guessing
         if late is None or not late.may_restart or not is_partial:
             return table
 
@@ -352,6 +352,7 @@ class TableClient(RecordAdmin):
             if values.learns_from(raw):
                 late.add(topic.name, raw)
 
-        table.is_guessing = of_values.may_change
-        of_values.on_surprise = reconsider
+        table.is_guessing = values.is_guessing or bool(of_values.usual_types)
+        if table.is_guessing:
+            of_values.on_surprise = reconsider
         return table

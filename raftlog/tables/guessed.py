@@ -48,19 +48,12 @@ class GuessedColumns:
         self._usual = usual
         leaves = {place: each for place, each in simple_types(kind) if place in guessed}
         self._texts = {place for place, each in leaves.items() if each == pa.string()}
-        # These fields get another type if the sample has one more value.
-        self._widenable = {
-            at for at, each in leaves.items() if is_number(each) or each == pa.bool_()
-        }
-        self._widenable |= set(usual)
-        self.may_change = bool(self._widenable)
-        self._seen: set[tuple[Place, Type, object]] = set()
         self.has_fields = self._decoder_for(kind).has_fields
         self.usual_types = {
             place: UsualType.of(each, is_json=type_at(kind, place) == JSON)
             for place, each in usual.items()
         }
-        # It gets the first records with each kind of value that a guessed type does not hold.
+        # It gets the records with a value that has no column, or that its column can't show.
         self.on_surprise: Callable[[pa.RecordBatch], None] = lambda raw: None
 
     @property
@@ -112,13 +105,11 @@ class GuessedColumns:
         return left_out(text_of_place(reason.place), reason.value)
 
     def _note_surprises(self, raw: pa.RecordBatch, reasons: Reasons) -> None:
-        rows = []
-        for row, reason in reasons.items():
-            if not isinstance(reason, Misfit) or reason.place not in self._widenable:
-                continue
-            surprise = (reason.place, reason.needed, type(reason.value))
-            if surprise not in self._seen:
-                self._seen.add(surprise)
-                rows.append(row)
+        # A misfit of a declared type counts too, because it hides the others of its record.
+        rows = sorted(
+            row
+            for row, reason in reasons.items()
+            if isinstance(reason, Misfit) and reason.place not in self._texts
+        )
         if rows:
             self.on_surprise(raw.take(rows))

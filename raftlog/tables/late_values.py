@@ -1,4 +1,4 @@
-"""Starts a query or an export again if a value after the sample needs another column type."""
+"""Starts a query or an export again if a value after the sample needs other columns."""
 
 from __future__ import annotations
 

@@ -6,8 +6,9 @@ The columns come from all versions of the topic's schemas, and from a sample of 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial, reduce
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,7 +31,7 @@ from .formats.evolution import Renaming, evolved_type, renamings_between, with_p
 from .formats.inference import Guess
 from .formats.json_values import surely_fit
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
-from .formats.places import covers, simple_types, type_at, with_type_at
+from .formats.places import covers, simple_types, type_at, with_fallback, with_type_at
 from .formats.times import TIME, Times
 from .formats.types import (
     JSON,
@@ -49,7 +50,7 @@ from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .sql_uses import name_in_query
-from .table import Cut, within
+from .table import Cut, LatestOffsets, within
 
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
@@ -62,6 +63,7 @@ UNKNOWN_IDS_MAX: Final = 20
 # The number of records of each batch that are decoded to test a schema of another subject.
 PROBES_MAX: Final = 20
 PASSES_MAX: Final = 5  # The limit for reading all records to check their types.
+LATEST_MIN: Final = 100  # A sample with fewer latest records says too little about the usual types.
 
 
 def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.RecordBatch]:
@@ -129,6 +131,9 @@ class Survey:
         # Set it before `add` if each Timestamp of Protobuf is to be a string, which holds them all.
         self.has_text_times = False
         self._declared = Declared()
+        self._sampled_type = NO_FIELDS  # The fields at the end of the sample.
+        self.latest: LatestOffsets | None = None  # If set, only these records decide the types.
+        self._superseded_type = NO_FIELDS  # For the fields that have no value in those records.
 
     def declare(self, declared: Declared) -> None:
         """Set the types that the user has declared. Call it before `add`."""
@@ -317,7 +322,7 @@ class Survey:
 
         `option` formats a type declaration for the advice in warnings. Raises ClientError.
         """
-        found = self.fields()
+        found = with_fallback(self.fields(), self._superseded_type)
         whole = self.whole()
         origin = self._origin if self._schemas else self._origin._replace(codec=None)
         decoder = partial(
@@ -374,9 +379,50 @@ class Survey:
         places = (place for place, each in simple_types(kind) if each == JSON and place in guessed)
         return {at: usual for at in places if (usual := self._json.usual_type(at)) != UNKNOWN}
 
+    @property
+    def is_guessing(self) -> bool:
+        """True if other records may add fields or change their types. Raises ClientError."""
+        kind = self._checked_type(is_for_sql=False)
+        if self.whole() is not None:
+            return False
+        kind = with_fallback(kind, self._superseded_type)
+        return not kind.num_fields or bool(self._guessed_places(kind))
+
+    def keep_latest(
+        self, scanner: Scanner, cut: Cut, retained: Callable[[Offsets], Offsets], count: int
+    ) -> None:
+        """Guess the types again, from a sample of `count` records without the superseded ones.
+
+        The format of the topic and the names of its fields stay. Raises ClientError.
+        """
+        kind = self.fields()
+        for place, usual in self.usual_types(kind).items():
+            kind = with_type_at(kind, place, usual)
+        self._superseded_type = kind
+        cut = replace(cut, offsets=retained(cut.offsets))
+        latest = self.latest = LatestOffsets(cut, scanner.chunks(cut.offsets))
+
+        def guess_from(batches: Iterable[pa.RecordBatch], enough: int) -> int:
+            self._json = Guess()
+            found = 0
+            for raw in filter(len, map(latest.select, batches)):
+                self._add_objects(raw)
+                found += len(raw)
+                if found >= enough:
+                    break
+            return found
+
+        offsets = retained(cut.offsets)
+        needed = min(LATEST_MIN, count, latest.key_count)
+        if guess_from(sample_of(scanner, offsets, count), count_of(offsets)) < needed:
+            with closing(scanner.chunks(offsets)) as chunks:
+                guess_from((raw for raw, _ in chunks), needed)
+
     def end_sample(self) -> None:
         """Records that are added from now on were chosen for being odd, so they have no vote."""
         self._json.end_vote()
+        self._json.keep_shapes(self._declared.uses.may_look_into)
+        self._sampled_type = self._checked_type(is_for_sql=False)
 
     def cover(
         self,
@@ -384,7 +430,6 @@ class Survey:
         cut: Cut,
         retained: Callable[[Offsets], Offsets],
         *,
-        warn: Callable[[str], None],
         is_for_sql: bool = False,
     ) -> None:
         """Widen the guessed types until they hold all values at the offsets and times of a cut.
@@ -393,10 +438,9 @@ class Survey:
 
         Call it after `end_sample`. It reads nothing if no type is guessed. Raises ClientError.
         """
-        kind = self._checked_type(is_for_sql=is_for_sql)
-        if self.whole() is not None or not self._guessed_places(kind):
+        if not self.is_guessing:
             return
-        sampled = kind
+        kind = self._checked_type(is_for_sql=is_for_sql)
         # A new type may not hold an earlier value, as a double does not hold every long. So the
         # last pass is one that changes nothing.
         for _ in range(PASSES_MAX):
@@ -406,8 +450,11 @@ class Survey:
                 kind = wider
             if kind == before:
                 break
-        for place, _ in simple_types(kind):
-            if pa.types.is_nested(type_at(sampled, place)):
+
+    def warn_of_shapes(self, warn: Callable[[str], None]) -> None:
+        """Warn of the objects and lists that have become JSON since `end_sample`."""
+        for place, _ in simple_types(self._checked_type(is_for_sql=False)):
+            if pa.types.is_nested(type_at(self._sampled_type, place)):
                 warn(
                     f"{text_of_place(place)} is JSON, because some values after the sample have "
                     "another shape; declare its type to keep the usual shape"
@@ -427,12 +474,12 @@ class Survey:
     ) -> Type | None:
         """Advance `unread` until records change the type. Return that type, or None at the end."""
         decoder = Decoder(self._origin, kind, is_whole=False, declared=self._declared.places)
-        rows_max, part_bytes = chunk_limits(kind.num_fields, item_width_max(kind))
+        rows_max, part_bytes = chunk_limits(kind.num_fields or 1, item_width_max(kind))
         with closing(scanner.chunks(unread, rows_max=rows_max, part_bytes=part_bytes)) as chunks:
             for batch, covered in chunks:
                 for partition, each in covered.items():
                     unread[partition] = range(each.stop, unread[partition].stop)
-                raw = within(batch, cut)
+                raw = within(batch, cut) if self.latest is None else self.latest.select(batch)
                 if surely_fit(raw["value"], kind):
                     continue
                 _, reasons = decoder.decode(raw)
@@ -451,15 +498,23 @@ class Survey:
             elif schema_id in self._schemas and kind_of(self._found[schema_id]) == "JsonSchema":
                 self._add_with_schema(schema_id, payloads)
 
+    def add_late(self, raw: pa.RecordBatch) -> None:
+        """Add records after `end_sample`. They change types, but not the format of the topic."""
+        if self.whole() is None:
+            self._add_objects(raw)
+        else:
+            values = _decoded(parsed, raw["value"].drop_null())
+            self._plain_numbers.add([value for value in values if type(value) in (int, Raw)])
+
     def learns_from(self, raw: pa.RecordBatch) -> bool:
-        """Add records to the sample, and return True if they change a type."""
+        """Add late records, and return True if they add a field or change a type."""
 
         def guesses() -> object:
-            fields = self.fields()
+            fields = self._declared.over(self.fields())
             return fields, self.usual_types(fields), self._plain_numbers.type_of_numbers(())
 
         before = guesses()
-        self.add(raw)
+        self.add_late(raw)
         return guesses() != before
 
     def _several_types(self, place: Place, effect: str, fix: str) -> str:

@@ -73,8 +73,9 @@ WRONG_QUERY: Final = (duckdb.ParserException, duckdb.BinderException, duckdb.Cat
 OUT_OF_MEMORY: Final = "Out of Memory"
 NO_TABLE: Final = re.compile(r"Catalog Error: Table with name (.+) does not exist!")
 NO_COLUMN: Final = re.compile(
-    r"Binder Error: (Referenced column .* not found|.* does not have a column "
-    r"named|Could not find key)"
+    r"Binder Error: (Referenced (column|table) .* not found|.* does not have a column named"
+    r"|Could not find key|Column .* (not found|does not exist)|No matching columns"
+    r"|Cannot extract field)"
 )
 NEEDS_TEXT: Final = re.compile(
     r"(Binder Error: No function matches|Conversion Error: Could not convert string)"
@@ -327,11 +328,12 @@ def _prepare(
                 scans,
                 registry=request.registry,
                 sample=request.sample,
+                within=Cut(topic.offsets, is_latest=topic.name in latest),
                 wanted=of_topic,
                 is_for_sql=True,
                 late=request.late,
             )
-            scans.is_sampled |= count_of(topic.offsets) > request.sample
+            scans.may_lack_fields |= table.may_lack_fields
             scans.is_guessing |= table.is_guessing
         opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
 
@@ -604,8 +606,8 @@ class Scans(Events):
         self._warn = warn
         self._progress = progress
         self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
-        self.is_sampled = False  # A topic has more records than its sample.
-        self.is_guessing = False  # Such a topic may have a value that changes a type.
+        self.may_lack_fields = False
+        self.is_guessing = False  # A value after the sample of a topic may change its columns.
         self.operands = Operands()
         self._open: list[Generator[pa.RecordBatch]] = []
         self._misfits: list[Misfits] = []
@@ -648,8 +650,10 @@ class Scans(Events):
             if OVERFLOW.search(reason):
                 self._misfits = []  # Their count is incomplete, and the next attempt has its own.
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
-            if self.is_guessing and self._late.may_restart and NEEDS_TEXT.match(reason):
-                # The sample may have missed the text. A last attempt checks all records first.
+            may_be_late = NEEDS_TEXT.match(reason) or NO_COLUMN.match(reason)
+            if self.is_guessing and self._late.may_restart and may_be_late:
+                # The sample may have missed the text or the field. A last attempt checks all
+                # records first.
                 self._misfits = []
                 self._late.forbid_restarts()
                 raise ReadAgain from None
@@ -675,7 +679,7 @@ class Scans(Events):
                 f"{problem}; `raftlog sql` loads no extensions, "
                 "so use DuckDB itself with raftlog.read"
             )
-        if NO_COLUMN.match(reason) and self.is_sampled:
+        if NO_COLUMN.match(reason) and self.may_lack_fields:
             return (
                 f"{reason}\nIf only few records have this field, the sample may have missed it: "
                 "raise --sample."

@@ -24,9 +24,7 @@ NUMBER_FUNCTION: Final = re.compile(
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
-ANY_TYPE_FUNCTIONS: Final = (
-    "count",
-    "typeof",
+PICKING_FUNCTIONS: Final = (
     "first",
     "last",
     "any_value",
@@ -35,6 +33,10 @@ ANY_TYPE_FUNCTIONS: Final = (
     "lead",
     *BY_SECOND_ARGUMENT,
 )
+ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", *PICKING_FUNCTIONS)
+CHOICES: Final = ("OPERATOR_COALESCE", "CASE_EXPR")
+ANY_TYPE_OPERATORS: Final = ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL", "OPERATOR_CAST", *CHOICES)
+ANY_NAME: Final = "*"  # It stands for columns that a query does not name.
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
 
 
@@ -52,6 +54,14 @@ class TableUses(NamedTuple):
     compared: frozenset[str] = frozenset()
     # True if the query also compares columns that it does not name, as SUMMARIZE does.
     has_unnamed: bool = False
+    qualifiers: frozenset[str] = frozenset()  # These come before a dot.
+    # These go to a function or an operator whose result depends on their types.
+    arguments: frozenset[str] = frozenset()
+
+    def may_look_into(self, place: Place) -> bool:
+        """True if the query may use the fields or the items of an object or a list."""
+        is_qualifier = not self.qualifiers.isdisjoint([ANY_NAME, name_in_query(place)])
+        return is_qualifier or not self.arguments.isdisjoint([ANY_NAME, *map(str.lower, place)])
 
     def may_compare(self, name: str) -> bool:
         return self.has_unnamed or name in self.compared
@@ -71,6 +81,10 @@ class ColumnUses:
         self._compared: set[Reference] = set()  # These include the results of CASE.
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
+        self._qualifiers: set[str] = set()
+        self._arguments: set[str] = set()
+        # For each alias: the columns whose shape it may have.
+        self._shapes: defaultdict[str, set[str]] = defaultdict(set)
         # For each alias: the columns that it renames.
         self._originals: defaultdict[str, set[str]] = defaultdict(set)
         # For each alias: the columns whose values it may have, as through CASE.
@@ -84,9 +98,14 @@ class ColumnUses:
         self._bare_starts: set[int] = set()
 
     def of_table(self, table: str) -> TableUses:
-        """Return how the query uses the columns of one table. This only causes warnings."""
+        """Return how the query uses the columns of one table."""
         compared = _followed(set(self._names(self._compared, table)), self._choices)
-        return TableUses(compared=compared, has_unnamed=self._has_unnamed)
+        return TableUses(
+            compared=compared,
+            has_unnamed=self._has_unnamed,
+            qualifiers=_followed(self._qualifiers, self._shapes),
+            arguments=_followed(self._arguments, self._shapes),
+        )
 
     def is_in_arithmetic(self, name: str) -> bool:
         return name in _followed(self._in_arithmetic, self._inputs)
@@ -111,6 +130,7 @@ class ColumnUses:
         """Record the uses in one node. Call it for each node of the query, in any order."""
         self._add_names(node)
         self._add_starts(node)
+        self._add_shapes(node)
         self._add_compared(list(_sorted_by(node)))
         self._has_unnamed |= _hides_names(node)
         operands = operands_of(node)
@@ -139,6 +159,18 @@ class ColumnUses:
                 self._originals[alias].add(_reference_of(node).name)
             self._choices[alias].update(each.name for each in _references_of([node]))
             self._inputs[alias].update(_names_within([node]))
+
+    def _add_shapes(self, node: Node) -> None:
+        qualifiers = [*node.get("column_names", ())[:-1], node.get("relation_name")]
+        self._qualifiers.update(name.lower() for name in qualifiers if name)
+        if "class" in node and not _takes_json(node):
+            self._arguments.update(_shapes_of(operands_of(node)))
+        if "class" in node and node.get("alias"):
+            self._shapes[node["alias"].lower()].update(_shapes_of([node]))
+        if node.get("type") != "TABLE_FUNCTION":
+            renamed = [each["value"] for each in node.get("rename_list") or ()]
+            for name in node.get("column_name_alias") or node.get("aliases") or renamed:
+                self._shapes[name.lower()].add(ANY_NAME)
 
     def _add_starts(self, node: Node) -> None:
         if node.get("class") == "COLUMN_REF" and "query_location" in node:
@@ -226,14 +258,37 @@ def _reference_of(column: Node) -> Reference:
 
 def _references_of(expressions: Iterable[Node]) -> list[Reference]:
     """Return the columns whose values these expressions may have, also through `coalesce`."""
-    choices = ("OPERATOR_COALESCE", "CASE_EXPR")
     found = []
     for expression in expressions:
         if expression.get("class") == "COLUMN_REF":
             found.append(_reference_of(expression))
-        elif expression.get("type") in choices or function_of(expression) in SAME_VALUE:
+        elif expression.get("type") in CHOICES or function_of(expression) in SAME_VALUE:
             found += _references_of(operands_of(expression))
     return found
+
+
+def _takes_json(expression: Node) -> bool:
+    """True if an expression means the same for JSON as for a struct or a list."""
+    function = function_of(expression)
+    return (
+        function in ANY_TYPE_FUNCTIONS
+        or function.startswith(("->", "json", "to_json"))
+        or expression.get("type") in ANY_TYPE_OPERATORS
+    )
+
+
+def _shapes_of(expressions: list[Node]) -> Iterator[str]:
+    """Yield the columns whose objects or lists these expressions may return."""
+    for expression in expressions:
+        if expression.get("class") == "COLUMN_REF":
+            yield _reference_of(expression).name
+        elif expression.get("class") in ("STAR", "POSITIONAL_REFERENCE"):
+            yield ANY_NAME
+        elif expression.get("subquery_type") == "SCALAR":
+            for selected in _select_lists(expression["subquery"]["node"]):
+                yield from _shapes_of(selected)
+        elif expression.get("type") in CHOICES or function_of(expression) in PICKING_FUNCTIONS:
+            yield from _shapes_of(operands_of(expression))
 
 
 def _names_within(expressions: list[Node]) -> Iterator[str]:

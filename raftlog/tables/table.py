@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
@@ -65,6 +65,8 @@ class TopicTable:
     value_formats: Sequence[Any] = ()  # The parsed schemas of the values, if they are known.
     guessed: GuessedColumns | None = None  # The decoder of the values, if a sample has chosen it.
     is_guessing = False  # True if reading may raise ReadAgain.
+    may_lack_fields = False  # True if a field that is not in the sample gets no column.
+    latest: LatestOffsets | None = None  # Known already if they were needed to choose the types.
 
     def __init__(
         self,
@@ -122,6 +124,7 @@ class TopicTable:
         self.guessed.narrow()
         table = TopicTable(self._session, self.topic, keys=self._keys, values=self.guessed)
         table.guessed = self.guessed
+        table.latest = self.latest
         return table
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
@@ -137,7 +140,12 @@ class TopicTable:
                 scanned = scanner.chunks(cut.offsets, rows_max=rows_max, part_bytes=part_bytes)
                 return (Chunk(within(raw, cut), offsets) for raw, offsets in scanned)
 
-            chunks = _latest(selected, self.topic.name, events) if cut.is_latest else selected()
+            chunks = selected()
+            if cut.is_latest:
+                latest = self.latest
+                if latest is None or latest.cut != cut:
+                    latest = LatestOffsets(cut, selected())
+                chunks = latest.chunks(chunks, self.topic.name, events)
             for raw, offsets in chunks:
                 if is_decoded:
                     yield Chunk(self.decoded(raw), offsets)
@@ -210,41 +218,57 @@ def within(raw: pa.RecordBatch, cut: Cut) -> pa.RecordBatch:
     return raw.filter(_has_time(times_ms) & (times_ms >= since_ms) & (times_ms < until_ms))
 
 
-def _latest(selected: Callable[[], Iterator[Chunk]], topic: str, events: Events) -> Iterator[Chunk]:
-    """Yield the last record of each key in each partition, and all records without a key.
+class LatestOffsets:
+    """Selects the last record of each key in each partition, and all records without a key.
 
-    The first pass finds the last offset of each key, and the second yields the records at those
-    offsets. So only the keys have to be in memory. Compaction may remove such a record between the
-    passes, which causes a warning.
+    A first pass finds the last offset of each key, so only the keys have to be in memory.
     """
-    last: dict[int, dict[bytes, int]] = {}
-    for raw, _ in selected():
-        for partition, key, offset, is_null in zip(*_lists(raw), strict=True):
-            if key is not None and is_null:
-                last.get(partition, {}).pop(key, None)
-            elif key is not None:
-                last.setdefault(partition, {})[key] = offset
 
-    missing = sum(map(len, last.values()))
-    split_keys = SplitKeys(last)
-    for raw, offsets in selected():
-        split_keys.add_tombstones(raw)
-        rows = zip(*_lists(raw), strict=True)
-        is_last = [
-            key is None or last.get(partition, {}).get(key) == offset
-            for partition, key, offset, _ in rows
-        ]
-        found = raw.filter(pa.array(is_last, pa.bool_()))
-        missing -= len(found) - found["key"].null_count
-        yield Chunk(found, offsets)
+    def __init__(self, cut: Cut, chunks: Iterable[Chunk]) -> None:
+        self.cut = cut
+        last: dict[int, dict[bytes, int]] = {}
+        for raw, _ in chunks:
+            for partition, key, offset, is_null in zip(*_lists(within(raw, cut)), strict=True):
+                if key is not None and is_null:
+                    last.get(partition, {}).pop(key, None)
+                elif key is not None:
+                    last.setdefault(partition, {})[key] = offset
+        self._last = last
+        self._sorted = {
+            partition: np.sort(np.fromiter(offsets.values(), np.int64))
+            for partition, offsets in last.items()
+            if offsets
+        }
+        self.key_count = sum(map(len, last.values()))
 
-    if warning := split_keys.warning(topic):
-        events.warn(warning)
-    if missing:
-        events.warn(
-            f"{topic}: {missing:,} keys are missing, "
-            "because compaction has replaced their records with newer ones meanwhile; read again"
-        )
+    def select(self, raw: pa.RecordBatch) -> pa.RecordBatch:
+        """Return those of the records that a reader of the cut gets."""
+        partitions = raw["partition"].to_numpy()
+        is_last = raw["key"].is_null().to_numpy(zero_copy_only=False)
+        for partition in self._sorted.keys() & np.unique(partitions).tolist():
+            rows = partitions == partition
+            offsets = raw["offset"].to_numpy()[rows]
+            last = self._sorted[partition]
+            is_last[rows] |= last.take(last.searchsorted(offsets), mode="clip") == offsets
+        return within(raw.filter(is_last), self.cut)
+
+    def chunks(self, chunks: Iterable[Chunk], topic: str, events: Events) -> Iterator[Chunk]:
+        """Select from a later pass, and warn if compaction has removed a last record meanwhile."""
+        missing = self.key_count
+        split_keys = SplitKeys(self._last)
+        for raw, offsets in chunks:
+            split_keys.add_tombstones(raw)
+            found = self.select(raw)
+            missing -= len(found) - found["key"].null_count
+            yield Chunk(found, offsets)
+
+        if warning := split_keys.warning(topic):
+            events.warn(warning)
+        if missing:
+            events.warn(
+                f"{topic}: {missing:,} keys are missing, because compaction "
+                "has replaced their records with newer ones meanwhile; read again"
+            )
 
 
 def _lists(raw: pa.RecordBatch) -> Sequence[list[Any]]:

@@ -183,6 +183,137 @@ def test_a_value_after_the_sample_stays(odd: Any, topic_with: TopicWith) -> None
     assert sql(f"select sum(x) from {topic}", "--sample", "2")[0] == [13.5 if odd == 1.5 else 12]
 
 
+def around(usual: Any, odd: Any) -> list[Any]:
+    """Return values of which a sample of two misses the odd one."""
+    return [usual, usual, odd, usual, usual]
+
+
+@pytest.mark.parametrize(
+    ("usual", "odd"),
+    [
+        ({"a": "b"}, "open"),
+        ({"a": 1}, [1]),
+        (["a"], {"a": 1}),
+        ([{"a": 1}], [7]),
+        ({"a": {"b": 1}}, {"a": 7}),
+    ],
+    ids=str,
+)
+def test_a_query_keeps_a_late_shape(usual: Any, odd: Any, topic_with: TopicWith) -> None:
+    topic = topic_with(*around({"x": usual}, {"x": odd}))
+    found, warning = sql(f"from {topic} where x is not null", "--sample", "2")
+    assert found == around(usual, odd)
+    assert "is JSON" in warning
+    assert "not fit" not in warning
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select sum(door.n) / 4 from {}",
+        "select max(items[1]) from {}",
+        "select min(i) from {}, unnest(items) u(i)",
+        "select max(n) from (select door.* from {})",
+        "select d.n + 0 from (select first(door) d from {})",
+        "select max(b[1]) from {} t(a, b)",
+        "select max(b[1]) from (select * rename (items as b) from {})",
+        "select (select first(items) from {})[1]",
+    ],
+)
+def test_a_query_that_needs_a_shape_keeps_it(query: str, topic_with: TopicWith) -> None:
+    topic = topic_with(*around({"door": {"n": 3}, "items": [3, 4]}, {"door": "open", "items": 7}))
+    found, warning = sql(query.format(topic), "--sample", "2")
+    assert found == [3]
+    assert "1 record does not fit" in warning
+
+
+def test_one_misfit_hides_no_other_value(topic_with: TopicWith) -> None:
+    topic = topic_with(*around({"n": 1, "x": {"a": 1}}, {"n": "?", "x": "open"}))
+    found, _ = sql(f"select x, x ->> 'a' from {topic}", "--sample", "2", "--types", "n=long")
+    assert found == around({"a": 1}, "open")
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("select * exclude (door) from {}", around(None, 7)),
+        ("select sum(new) from {}", [7]),
+        ("select max(door.b) from {}", [8]),
+        ("select max(lock.c) from {}", [9]),
+        ("select count(*) from {} join (select 7 as new) using (new)", [1]),
+        ("select * exclude (door, lock) from {}", around(None, 7)),
+        ("select max(columns('^new')) from {}", [7]),
+    ],
+)
+def test_a_query_has_a_late_field(query: str, expected: list[Any], topic_with: TopicWith) -> None:
+    topic = topic_with(
+        *around({"door": {"a": "b"}}, {"door": {"b": 8}, "new": 7, "lock": {"c": 9}})
+    )
+    assert sql(query.format(topic), "--sample", "2") == (expected, "")
+
+
+def test_a_query_looks_into_a_field_that_is_null_in_the_sample(topic_with: TopicWith) -> None:
+    topic = topic_with(*around({"x": None}, {"x": {"a": 1}}))
+    assert sql(f"select x.a from {topic}", "--sample", "2") == (around(None, 1), "")
+
+
+def test_a_sample_without_fields_gets_late_ones(topic_with: TopicWith) -> None:
+    topic = topic_with(*around("{}", {"x": 1}))
+    assert sql(f"from {topic}", "--sample", "2") == (around(None, 1), "")
+    assert read(topic, sample=2)["x"].to_pylist() == around(None, 1)
+
+
+def test_a_larger_sample_is_advised_only_if_it_may_help(topic_with: TopicWith) -> None:
+    command = ("sql", f"select y from {topic_with(*objects('x', *range(5)))}", "--sample", "2")
+    assert "--sample" not in run_here(*command, status=2)[1]
+    assert "raise --sample" in run_here(*command, "--types", "x=long", status=2)[1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["consume", "sql"])
+def test_an_export_has_late_shapes_and_fields(
+    command: str, topic_with: TopicWith, tmp_path: Path
+) -> None:
+    rows: list[dict[str, Any]] = [{"x": {"a": "b"}}] * 50_000
+    rows[20_000] = {"x": "open"}
+    rows[44_000] = {"x": [], "new": 7}
+    topic = topic_with(*rows)
+    path = tmp_path / "a.parquet"
+    source = topic if command == "consume" else f"from {topic}"
+    _, notes = run_here(command, source, "--output", str(path), "--timeout", "60")
+    table = pq.read_table(path)
+    assert list(map(json.loads, table["x"].to_pylist())) == [row["x"] for row in rows]
+    assert table["new"].to_pylist() == [row.get("new") for row in rows]
+    assert "not fit" not in notes
+    assert notes.count("x is JSON") == 1
+
+
+@pytest.mark.parametrize("sample", [2, 100])
+@pytest.mark.parametrize("index", [0, 2])
+def test_a_superseded_value_widens_no_type(index: int, sample: int, topic_with: TopicWith) -> None:
+    values: list[Any] = [("a", 1), ("b", 2), ("c", 3), ("d", 4)]
+    values.insert(index, ("c", "n/a"))
+    topic = topic_with(*(Record(json.dumps({"x": x}), key=key) for key, x in values))
+    assert read(topic, latest=True, sample=sample)["x"].to_pylist() == [1, 2, 3, 4]
+    query = f"select distinct typeof(x) from {topic}"
+    assert sql(query, "--latest", topic, "--sample", str(sample)) == (["BIGINT"], "")
+
+
+def test_a_latest_value_after_the_sample_stays(topic_with: TopicWith) -> None:
+    values = around(1, 2.5)
+    topic = topic_with(*(Record(json.dumps({"x": x}), key=str(n)) for n, x in enumerate(values)))
+    assert read(topic, latest=True, sample=2)["x"].to_pylist() == values
+    assert sql(f"from {topic}", "--latest", topic, "--sample", "2") == (values, "")
+
+
+def test_the_fields_of_deleted_keys_keep_their_columns(topic_with: TopicWith) -> None:
+    deleted = Record('{"old": 1, "x": "n/a"}', key="a")
+    topic = topic_with(deleted, Record('{"x": 1}', key="b"), Record(None, key="a"))
+    table = read(topic, latest=True, sample=2)
+    assert table.select([0, 1]).to_pylist() == [{"old": None, "x": 1}]
+    assert table["old"].type == pa.int64()
+
+
 def test_read_covers_values_after_the_sample(topic_with: TopicWith) -> None:
     usual = {"room": 1, "door": {"a": 1}, "rare": None}
     odd = {"new": True, "room": "12B", "door": "open", "rare": 7}

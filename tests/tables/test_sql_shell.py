@@ -68,7 +68,6 @@ def test_a_header_is_found_by_its_name() -> None:
 
 def test_the_advice_of_the_manual_and_of_errors_works() -> None:
     assert rows_of("select distinct _key::bit::bigint k from orders") == [{"k": -2}]
-    assert "raise --sample" in run("sql", "select coupon from orders", "--sample", "1", status=2)[1]
     assert "--sample" not in run("sql", "select coupon from orders", status=2)[1]
 
 

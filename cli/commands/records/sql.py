@@ -140,12 +140,12 @@ def sql(
     def show(report: object) -> None:
         status.show(str(report))
 
-    def run(text: str, late: LateValues | None = None) -> None:
+    def run(text: str, late: LateValues | None = None, warnings: Warnings | None = None) -> None:
         try:
             with run_query(
                 client,
                 text,
-                warn=Warnings(status).warn,
+                warn=(warnings or Warnings(status)).warn,
                 progress=show,
                 check=check_interrupted,
                 registry=registry,
@@ -179,7 +179,7 @@ def sql(
                 if output is None:
                     run(statement)
                 else:
-                    with_restarts(partial(run, statement))
+                    with_restarts(partial(run, statement, warnings=Warnings(status)))
             except ClientError:
                 if len(statements) > 1:
                     print_error(f"statement {number} of {len(statements)} has failed")

@@ -32,17 +32,20 @@ PAGE_BYTES: Final = 4 * 2**20
 
 
 class Warnings(Events):
-    """Prints the warnings of a reader, and stops the reader after a signal."""
+    """Prints each warning of a reader once, and stops the reader after a signal."""
 
     def __init__(self, status: Status) -> None:
         self._status = status
+        self._printed: set[str] = set()
 
     def polling(self) -> None:
         check_interrupted()
 
     def warn(self, problem: str) -> None:
-        self._status.clear()
-        print_error(problem)
+        if problem not in self._printed:
+            self._printed.add(problem)
+            self._status.clear()
+            print_error(problem)
 
 
 def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None:
@@ -140,9 +143,10 @@ def save_topic(
     with raising_on_hangup(), connect(TableClient, session) as client:
         found = client.find(topic, partitions)
         cut = Cut(client.offsets_since(found, found.offsets, since_ms), since_ms, until_ms)
+        warnings = Warnings(status)
 
         def export(late: LateValues) -> None:
-            table = client.open(found, Warnings(status), registry=registry, within=cut, late=late)
+            table = client.open(found, warnings, registry=registry, within=cut, late=late)
             batches = batches_of(
                 table,
                 cut,

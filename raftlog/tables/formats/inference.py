@@ -7,7 +7,7 @@ SQL computes with their usual type. Text with a few other values stays text, wit
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
@@ -50,6 +50,7 @@ class Guess:
         self._field_count = 0  # Only the root counts, for all objects in it.
         self._forms: Counter[type] = Counter()  # The number of values of each Python type.
         self._votes: Counter[Any] = self._forms  # The counts that decide the majority.
+        self._kept_forms: set[Any] = set()  # A shape that later values do not change.
         self._fields: dict[str, Guess] = {}
         self._item: Guess | None = None
         # True if the values are nested too deeply or have too many names to get columns.
@@ -94,6 +95,15 @@ class Guess:
         self._votes = self._forms.copy() or self._forms
         for inner in filter(None, (*self._fields.values(), self._item)):
             inner.end_vote()
+
+    def keep_shapes(self, is_needed: Callable[[Place], bool], place: Place = ()) -> None:
+        """Let no later value turn the objects and lists at the needed places into JSON."""
+        if self._is_irregular or self._forms.keys() not in ({dict}, {list}):
+            return
+        if is_needed(place):
+            self._kept_forms = set(self._forms)
+        for step, inner in ({ITEM: self._item} if self._item else self._fields).items():
+            inner.keep_shapes(is_needed, (*place, step))
 
     def _add_strings(self, texts: Sequence[str]) -> None:
         self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(texts)
@@ -148,8 +158,8 @@ class Guess:
 
         A `declared` type stays, except that it gains fields and digits that the values have.
         """
-        is_open = declared == UNKNOWN and not self._is_irregular
-        forms = self._forms.keys()
+        is_open = declared == UNKNOWN and (bool(self._kept_forms) or not self._is_irregular)
+        forms = self._kept_forms or self._forms.keys()
         if types.is_struct(declared) or (is_open and forms == {dict}):
             if self._is_irregular and not declared.num_fields:
                 return JSON

@@ -81,6 +81,19 @@ def with_simple_types(kind: Type, replace: Callable[[Type], Type]) -> Type:
     return replace(kind)
 
 
+def with_fallback(kind: Type, fallback: Type) -> Type:
+    """Fill the missing and UNKNOWN fields of a type from another, whose fields come first."""
+    if kind == UNKNOWN:
+        return fallback
+    if types.is_list(kind) and types.is_list(fallback):
+        return pa.list_(with_fallback(kind.value_type, fallback.value_type))
+    if types.is_struct(kind) and types.is_struct(fallback):
+        others = fields_of(fallback)
+        own = {each.name: with_fallback(each.type, others.get(each.name, UNKNOWN)) for each in kind}
+        return pa.struct(others | own)
+    return kind
+
+
 def within(places: Places, step: str) -> Places:
     """Return the places below one step, relative to that step."""
     return frozenset(place[1:] for place in places if place[:1] in ((), (step,)))

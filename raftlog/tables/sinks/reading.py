@@ -131,11 +131,9 @@ class LayoutReader:
         of_values.end_sample()
         if of_values.record_count < count_of(offsets):
             of_values.cover(
-                scanner,
-                Cut(offsets),
-                lambda each: self._client.retained(self._topic, each),
-                warn=warn,
+                scanner, Cut(offsets), lambda each: self._client.retained(self._topic, each)
             )
+            of_values.warn_of_shapes(warn)
         keys, values = (
             Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
         )
