@@ -326,7 +326,7 @@ class TableClient(RecordAdmin):
                     values.cover(scanner, cut, retained, is_for_sql=is_for_sql)
                 values.warn_of_shapes(events.warn)
 
-        if hidden:
+        if hidden and not values.is_empty:
             events.warn(
                 f"{topic.name}: values that seem to have a schema stay bytes, because {hidden[0]}"
             )
