@@ -167,7 +167,8 @@ def check_retention(facts: Facts) -> Iterator[Finding]:
             # window store. A limit in bytes protects a disk, so it must hold.
             if segment == "segment.ms" and rolled.source != TOPIC:
                 continue
-            if kept.source == TOPIC and 0 <= int(kept.value) < int(rolled.value):
+            can_shrink = _smaller(segment, int(kept.value)) < int(rolled.value)
+            if kept.source == TOPIC and 0 <= int(kept.value) < int(rolled.value) and can_shrink:
                 late[int(kept.value), int(rolled.value)].append(topic)
         for (kept_value, rolled_value), topics in sorted(late.items()):
             yield Finding(

@@ -461,6 +461,9 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 ),
                 "d": topic(cleanup_policy="delete", segment_ms="604800000")
                 | {"retention.ms": Setting("3600000", "file")},
+                "with-the-smallest-segments": topic(
+                    cleanup_policy="delete", retention_bytes="1000", segment_bytes="1048576"
+                ),
             }
         },
         [
