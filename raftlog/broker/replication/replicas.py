@@ -139,6 +139,9 @@ class ReplicaManager:
         # Called when a log directory goes offline and the node continues with the others.
         self.on_directory_failure: Callable[[], None] = lambda: None
         self._disk_failed = False
+        # A write can outlive its connection, for example while a thread opens its batch. It must
+        # not reach a log that is closing, whose refusal would count as a disk failure.
+        self._is_stopped = False
         self._hosted = HostedPartitions(node_id)
         self._isr_changes = IsrChanges(
             controller,
@@ -274,6 +277,7 @@ class ReplicaManager:
 
         The caller closes the logs.
         """
+        self._is_stopped = True
         self._roles.stop()
         self._background.cancel()
         self._syncs.cancel()
@@ -300,6 +304,7 @@ class ReplicaManager:
 
     def abandon(self) -> None:
         """Stop like a crash: write and answer nothing more."""
+        self._is_stopped = True
         self._disk_failed = True
         self._roles.abandon()
         self._leaders.abandon()
@@ -416,6 +421,8 @@ class ReplicaManager:
         """
         if acks not in (-1, 0, 1):
             raise InvalidRequiredAcks(f"acks must be -1, 0 or 1, not {acks}")
+        if self._is_stopped:
+            raise NotLeaderOrFollower("this broker is stopping")
         hosted = self._hosted.find(partition)
         try:
             appended = hosted.append_as_leader(
@@ -446,6 +453,8 @@ class ReplicaManager:
         self, partition: TopicPartition, records: Buffer, *, timeout_ms: int
     ) -> Appended | asyncio.Future[Appended]:
         """Append a mirror's batches, with acks=all. See `append`, `Partition.append_mirrored`."""
+        if self._is_stopped:
+            raise NotLeaderOrFollower("this broker is stopping")
         hosted = self._hosted.find(partition)
         try:
             appended = hosted.append_mirrored(

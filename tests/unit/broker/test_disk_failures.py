@@ -13,6 +13,7 @@ from replica_harness import PATIENT, T0, batch, one_broker, target
 from raftlog.errors import (
     ErrorCode,
     KafkaStorageError,
+    NotLeaderOrFollower,
     StorageError,
 )
 from raftlog.ids import TopicPartition
@@ -92,5 +93,22 @@ def test_a_failed_disk_takes_all_partitions_offline_and_is_reported_once(
             assert sorted(heard) == [(0, 0), (1, 0)]
             # No log is created on a failed disk.
             controller.create_topic("u", (1,), topic_id=uuid.UUID(int=600))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+def test_a_write_after_the_stop_is_no_disk_failure(tmp_path: pathlib.Path, is_killed: bool) -> None:
+    async def main() -> None:
+        async with one_broker(tmp_path) as (controller, broker):
+            controller.create_topic("t", (1,))
+            broker.manager.append(T0, batch("a"), acks=1, timeout_ms=0)
+            if is_killed:
+                await broker.kill()
+        with pytest.raises(NotLeaderOrFollower, match="stopping"):
+            broker.manager.append(T0, batch("late"), acks=1, timeout_ms=0)
+        with pytest.raises(NotLeaderOrFollower, match="stopping"):
+            broker.manager.append_mirrored(T0, batch("late"), timeout_ms=0)
+        assert broker.disk_failures == []
 
     asyncio.run(main())
