@@ -114,6 +114,30 @@ def test_the_first_writes_after_waking_are_right(
     virtual_time.run(main())
 
 
+def test_writes_after_waking_without_a_quorum_are_right() -> None:
+    async def main() -> None:
+        cluster = Laptop(3, 3)
+        await cluster.run(1, 2, 3)
+        kinds = ("CreateTime", "LogAppendTime")
+        for kind in kinds:
+            await cluster.create_on_first(kind, {"message.timestamp.type": kind})
+        await asyncio.gather(cluster.kill(2), cluster.kill(3))
+        await asyncio.sleep(5)
+        await cluster.pass_night()
+        woken_ms = cluster.clocks[1].wall_ms()
+        _, stamped = await asyncio.gather(*map(cluster.send_once, kinds))
+        assert woken_ms <= stamped.log_append_time <= cluster.clocks[1].wall_ms()
+
+        returning = asyncio.ensure_future(cluster.run(2, 3))
+        clock = cluster.nodes[1].clock
+        while not (returning.done() and clock.is_confirmed):
+            assert clock.wall_ms() == cluster.clocks[1].wall_ms()
+            await asyncio.sleep(0.1)
+        await returning
+
+    virtual_time.run(main())
+
+
 @pytest.mark.parametrize("is_stopped", [False, True], ids=["asleep", "stopped"])
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_records_age_normally_on_short_days(nodes: int, is_stopped: bool) -> None:

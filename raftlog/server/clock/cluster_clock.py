@@ -10,7 +10,8 @@ Two rules protect data, one after the other:
 
 1. A machine whose clock differs from the majority uses the majority's time instead. A clock that
    has just moved ahead may also be right, because the machine has slept. So it is *in doubt* until
-   the machines have voted again, and requests that write timestamps wait.
+   the machines have voted again, and requests that write timestamps wait. If no vote comes, the
+   two times disagree: this clock is the later one, and the majority's last time the earlier one.
 2. `trusted_wall_ms` ignores a jump ahead for an hour, for the data from before it. That covers
    clusters without a majority. The time between two runs of a node counts as such a jump, until a
    majority confirms the time, or `accept_short_stop` finds the stop short.
@@ -40,7 +41,7 @@ READING_GAP_MS_MAX: Final = 300_000
 # before a sleep that idle nodes have not noticed yet.
 DOUBT_MS_MIN: Final = 3_000
 ALL_VOTED_AFTER_MS: Final = VOTE_INTERVAL_MS + 2_000  # Each running node votes within this time.
-DOUBT_MS_MAX: Final = 20_000  # Without any vote, the majority's last time wins after this long.
+DOUBT_MS_MAX: Final = 20_000  # Requests wait for a vote at most this long.
 
 
 class Agreement(NamedTuple):
@@ -100,14 +101,14 @@ class ClusterClock(Clock):
         now_ms = self.monotonic_ms()
         lead_ms = machine_ms - now_ms
         error_ms = 0 if self._agreement is None else lead_ms - self._agreement.latest_lead_ms
-        self.is_corrected = abs(error_ms) > TOLERANCE_MS
-        self._correction_ms = -error_ms if self.is_corrected else 0
         self._checked_ms = machine_ms
         if error_ms <= TOLERANCE_MS:
             self._doubted_ms = None
         elif error_ms - self._error_ms > TOLERANCE_MS:
             self._doubted_ms = now_ms
         self._error_ms = error_ms
+        self.is_corrected = abs(error_ms) > TOLERANCE_MS and not self._is_vote_overdue()
+        self._correction_ms = -error_ms if self.is_corrected else 0
         if abs(lead_ms - self._machine_lead_ms) > TOLERANCE_MS // 2:
             self._machine_lead_ms = lead_ms
             self.on_jump()
@@ -115,7 +116,10 @@ class ClusterClock(Clock):
     def is_in_doubt(self) -> bool:
         """True while only a vote can tell whether this machine has slept, or its clock is wrong."""
         self.wall_ms()  # Reading the clock detects a jump.
-        return self._doubted_ms is not None and not self._has_doubted_for(DOUBT_MS_MAX)
+        return self._doubted_ms is not None and self.is_corrected
+
+    def _is_vote_overdue(self) -> bool:
+        return self._has_doubted_for(DOUBT_MS_MAX)
 
     def _has_doubted_for(self, duration_ms: int) -> bool:
         since_ms = self._doubted_ms
@@ -210,8 +214,9 @@ class ClusterClock(Clock):
 
     @property
     def is_confirmed(self) -> bool:
-        """True if a majority of the machines has agreed on the time since this node started."""
-        return self._agreement is not None and self._agreement.is_confirmed
+        """True if a majority of the machines has agreed on the time that this node uses."""
+        agreement = self._agreement
+        return agreement is not None and agreement.is_confirmed and not self._is_vote_overdue()
 
     @property
     def lacks_majority(self) -> bool:
@@ -241,6 +246,8 @@ class ClusterClock(Clock):
                 self._agreement = None  # No majority is left that could contradict this clock.
             if self._has_doubted_for(DOUBT_MS_MIN):
                 self._doubted_ms = None
+        elif is_confirmed:
+            self._doubted_ms = None
         now_ms = self.monotonic_ms()
         if voter_count == 1:
             # Only this node has voted, so it keeps the earlier agreement. But in a cluster of one

@@ -87,7 +87,7 @@ def test_a_node_that_hears_no_other_machine_waits_for_days():
 
 
 @pytest.mark.parametrize("ahead_ms", [MONTH_MS, -MONTH_MS], ids=["ahead", "behind"])
-def test_a_confirmed_time_outlasts_any_jump_and_silence(ahead_ms: int):
+def test_deletion_keeps_a_confirmed_time_through_any_jump_and_silence(ahead_ms: int):
     machine = Machine()
     jumps = []
     clock = started(machine, machine_count=3)
@@ -98,7 +98,7 @@ def test_a_confirmed_time_outlasts_any_jump_and_silence(ahead_ms: int):
     clock.follow(earliest_ms=machine.wall_ms(), latest_ms=machine.wall_ms(), voter_count=1)
     assert early_ms_after(72 * 60, clock, machine) == 0
     assert (clock.wall_ms(), clock.machine_ms(), jumps) == (
-        machine.right_ms(),
+        max(machine.right_ms(), machine.wall_ms()),  # A clock that is ahead may have slept.
         machine.wall_ms(),
         [0],
     )
@@ -182,4 +182,19 @@ def test_a_wrong_clock_is_in_doubt_only_once(has_votes: bool, doubt_ms: int):
                 earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3
             )
         assert clock.is_in_doubt() == (machine.now_ms < doubt_ms)
-        assert clock.wall_ms() == machine.right_ms()
+        may_have_slept = not has_votes and not clock.is_in_doubt()
+        assert clock.wall_ms() == (machine.wall_ms() if may_have_slept else machine.right_ms())
+
+
+def test_a_wrong_clock_without_a_quorum_deletes_nothing_early_and_is_outvoted_later():
+    machine = Machine()
+    clock = started(machine, machine_count=3)
+    clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
+    machine.ahead_ms = MONTH_MS
+    for machine.now_ms in range(0, MONTH_MS // 10, MINUTE_MS):
+        assert clock.trusted_wall_ms(0) == machine.right_ms()
+    assert not clock.is_confirmed
+    clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
+    assert clock.is_confirmed
+    assert not clock.is_in_doubt()
+    assert clock.wall_ms() == machine.right_ms()
