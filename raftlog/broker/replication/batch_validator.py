@@ -10,15 +10,14 @@ A sampled batch is never changed, and is refused only if Kafka refuses it.
 from __future__ import annotations
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
-from functools import cache, partial
+from functools import partial
 from typing import Final
 
 from raftlog.core.log.intake import OPENED_INLINE_BYTES_MAX, STORED_CONTENT_BYTES_MAX, SampledBatch
 from raftlog.core.log.sampling import Sampler, opening_work
 from raftlog.errors import ApiError, MessageTooLarge
 from raftlog.protocol.produced_content import sampled_content
-from raftlog.system.descriptors import after_fork
+from raftlog.system.thread_pools import shared_pool
 
 # Decompressed. Java's producer fills batches up to 16 KiB.
 INLINE_CONTENT_BYTES_MAX: Final = 17 * 1024
@@ -31,14 +30,7 @@ SAMPLED_ITEMS_MAX: Final = 200_000
 # Threads that decompress and compress batches. They take CPU time from the event loop.
 OPENERS_MAX: Final = 2
 
-
-@cache
-def openers() -> ThreadPoolExecutor:
-    """Return this process's threads for opening batches."""
-    return ThreadPoolExecutor(OPENERS_MAX, thread_name_prefix="raftlog-opener")
-
-
-after_fork(openers.cache_clear)  # A forked test would inherit the pool without its threads.
+openers: Final = shared_pool("raftlog-opener", threads_max=OPENERS_MAX)
 
 
 class BatchValidator:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from raftlog.config.topic import TopicConfig
@@ -16,6 +15,7 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.protocol.batches import BatchHeader
 from raftlog.protocol.partial_batches import content_of, uncompressed
+from raftlog.system.thread_pools import shared_pool
 
 ON_LOOP_BYTES_MAX: Final = 16 * 1024  # Decompressed. Its records are looked at in 2 ms at most.
 
@@ -23,7 +23,7 @@ Result = TypeVar("Result")
 
 # A pool with one thread keeps only one large batch in memory, however many clients ask. It is
 # separate from the default pool, so that no fsync waits for a decompression.
-_unpacker: Final = ThreadPoolExecutor(1, thread_name_prefix="raftlog-unpacker")
+_unpacker: Final = shared_pool("raftlog-unpacker", threads_max=1)
 
 
 def content_bytes_max(config: TopicConfig) -> int:
@@ -56,12 +56,12 @@ async def unpack(
         return look(content)
     size_bytes_max = content_bytes_max(config)
     return await asyncio.get_running_loop().run_in_executor(
-        _unpacker, lambda: look(content_of(header, batch, size_bytes_max=size_bytes_max))
+        _unpacker(), lambda: look(content_of(header, batch, size_bytes_max=size_bytes_max))
     )
 
 
 async def without_compression(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
     """Return a batch of any size as `uncompressed` does. Raises CorruptMessage, MessageTooLarge."""
     return await asyncio.get_running_loop().run_in_executor(
-        _unpacker, lambda: uncompressed(header, batch, size_bytes_max=size_bytes_max)
+        _unpacker(), lambda: uncompressed(header, batch, size_bytes_max=size_bytes_max)
     )
