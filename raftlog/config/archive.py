@@ -22,7 +22,7 @@ _NO_LIMIT: Final = 2**63 - 1
 _CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False, init=False)
 class ArchiveSettings(StreamsSettings):
     """The archive's part of `Settings`.
 

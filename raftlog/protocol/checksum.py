@@ -11,20 +11,25 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
+from functools import cache
 from typing import Final, TypeAlias
-
-import crcmod.predefined
 
 from raftlog.environment import Buffer
 
 Extend: TypeAlias = Callable[[int, Buffer], int]
 
-_crcmod_crc32c: Final = crcmod.predefined.mkPredefinedCrcFun("crc-32c")
+
+@cache
+def _crcmod_crc32c() -> Callable[[Buffer, int], int]:
+    import crcmod.predefined  # Few systems need it.
+
+    found: Callable[[Buffer, int], int] = crcmod.predefined.mkPredefinedCrcFun("crc-32c")
+    return found
 
 
 def portable_extend(value: int, data: Buffer) -> int:
     """As `extend` below, by crcmod."""
-    return int(_crcmod_crc32c(data, value))
+    return _crcmod_crc32c()(data, value)
 
 
 def _second_fastest() -> Extend:

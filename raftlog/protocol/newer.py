@@ -3,14 +3,11 @@
 Most of their schemas are in newer_schemas.py. It is loaded on first use, as kio's modules are.
 """
 
-# Do not add `from __future__ import annotations`: the field types are read at run time.
+from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kio.schema.api_versions.v4.request import ApiVersionsRequest
-from kio.schema.api_versions.v4.response import ApiVersionsResponse
 from kio.schema.index import LoadableEntityType, api_key_map, schema_name_map
 from kio.static.constants import EntityType
 
@@ -20,15 +17,6 @@ from raftlog.protocol.clocks import CompareClocksRequest, CompareClocksResponse
 from raftlog.protocol.election_preview import PreviewElectionsRequest, PreviewElectionsResponse
 from raftlog.protocol.log_ends import REPORT_LOG_ENDS, ReportLogEndsRequest, ReportLogEndsResponse
 from raftlog.protocol.schema_modules import schema_module
-
-
-@dataclass(frozen=True, kw_only=True)
-class ApiVersionsRequest5(ApiVersionsRequest):
-    """With the node that the client means to reach (KIP-1242)."""
-
-    cluster_id: str | None = field(metadata={"kafka_type": "string"}, default=None)
-    node_id: int = field(metadata={"kafka_type": "int32"}, default=-1)
-
 
 # The one version of each API whose schema is raftlog's own, by the API's name in kio's style.
 _VERSIONS: Final[Mapping[str, int]] = {
@@ -46,9 +34,8 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "txn_offset_commit": 6,
     "unregister_controller": 0,
 }
-# The request and the response of those that are not in newer_schemas.py.
+# The request and the response of those that are private to raftlog.
 _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
-    "api_versions": (ApiVersionsRequest5, ApiVersionsResponse),
     "raftlog_compare_clocks": (CompareClocksRequest, CompareClocksResponse),
     "raftlog_report_log_ends": (ReportLogEndsRequest, ReportLogEndsResponse),
     "raftlog_preview_elections": (PreviewElectionsRequest, PreviewElectionsResponse),
@@ -87,8 +74,9 @@ def load_schema(name: str, version: int, kind: LoadableEntityType) -> type[Any]:
         module, _, class_name = schema_name_map[name][version][kind].partition(":")
         schema = getattr(schema_module(module), class_name)
     else:
+        module = "api_versions_schema" if name == "api_versions" else "newer_schemas"
         request, response = (
-            _SCHEMAS.get(name) or schema_module("raftlog.protocol.newer_schemas").SCHEMAS[name]
+            _SCHEMAS.get(name) or schema_module(f"raftlog.protocol.{module}").SCHEMAS[name]
         )
         schema = request if kind is EntityType.request else response
     return schema

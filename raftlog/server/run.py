@@ -27,6 +27,7 @@ from raftlog.server.log_file import LogFile
 from raftlog.server.metrics.loop_watch import LoopWatch, TurnWatch
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
 from raftlog.system import descriptors
+from raftlog.system.garbage import long_lived_objects
 from raftlog.system.loops import new_fast_loop, on_stop_signals
 from raftlog.system.signals import HAS_CPU_TIMER
 from raftlog.text.log_lines import EscapingFormatter, one_line
@@ -254,15 +255,13 @@ def run(
 
 async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOptions) -> int:
     # Imported only after the settings were checked, because these imports take most of the start.
-    gc.disable()  # Nearly all objects that the imports create stay alive.
-    from raftlog.environment import Environment, SystemClock
-    from raftlog.network.listener import OsNetwork
-    from raftlog.server.node import Node
-    from raftlog.server.open_files import reserve_descriptors
-    from raftlog.storage.disk.files import OsFiles
+    with long_lived_objects():
+        from raftlog.environment import Environment, SystemClock
+        from raftlog.network.listener import OsNetwork
+        from raftlog.server.node import Node
+        from raftlog.server.open_files import reserve_descriptors
+        from raftlog.storage.disk.files import OsFiles
 
-    gc.freeze()
-    gc.enable()
     environment = Environment(
         clock=SystemClock(),
         random=random.Random(),

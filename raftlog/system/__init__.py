@@ -19,6 +19,8 @@ Processes:
   loops.py            event loops, and their signal handlers
   clocks.py           clocks that no test has replaced
   memory.py           lets threads share one heap
+  garbage.py          pauses garbage collection during a start
+  thread_pools.py     thread pools that also work after a fork
 
 Network:
   sockets.py          binds, connects and passes sockets

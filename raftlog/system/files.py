@@ -54,6 +54,7 @@ is_held = _system.is_held
 BUSY_S_MAX: Final = 10.0
 _PAUSE_S_MIN: Final = 0.001
 _PAUSE_S_MAX: Final = 0.1
+_SMALL_FILE_BYTES_MAX: Final = 4096
 
 _Result = TypeVar("_Result")
 
@@ -73,6 +74,23 @@ def patiently(action: Callable[..., _Result], *arguments: object) -> _Result:
         pause_s = min(max(waited_s / 2, _PAUSE_S_MIN), _PAUSE_S_MAX)
         time.sleep(pause_s)
         waited_s += pause_s
+
+
+def read_and_close(fd: int) -> bytes:
+    """Return the content of a file that was just opened, and close it.
+
+    A small file is read without a file object, which would double the system calls. A start reads
+    one such file for each segment.
+    """
+    try:
+        content = os.read(fd, _SMALL_FILE_BYTES_MAX)
+        if not os.read(fd, 1):
+            return content
+        with open(fd, "rb", buffering=0, closefd=False) as file:
+            file.seek(0)
+            return file.read()
+    finally:
+        os.close(fd)
 
 
 def can_seek(stream: BinaryIO) -> bool:

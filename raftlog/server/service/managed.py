@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.server.service import health
 from raftlog.system import service_manager
+from raftlog.system.garbage import long_lived_objects
 
 if TYPE_CHECKING:
     from raftlog.environment import Environment
@@ -75,9 +76,10 @@ class ManagedNode:
         self._notify(STATUS=self.state())
         # A managed node waits for the quorum without a limit. If it exited, it would be restarted
         # with exponential backoff, and a majority might never run at the same time.
-        await self.node.start(
-            cluster_id=cluster_id, waits_for_quorum=options.prepares or options.notifies
-        )
+        with long_lived_objects():
+            await self.node.start(
+                cluster_id=cluster_id, waits_for_quorum=options.prepares or options.notifies
+            )
         self._phase = None
         if options.notifies:
             self._notify(READY="1")

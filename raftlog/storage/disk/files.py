@@ -51,6 +51,7 @@ from raftlog.system.files import (
     pread,
     pread_cached,
     pwritev,
+    read_and_close,
     sync_data,
     sync_directory,
     sync_file,
@@ -431,8 +432,7 @@ class OsFiles:
 
     def read(self, path: str) -> bytes:
         try:
-            with open(path, "rb", buffering=0, opener=_open_patiently) as file:
-                return file.read()
+            return read_and_close(_open_patiently(path, os.O_RDONLY))
         except OSError as error:
             raise _failure("read", path, error) from error
 

@@ -416,16 +416,17 @@ class Loader:
             self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset
         )
 
-    def _segment(self, base_offset: Offset) -> Segment:
+    def _segment(self, base_offset: Offset, *, is_stored: bool = True) -> Segment:
         return Segment(
             self.directory,
             base_offset,
             index_interval_bytes=self.index_interval_bytes,
             now_ms=self.clock.wall_ms(),
+            is_stored=is_stored,
         )
 
     def _begin_at(self, offset: Offset) -> None:
-        segment = self._segment(offset)
+        segment = self._segment(offset, is_stored=False)
         segment.create()
         self.segments.append(segment)
 

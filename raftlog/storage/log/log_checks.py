@@ -369,7 +369,7 @@ class LogChecks(LogState):
 
     async def discard_seals(self) -> None:
         """Forget all seals, after a program that ignores them has run. Raises StorageError."""
-        sealed = [each for each in self.segments.from_offset(0) if each.checksums().seal]
+        sealed = [each for each in self.segments.from_offset(0) if each.seal or each.gaps_crc]
         for segment in sealed:
             segment.discard_seal()
             await others_run()

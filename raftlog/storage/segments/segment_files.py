@@ -57,7 +57,7 @@ class IndexedRange(NamedTuple):
 
 
 def file_name(base_offset: Offset, suffix: str) -> str:
-    return f"{base_offset:020d}{suffix}"
+    return str(base_offset).zfill(20) + suffix
 
 
 def base_of(name: str) -> Offset:
@@ -121,10 +121,12 @@ class SegmentFiles:
         *,
         index_interval_bytes: int,
         now_ms: int,
+        is_stored: bool = False,
     ) -> None:
         """Create an empty segment in memory. `now_ms` is wall time.
 
         Next, call `create` for a new file, or `stat`, `recover` or `load_tail` for an existing one.
+        If the segment `is_stored`, its indexes stay on disk until they are needed.
         """
         self.base_offset = base_offset
         self.index_end = index_end(base_offset)
@@ -146,9 +148,9 @@ class SegmentFiles:
         self.cut_count = 0  # How often the file was truncated.
         self._is_damage_reported = False
         self.seal: Seal | None = None  # None while the segment is active, or not adopted yet.
-        self._reset()
+        self._reset(is_stored=is_stored)
 
-    def _reset(self) -> None:
+    def _reset(self, *, is_stored: bool = False) -> None:
         self.size_bytes = 0
         self.marked_bytes = 0  # The size that the log's flush mark has for this segment.
         self.max_timestamp_ms: int = NO_TIMESTAMP
@@ -163,8 +165,8 @@ class SegmentFiles:
         self.unconfirmed_end_offset: Offset | None = None
         # What searches by time have found, if `has_understated_times`. See `reads/timestamps.py`.
         self.record_times: list[RecordTimes] = []
-        self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
-        self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
+        self._index: OffsetIndex | None = None if is_stored else OffsetIndex(self.base_offset)
+        self._time_index: TimeIndex | None = None if is_stored else TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
         self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
         # The gaps that were written, for the seal. None unless all batches were seen.

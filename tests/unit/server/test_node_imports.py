@@ -20,3 +20,15 @@ def test_the_raft_engine_works_without_cryptography() -> None:
     assert (
         subprocess.check_output([sys.executable, "-P", "-c", PROGRAM], text=True).strip() == "False"
     )
+
+
+def test_garbage_is_collected_again_after_a_step_of_the_start() -> None:
+    program = """
+import gc
+from raftlog.system.garbage import long_lived_objects
+
+with long_lived_objects():
+    assert not gc.isenabled()
+assert gc.isenabled()
+"""
+    subprocess.run([sys.executable, "-P", "-c", program], check=True)

@@ -35,6 +35,13 @@ def test_reading_and_writing(tmp_path: Path) -> None:
     file.close()
 
 
+@pytest.mark.parametrize("size_bytes", [0, 1, 4096, 4097, 100_000])
+def test_a_file_of_any_size_is_read_whole(tmp_path: Path, size_bytes: int) -> None:
+    content = os.urandom(size_bytes)
+    (tmp_path / "a").write_bytes(content)
+    assert OsFiles().read(str(tmp_path / "a")) == content
+
+
 def test_reserved_room_does_not_change_the_file_size(tmp_path: Path) -> None:
     path = tmp_path / "a"
     file = OsFiles().open(str(path), create=True)

@@ -23,9 +23,9 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.archive.partition_progress import is_excluded
-from raftlog.config.archive import ArchiveSettings
 from raftlog.config.archive_url import Bucket, absolute_url, parse_url
 from raftlog.config.loading import load
+from raftlog.config.node import Settings
 from raftlog.errors import ConfigError, ObjectMissing, StoreError
 from raftlog.local.security.authority import Authority
 from raftlog.storage.stores.opening import open_url, store_settings
@@ -218,11 +218,13 @@ def test_obstore_is_left_without_keys_only_for_instance() -> None:
         "AWS_ROLE_ARN": "role",
         "AWS_REGION": "eu-west-1",
     }
-    keys = ArchiveSettings(archive_s3_access_key_id="id", archive_s3_secret_access_key="hunter2")
+    keys = Settings(
+        node_id=1, archive_s3_access_key_id="id", archive_s3_secret_access_key="hunter2"
+    )
     for settings in (
         keys,
         *(
-            ArchiveSettings(archive_s3_credentials=source)
+            Settings(node_id=1, archive_s3_credentials=source)
             for source in ("environment", "anonymous")
         ),
     ):
@@ -234,9 +236,9 @@ def test_obstore_is_left_without_keys_only_for_instance() -> None:
             "eu-west-1" if settings.archive_s3_credentials == "environment" else "us-east-1"
         )
         assert "hunter2" not in f"{access!r} {settings!r}"
-    assert access_of(ArchiveSettings(archive_s3_credentials="instance"), environ).credentials == {
-        "aws_role_arn": "role"
-    }
+    assert access_of(
+        Settings(node_id=1, archive_s3_credentials="instance"), environ
+    ).credentials == {"aws_role_arn": "role"}
 
 
 @pytest.mark.parametrize(
