@@ -90,11 +90,12 @@ class LogTrust:
             for directory, found in self._found.items()
             if found.is_ahead_of(broker_epoch, incarnation_id.hex)
         }
-        for directory, found in self._found.items():
-            if directory.id in directories and not found.has_seen(
-                broker_epoch=broker_epoch, incarnation=incarnation_id.hex
-            ):
-                self.old_copies.add(directory)
+        self.old_copies |= {
+            directory
+            for directory, found in self._found.items()
+            if directory.id in directories
+            and not found.has_seen(broker_epoch=broker_epoch, incarnation=incarnation_id.hex)
+        }
         return len(self.old_copies) > before
 
     def is_accepted(self) -> bool:
@@ -184,9 +185,5 @@ class LogTrust:
 
 def _names(texts: Iterable[str]) -> set[TopicPartition]:
     """Parse names of the form `topic-partition`, and ignore other strings."""
-    names = set()
-    for text in texts:
-        topic, _, index = text.rpartition("-")
-        if index.isdecimal():
-            names.add(TopicPartition(topic, int(index)))
-    return names
+    parts = (text.rpartition("-") for text in texts)
+    return {TopicPartition(topic, int(index)) for topic, _, index in parts if index.isdecimal()}

@@ -106,10 +106,8 @@ class _Syncs:
                     self.error = error
 
     def run_and_close(self, copy: OsFile, fd: int) -> None:
-        try:
+        with contextlib.closing(copy):
             self.run(fd)
-        finally:
-            copy.close()
 
 
 class OsFile:
@@ -208,11 +206,9 @@ class OsFile:
         copy = self._duplicate()
         if copy is None:
             return self.read_at(offset, size_bytes)
-        try:
+        with contextlib.closing(copy):
             data: bytes = await OS_WAITS.during(_read_later(copy, offset, size_bytes), self._path)
             return data
-        finally:
-            copy.close()
 
     async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
         data = await self._in_thread(lambda fd: page_cache.read_around(fd, offset, size_bytes))

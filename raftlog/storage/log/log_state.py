@@ -22,8 +22,8 @@ from raftlog.storage.segments.log_segments import LogSegments
 logger = logging.getLogger("raftlog.storage.log_state")  # Operators set its level by this name.
 
 
-def _nobody_repairs(name: TopicPartition) -> None:
-    """Ignore damage. This is the default for a log that is in no log directory."""
+def _ignore(*_: object) -> None:
+    """The callback of a log that belongs to no log directory."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -70,10 +70,10 @@ class LogState:
         )
         # The log directory sets these callbacks. They report a completed segment that may be
         # flushed, a truncation, a higher start offset or a coming truncation, and damage.
-        self.on_rolled: Callable[[TopicPartition], None] | None = None
-        self.on_truncated: Callable[[TopicPartition], None] | None = None
-        self.on_checkpoint_due: Callable[[], None] | None = None
-        self.on_damage: Callable[[TopicPartition], None] = _nobody_repairs
+        self.on_rolled: Callable[[TopicPartition], None] = _ignore
+        self.on_truncated: Callable[[TopicPartition], None] = _ignore
+        self.on_checkpoint_due: Callable[[], None] = _ignore
+        self.on_damage: Callable[[TopicPartition], None] = _ignore
         self._directory = directory
         self._snapshots = loaded.snapshots
         self._clock = clock
@@ -125,8 +125,7 @@ class LogState:
         self.log_start_offset = max(self.log_start_offset, offset)
         self.epochs.truncate_from_start(offset)
         self._forget_removed_damage()
-        if self.on_checkpoint_due is not None:
-            self.on_checkpoint_due()
+        self.on_checkpoint_due()
         return True
 
     def _forget_removed_damage(self) -> None:
@@ -173,5 +172,4 @@ class LogState:
         except StorageError as error:
             raise KafkaStorageError(str(error)) from error
         self._snapshots.begin(self.producers, self.log_end_offset)
-        if self.on_rolled is not None:
-            self.on_rolled(self.topic_partition)
+        self.on_rolled(self.topic_partition)

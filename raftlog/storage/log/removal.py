@@ -99,7 +99,6 @@ class LogRemovals(LogChecks):
         flusher.announced_ends.append(end_offset)
         try:
             if self.needs_announcement(end_offset) and flusher.write_checkpoints is not None:
-                assert self.on_checkpoint_due is not None
                 self.on_checkpoint_due()
                 await flusher.write_checkpoints()
             yield
@@ -124,10 +123,9 @@ class LogRemovals(LogChecks):
         if self.needs_preparation(offset) and self._prepared_for(offset) is None:
             with suppress(StorageError, RecordsDamaged):
                 producers = await self._producers_at(offset)
-                if producers is None:
-                    self._prepared = None
-                else:
-                    self._prepared = _PreparedCut(offset, changes, producers)
+                self._prepared = (
+                    None if producers is None else _PreparedCut(offset, changes, producers)
+                )
 
     def _prepared_for(self, offset: Offset) -> ProducerStates | None:
         prepared = self._prepared
@@ -267,8 +265,7 @@ class LogRemovals(LogChecks):
         self._forget_removed_damage()
         self._snapshots.truncate(end_offset)
         self.flusher.truncated(end_offset)
-        if self.on_truncated is not None:
-            self.on_truncated(self.topic_partition)
+        self.on_truncated(self.topic_partition)
 
     def _reread_producers(self) -> ProducerStates:
         """Read the producers from the newest snapshot and the batches after it.

@@ -90,8 +90,7 @@ class TieredLog(LogRemovals):
             self._snapshots.keep(
                 self.segments.bases, is_marked=self.segments.active.marked_bytes > 0
             )
-            if self.on_checkpoint_due is not None:
-                self.on_checkpoint_due()
+            self.on_checkpoint_due()
             # Otherwise a power loss could bring this segment back, but not the next one.
             await self._directory.sync_later()
             return self.segments.bases[0] == offset
