@@ -89,21 +89,23 @@ def _end_of_damage(log: Log, offset: Offset) -> Offset:
 async def _check(log: Log, offsets: range) -> Offset:
     """Check the first batches of these offsets, and return how far they are intact."""
     end_offset = min(offsets.stop, log.log_end_offset)
-    offset, checked_bytes = await _check_next(log, offsets)
+    verified_offset, offset, checked_bytes = await _check_next(log, offsets)
     with suppress(RecordsDamaged):  # The other replica gets the batches before the damage first.
         while (
             offset < end_offset
-            and checked_bytes < VERIFIED_BYTES
+            and (checked_bytes < VERIFIED_BYTES or verified_offset <= offsets.start)
             and log.segments.holding(offset).known_gaps_crc != 0
         ):
-            offset, size_bytes = await _check_next(log, range(offset, offsets.stop))
+            verified_offset, offset, size_bytes = await _check_next(
+                log, range(offset, offsets.stop)
+            )
             checked_bytes += size_bytes or READ_BYTES
             await others_run()
-    return offset
+    return verified_offset
 
 
-async def _check_next(log: Log, offsets: range) -> tuple[Offset, int]:
-    """Check a segment or one read. Return the offset after it, and its size in bytes."""
+async def _check_next(log: Log, offsets: range) -> tuple[Offset, Offset, int]:
+    """Check a segment or one read. Return how far it is verified, its end, and its bytes."""
     offset = offsets.start
     segment = log.segments.holding(offset)
     whole = log.offsets_of(segment)
@@ -117,10 +119,12 @@ async def _check_next(log: Log, offsets: range) -> tuple[Offset, int]:
         # A follower that has only missed a leader epoch may be past all gaps of a large segment.
         is_dense = 0 < sum(each.last_offset_delta + 1 for each in headers) == end_offset - offset
         if is_dense or not may_inspect:
-            return end_offset, len(batches)
+            # If a gap follows, the last batch may have moved to its start. The next step tells.
+            is_open = may_inspect and end_offset < whole.stop
+            return headers[-1].base_offset if is_open else end_offset, end_offset, len(batches)
     # Only an inspection compares the gaps with the seal, and the copy will get a new seal.
     await log.require_intact(segment)
-    return whole.stop, segment.size_bytes
+    return whole.stop, whole.stop, segment.size_bytes
 
 
 async def _read(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from raftlog.core.log.epochs import EpochCache
-from raftlog.core.log.placeholders import Placeholder, placeholders
+from raftlog.core.log.placeholders import Placeholder, is_missing, placeholders
 from raftlog.environment import Buffer, Files
 from raftlog.errors import StorageError
 from raftlog.ids import Offset
@@ -43,6 +43,7 @@ class SegmentWriter:
         # The sealed bytes were written again with other gaps. If they are this replica's own
         # batches, one has a wrong offset, and it is unknown which.
         self.contradicts_seal = False
+        self.has_copies = False  # Set by the caller before it appends from another source.
         self._former = former
         self._files = files
         self._epochs = epochs
@@ -63,7 +64,12 @@ class SegmentWriter:
         self.end_offset = header.end_offset
         former = self._former
         if former and former.gaps_crc and former.size_bytes == self.segment.size_bytes:
-            self.contradicts_seal = not self.missing and former.gaps_crc != self.segment.gaps_crc
+            # Placeholders, or the first batches of a larger copy, may reach that size by chance.
+            self.contradicts_seal = (
+                not (self.missing or is_missing(header))
+                and (not self.has_copies or self.end_offset == former.end_offset)
+                and former.gaps_crc != self.segment.gaps_crc
+            )
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
         """Append placeholders for as many of `offsets` as fit. `end_offset` tells how many did.

@@ -227,6 +227,7 @@ class SegmentReplacer:
 
         Return False if the segment is full.
         """
+        writer.has_copies = True
         # Records below the log start offset are deleted, and are not requested.
         start_offset = max(offsets.start, self._log.log_start_offset)
         wanted = range(min(start_offset, offsets.stop), offsets.stop)

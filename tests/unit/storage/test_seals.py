@@ -22,8 +22,10 @@ from test_compaction_rounds import DIRECTORY, NoPace, clean, filled
 
 from raftlog.broker.repair import own_copy
 from raftlog.errors import ErrorCode, RecordsDamaged
+from raftlog.protocol.batches import parse_header
+from raftlog.storage.damage.intact_batches import Salvaged
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.segment_replacement import SegmentReplacer
+from raftlog.storage.log.segment_replacement import Replacement, SegmentReplacer
 from raftlog.storage.segments.segment_checksums import Seal, with_gap
 from raftlog.testing.simulation.memory_files import MemoryFile, MemoryFiles
 
@@ -207,6 +209,29 @@ def test_the_leftovers_of_a_copy_in_two_passes_are_set_aside(remover: str) -> No
     assert kept == [first_pass[path] for path in leftovers]
 
 
+@pytest.mark.parametrize(
+    ("position", "content", "is_doubtful"),
+    [
+        pytest.param(SIZE + 100, b"x", False, id="a larger copy passes the sealed size"),
+        pytest.param(SIZE, (5).to_bytes(8), True, id="an own batch has moved"),
+    ],
+)
+def test_what_contradicts_a_seal(position: int, content: bytes, is_doubtful: bool) -> None:
+    async def uncompacted(offsets: range):
+        for offset in offsets:
+            copied = batch(VALUE, base_offset=offset, leader_epoch=0)
+            yield Salvaged(parse_header(copied), memoryview(copied), False)
+
+    files = MemoryFiles()
+    log = copy(new_log(files), 0, 4, 8)
+    segment = log.segments.active
+    log.roll()
+    segment.file.write_at(position, (content,))
+    replacer = SegmentReplacer(log, files, ManualClock())
+    assert run(replacer.replace(segment, Replacement(copies=uncompacted))) == []
+    assert log.damage.is_doubtful == is_doubtful
+
+
 # --- reads ---
 
 
@@ -274,6 +299,24 @@ def test_a_batch_that_has_moved_inside_a_gap_is_not_verified(start_offset: int) 
     found = run(own_copy.answer(partition, offsets, high_watermark=0, is_check_only=True))
     assert log.damage
     assert found.error_code or found.next_offset <= 100
+
+
+@pytest.mark.parametrize("verified_bytes", [1, own_copy.VERIFIED_BYTES])
+@pytest.mark.parametrize("count", [1, 3], ids="{} in a read".format)
+@pytest.mark.parametrize("is_moved", [False, True], ids=["intact", "moved"])
+def test_the_next_read_confirms_the_last_batch_of_a_read(
+    monkeypatch: pytest.MonkeyPatch, verified_bytes: int, count: int, is_moved: bool
+) -> None:
+    monkeypatch.setattr(own_copy, "READ_BYTES", count * SIZE)
+    monkeypatch.setattr(own_copy, "VERIFIED_BYTES", verified_bytes)
+    log = copy(new_log(MemoryFiles()), *range(count), 6 if is_moved else count, 9)
+    log.segments.active.file.write_at(count * SIZE, (count.to_bytes(8),))
+    partition = SimpleNamespace(log=log)
+    found = run(own_copy.answer(partition, range(1, 10), high_watermark=0, is_check_only=True))
+    if is_moved:
+        assert found.error_code or found.next_offset <= count
+    else:
+        assert found.error_code == ErrorCode.none
 
 
 def test_the_cleaner_counts_its_inspections_for_its_limit(monkeypatch, read: Counter[str]) -> None:
