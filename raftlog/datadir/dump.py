@@ -52,7 +52,9 @@ from raftlog.storage.segments.segment_files import (
     CLEANED,
     DELETED,
     INDEX_SUFFIX,
+    LAST_DELETED,
     LOG_SUFFIX,
+    REPLACED,
     SWAP,
     TIME_INDEX_SUFFIX,
 )
@@ -148,7 +150,7 @@ def _entries(path: str, choice: Choice) -> Iterator[Entry]:
     name = os.path.basename(path)
     if name.endswith(DAMAGED_SUFFIX):
         name = name.removesuffix(DAMAGED_SUFFIX).rpartition(".")[0]  # Without the time.
-    for stage in (CLEANED, SWAP, DELETED):
+    for stage in (CLEANED, SWAP, REPLACED, LAST_DELETED, DELETED):
         name = name.removesuffix(stage)
     base, suffix = os.path.splitext(name)
 

@@ -9,7 +9,6 @@ The steps are:
 2. Choose the oldest segments, and confirm those of tiered topics with the store.
 3. Show the plan.
 4. Remove the mark of a clean shutdown, then delete the segments, oldest first.
-5. Store where the logs begin, if there is room for that.
 
 It must work without a free byte, so step 4 writes only empty files. After each step, the directory
 looks as after a crash during retention. Every release and Apache Kafka can start from that.
@@ -47,7 +46,14 @@ from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC, Offset, T
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.segments.scanning import Scan
-from raftlog.storage.segments.segment_files import DELETED, LOG_SUFFIX, SUFFIXES, SWAP, file_name
+from raftlog.storage.segments.segment_files import (
+    DELETED,
+    LAST_DELETED,
+    LOG_SUFFIX,
+    SUFFIXES,
+    SWAP,
+    file_name,
+)
 from raftlog.storage.side_files import checkpoints
 from raftlog.system.file_systems import space_of
 from raftlog.system.permissions import inherit_owner
@@ -353,20 +359,12 @@ def _carry_out(directory: Path, plan: FreeingPlan) -> None:
     files.sync_directory(str(directory))
     for deletion in plan.deletions:
         _delete(Path(deletion.directory), deletion)
-    with contextlib.suppress(StorageError):  # The disk may still be full, or lack that checkpoint.
-        _store_first_segments(directory, plan.deletions)
 
 
-def _store_first_segments(directory: Path, deletions: Sequence[Deletion]) -> None:
-    """Let the next start notice if more segments are gone. A `.deleted` file excuses any number."""
-    files = OsFiles()
-    path = directory / checkpoints.FIRST_SEGMENTS
-    entries, tags = checkpoints.read(files, str(path), checkpoints.TaggedOffsets.parse)
-    for deletion in deletions:
-        if deletion.name in entries:
-            entries[deletion.name] = deletion.end_offset * checkpoints.FIRST_SEGMENT_FACTOR
-    files.replace(str(path), checkpoints.format_offsets(entries, tags))
-    inherit_owner(path)
+def _mark_deletion(log: Path, end_offset: Offset) -> None:
+    """Store where the log begins, so that the next start notices if more segments are gone."""
+    with contextlib.suppress(StorageError):
+        _create_empty(log / file_name(end_offset - 1, LOG_SUFFIX + LAST_DELETED))
 
 
 def _delete(log: Path, deletion: Deletion) -> None:
@@ -380,10 +378,12 @@ def _delete(log: Path, deletion: Deletion) -> None:
     # With this segment, the log keeps its end offset even if all its records are deleted.
     _create_empty(log / file_name(deletion.end_offset, LOG_SUFFIX))
     for segment in deletion.segments:
-        # This name tells the next start that the segment was deleted on purpose.
+        # This name tells every release that the segment was deleted on purpose.
         _create_empty(Path(segment.path + DELETED))
+        _mark_deletion(log, deletion.end_offset)
         files.sync_directory(str(log))
         files.remove(segment.path)
+    _mark_deletion(log, deletion.end_offset)  # The disk may have had no room for it before.
 
     # An older snapshot could bring back a transaction whose end was deleted.
     for snapshot in log.glob(f"*{SNAPSHOT_SUFFIX}"):

@@ -31,7 +31,7 @@ from raftlog.storage.damage.intact_batches import salvage
 from raftlog.storage.damage.ranges import DAMAGE_FILE, OFFSET_MAX, DamagedRange, StoredDamage
 from raftlog.storage.disk.files import OsFile
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.segments.chain import check_chain
+from raftlog.storage.segments.chain import check_chain, deletion_marker
 from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.segments.segment_checksums import Seal, SegmentChecksums
 from raftlog.storage.segments.segment_files import (
@@ -41,6 +41,7 @@ from raftlog.storage.segments.segment_files import (
     LOG_SUFFIX,
     SWAP,
     TIME_INDEX_SUFFIX,
+    base_of,
     file_name,
 )
 from raftlog.storage.segments.segment_reader import SegmentReader
@@ -88,10 +89,13 @@ class DirectoryCheck:
     def read_checkpoints(self) -> None:
         self.is_stopped_cleanly = (self.path / checkpoints.CLEAN_SHUTDOWN).exists()
         for name in DIRECTORY_CHECKPOINTS:
-            found = self.parse(
-                self.path / name, lambda content: checkpoints.TaggedOffsets.parse(content.decode())
-            )
-            self.stored[name] = found or checkpoints.TaggedOffsets({}, {})
+            self.read_checkpoint(name)
+
+    def read_checkpoint(self, name: str) -> None:
+        found = self.parse(
+            self.path / name, lambda content: checkpoints.TaggedOffsets.parse(content.decode())
+        )
+        self.stored[name] = found or checkpoints.TaggedOffsets({}, {})
 
     def offset_in(self, checkpoint: str, log: TopicPartition, topic_id: TopicId) -> Offset | None:
         """Return a log's offset in a checkpoint.
@@ -151,12 +155,12 @@ class LogCheck:
         # Apache Kafka and releases before 0.2.0 write no tags, and leave the seals out of date.
         is_own = bool(directory.stored[checkpoints.RECOVERY_POINTS].tags.get(self.name))
         self._seals = self._read_seals(named) if is_own else {}
-        first = directory.offset_in(checkpoints.FIRST_SEGMENTS, self.name, topic_id)
-        # Unless the node has stopped cleanly, its retention may be ahead of the checkpoint.
-        if first is not None and is_own and directory.is_stopped_cleanly:
-            first_offset = first // checkpoints.FIRST_SEGMENT_FACTOR
-        else:
-            first_offset = min(map(_base_of, named), default=0)
+        found_offset = min(map(_base_of, named), default=0)
+        first_offset = self._first_offset(topic_id, found_offset) if is_own else found_offset
+        if first_offset < found_offset and not directory.is_stopped_cleanly:
+            # A running node may have written the checkpoint, and removed its marker, meanwhile.
+            directory.read_checkpoint(checkpoints.FIRST_SEGMENTS)
+            first_offset = self._first_offset(topic_id, found_offset)
         self._chain = check_chain(
             [_Link(_base_of(each), each.size_bytes, self._seals.get(each.path)) for each in named],
             first_offset=first_offset,
@@ -180,6 +184,22 @@ class LogCheck:
             self._path / DAMAGE_FILE, lambda content: checked_json.decode(content, StoredDamage)
         )
         self.known_damage: tuple[DamagedRange, ...] = () if stored is None else stored.ranges
+
+    def _first_offset(self, topic_id: TopicId, found_offset: Offset) -> Offset:
+        """Return where the first segment should begin. It was found at `found_offset`."""
+        entry = self._directory.offset_in(checkpoints.FIRST_SEGMENTS, self.name, topic_id)
+        stored_offset = found_offset if entry is None else entry // checkpoints.FIRST_SEGMENT_FACTOR
+        if self._directory.is_stopped_cleanly:
+            return stored_offset
+        try:
+            names = os.listdir(native_path(self._path))
+        except (FileNotFoundError, PermissionError):
+            return found_offset
+        bases = (base_of(name) for name in names if name.endswith((LOG_SUFFIX, LOG_SUFFIX + SWAP)))
+        if min(bases, default=None) != found_offset:
+            return found_offset  # The first segment is being replaced or deleted.
+        first_offset, _ = deletion_marker(names, stored_offset) or (stored_offset, None)
+        return min(first_offset, found_offset)
 
     def _read_seals(self, segments: list[Segment]) -> dict[str, Seal | None]:
         """Return the seals of the closed segments up to the recovery point, by their paths."""

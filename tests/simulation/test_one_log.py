@@ -18,7 +18,13 @@ from tests.simulation.one_log.replica import Replica
 pytestmark = pytest.mark.usefixtures("quiet")
 
 Family = Callable[[Steps, random.Random], Iterator[Case]]
-FAMILIES = (cases.damages, cases.crashes, cases.interrupted_repairs, cases.copies_in_two_passes)
+FAMILIES = (
+    cases.damages,
+    cases.crashes,
+    cases.lost_starts,
+    cases.interrupted_repairs,
+    cases.copies_in_two_passes,
+)
 
 
 def failures_of(family: Family, history: Steps, *, count_max: int | None = None) -> list[str]:

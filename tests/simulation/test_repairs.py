@@ -224,7 +224,7 @@ def test_a_segment_with_two_false_offsets_is_fetched_whole() -> None:
         for position, _ in (*batches[:2], batches[4]):
             segment.file.write_at(position + 62, (b"damage",))
         assert not (await cluster.scrub(3)).damage
-        assert cluster.disks[3].read(segment.path().removesuffix(".deleted")) == content
+        assert cluster.disks[3].read(segment.path().removesuffix(segment.stage)) == content
 
     with_cluster(scenario)
 

@@ -91,7 +91,8 @@ class LogDamage:
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All sources have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
-        self.deletion_marker: str | None = None  # As startup found it. See `segments/chain.py`.
+        # As startup found it. See `segments/chain.py`.
+        self.deletion_marker: tuple[Offset, str] | None = None
         # The oldest offsets, if their segments were gone at startup and there is no other replica.
         self.lost_start: range | None = None
         # The files that were rebuilt at startup. They are reported later.

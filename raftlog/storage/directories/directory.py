@@ -275,7 +275,8 @@ class LogDirectory(DirectoryCheckpoints):
         await self._checkpoint_logs()  # A log may end below its recovery point now.
         for log in self.logs.values():
             if log.damage.deletion_marker is not None:
-                self._directory_of(log.topic_partition).remove(log.damage.deletion_marker)
+                _, marker = log.damage.deletion_marker
+                self._directory_of(log.topic_partition).remove(marker)
 
     async def _read_stored_offsets(self) -> _StoredOffsets:
         """Read the checkpoint files. This also fills `high_watermarks` and `cleaned_offsets`."""
@@ -351,7 +352,8 @@ class LogDirectory(DirectoryCheckpoints):
             point = stored.recovery_points.get(name, 0)
             log.damage.doubt_gaps_above(max(point, log.compacted_offset))
         if first_offset is None or log.damage.deletion_marker is not None:
-            first_offset = stored.first_offsets[name] = log.segments.bases[0]
+            first_offset, _ = log.damage.deletion_marker or (log.segments.bases[0], None)
+            stored.first_offsets[name] = first_offset
         chain = log.check_chain(first_offset)
         if chain.holes or chain.resized:
             self.broken_chains[name] = stored.first_offsets.get(name)
@@ -789,12 +791,10 @@ class LogDirectory(DirectoryCheckpoints):
         """Flush rolled segments and write the checkpoints, on demand and at regular intervals."""
         interval_s = max(1, self._settings.log_flush_offset_checkpoint_interval_ms) / 1000
         while self.failure is None:
-            try:
+            with contextlib.suppress(TimeoutError):
                 # Before Python 3.12, `asyncio.wait_for` can swallow a cancellation.
                 async with asyncio.timeout(interval_s):
                     await self._work.wait()
-            except TimeoutError:
-                pass
             self._work.clear()
             while self._to_flush:
                 await self._flush(self.logs.get(self._to_flush.pop()))

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator, Generator
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
@@ -258,7 +259,8 @@ class Loader:
         unusable_swaps = [name for name in stages[SWAP] if base_of(name) not in usable]
 
         # The log directory removes this file when its checkpoint has the new first segment.
-        marker = self.damage.deletion_marker = deletion_marker(names, self.first_offset)
+        self.damage.deletion_marker = deletion_marker(names, self.first_offset)
+        self.first_offset, marker = self.damage.deletion_marker or (self.first_offset, None)
         for name in (*stages[CLEANED], *stages[DELETED], *unusable_swaps):
             if name != marker:
                 self.directory.remove(name)
@@ -384,8 +386,10 @@ class Loader:
     async def _reaches(self, segment: Segment, offset: Offset) -> bool:
         """True if the segment has a batch that ends at or after `offset`."""
         # Use a second object, so that the segment itself keeps no unchecked indexes.
-        probe = self._segment(segment.base_offset)
-        try:
+        with (
+            closing(self._segment(segment.base_offset)) as probe,
+            suppress(StorageError, CorruptMessage),
+        ):
             probe.stat()
             await probe.load_indexes()
             if not any(header.last_offset >= offset for header, _ in probe.batches_from(offset)):
@@ -393,10 +397,7 @@ class Loader:
             # No CRC covers that offset. The seal or the other batches must confirm it.
             is_sealed = segment.seal is not None and segment.seal.end_offset > offset
             return is_sealed or await self._repairer.reaches(probe, offset)
-        except (StorageError, CorruptMessage):
-            return False
-        finally:
-            probe.close()
+        return False
 
     def _read_checksums(self, segment: Segment) -> None:
         try:

@@ -9,9 +9,11 @@ These orders of writing keep a crash from looking like a loss:
 roll        The seal is synced before the recovery point passes its end. After a crash, the segments
             that end at or above that point are recovered and sealed again.
 truncation  The recovery point is lowered first.
-deletion    A `.log.deleted` file stays until the checkpoint has the new first segment. This covers
-            retention, a log that starts again, and `raftlog disk free`.
-compaction  The new segment has its seal before the swap, so either chain is whole.
+deletion    The new start is stored first, in the name of an empty `.log.last.deleted` file. That
+            stays until the checkpoint has the new first segment. This covers retention, a log that
+            starts again, and `raftlog disk free`.
+compaction  The new segment has its seal before the swap, so either chain is whole. The old ones
+            become `.replaced.deleted`, which does not count as a deletion.
 repair      A segment is sealed as far as it was written. The rest is a hole.
 """
 
@@ -22,7 +24,7 @@ from typing import NamedTuple, Protocol
 
 from raftlog.ids import Offset
 from raftlog.storage.segments.segment_checksums import Seal
-from raftlog.storage.segments.segment_files import DELETED, LOG_SUFFIX, SWAP, base_of
+from raftlog.storage.segments.segment_files import DELETED, LAST_DELETED, LOG_SUFFIX, SWAP, base_of
 
 
 class Link(Protocol):
@@ -68,12 +70,22 @@ def check_chain(
     return chain
 
 
-def deletion_marker(names: Sequence[str], first_offset: Offset | None) -> str | None:
-    """Return a file which shows that the first segments were deleted on purpose, or None.
+def deletion_marker(names: Sequence[str], first_offset: Offset | None) -> tuple[Offset, str] | None:
+    """Return where a log begins after a deletion that its checkpoint lacks, and the marker's name.
 
-    `names` are the files of a log. Its checkpoint has `first_offset` as the first base offset.
+    `names` are the files of the log. The checkpoint has `first_offset` as the first base offset.
+
+    An earlier release, or a disk without room for a marker, leaves only `.log.deleted` files. These
+    do not say where the deletion ends, so the log begins at the first segment that is left.
     """
-    kept = (base_of(name) for name in names if name.endswith((LOG_SUFFIX, LOG_SUFFIX + SWAP)))
-    gone = () if first_offset is None else range(first_offset, min(kept, default=0))
-    deleted = (name for name in names if name.endswith(LOG_SUFFIX + DELETED))
-    return max((name for name in deleted if base_of(name) in gone), default=None)
+    kept_offset = min(
+        (base_of(name) for name in names if name.endswith((LOG_SUFFIX, LOG_SUFFIX + SWAP))),
+        default=0,
+    )
+    gone = range(kept_offset if first_offset is None else first_offset, kept_offset)
+    for name in sorted(names, reverse=True) if gone else ():
+        if name.endswith(LAST_DELETED) and base_of(name) >= gone.start:
+            return min(base_of(name) + 1, kept_offset), name
+        if name.endswith(LOG_SUFFIX + DELETED) and base_of(name) in gone:
+            return kept_offset, name
+    return None

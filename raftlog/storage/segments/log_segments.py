@@ -10,13 +10,14 @@ Compaction replaces segments in Kafka's steps, so that a crash leaves the old on
 2. The caller fills, seals and syncs it.
 3. `prepare_swap` renames it to `.swap` and syncs the directory. From here on, startup completes the
    replacement. So a truncation or deletion must call `discard_swap` first.
-4. `swap` renames the old segments to `.deleted`, and then removes the suffix of the new one.
+4. `swap` renames the old segments to `.replaced.deleted`, and then removes the new one's suffix.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
@@ -29,7 +30,7 @@ from raftlog.protocol.batches import parse_header
 from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.segments.segment import BEHIND, Segment
-from raftlog.storage.segments.segment_files import CLEANED, DELETED, SWAP
+from raftlog.storage.segments.segment_files import CLEANED, DELETED, LAST_DELETED, REPLACED, SWAP
 from raftlog.storage.segments.stepwise_reads import run_cached, run_cold
 
 OFFSET_MAX: Final = 2**63 - 1
@@ -349,16 +350,19 @@ class LogSegments:
     def start_at(self, offset: Offset) -> None:
         """Remove all segments and begin an empty one."""
         self.discard_swap()
-        if offset > self._bases[0] and self.on_deleted is not None:
-            # After a crash, this empty file shows that no segment was lost. See chain.py.
-            marker = self.new_segment(offset - 1)
-            marker.stage = DELETED
-            self._directory.files.open(marker.path(), create=True).close()
-            self.on_deleted(marker, 0)
+        self._mark_deletion(offset)
         while self._segments:
             self._take_out(len(self._segments) - 1).remove()
         self._begin(self.new_segment(offset))
         self._changed()
+
+    def _mark_deletion(self, end_offset: Offset) -> None:
+        """Store that the segments below `end_offset` go on purpose. See chain.py."""
+        if end_offset > self._bases[0] and self.on_deleted is not None:
+            marker = self.new_segment(end_offset - 1)
+            marker.stage = LAST_DELETED
+            self._directory.files.open(marker.path(), create=True).close()
+            self.on_deleted(marker, 0)
 
     async def check_expired(
         self, now_ms: int, check: Callable[[Segment], Awaitable[None]] = Segment.check_newest
@@ -406,6 +410,8 @@ class LogSegments:
         if not self._is_swap_free():
             return
         self.discard_swap()
+        with suppress(StorageError):  # Retention must also work on a full disk.
+            self._mark_deletion(self._bases[count])
         for _ in range(count):
             if not self._segments[0].is_free():
                 break
@@ -473,9 +479,9 @@ class LogSegments:
         return True
 
     def swap(self, cleaned: Segment, replaced: Sequence[Segment]) -> None:
-        """Replace adjacent rolled segments by a prepared one. Their files become `.deleted`."""
+        """Replace adjacent rolled segments by a prepared one. The caller removes their files."""
         for segment in replaced:
-            segment.enter(DELETED)
+            segment.enter(REPLACED)
         cleaned.enter("")
         place = self._segments.index(replaced[0])
         self._segments[place : place + len(replaced)] = [cleaned]

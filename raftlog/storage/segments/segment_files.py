@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from array import array
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from raftlog.compiled import mypyc_attr
@@ -33,7 +34,10 @@ SUFFIXES: Final = (*DERIVED_SUFFIXES, LOG_SUFFIX)
 # file.
 CLEANED: Final = ".cleaned"  # Incomplete: remove it.
 SWAP: Final = ".swap"  # Complete: put it in the place of the segments that it covers.
-DELETED: Final = ".deleted"  # Deleted or replaced: remove it.
+DELETED: Final = ".deleted"  # Deleted: remove it.
+# Not in Kafka, which removes them like any `.deleted` file. See chain.py.
+REPLACED: Final = ".replaced" + DELETED  # Another segment has its offsets.
+LAST_DELETED: Final = ".last" + DELETED  # An empty marker, named after the last deleted offset.
 
 
 class RecordTimes(NamedTuple):
@@ -128,7 +132,7 @@ class SegmentFiles:
         """
         self.base_offset = base_offset
         self.index_end = index_end(base_offset)
-        self.stage = ""  # CLEANED, SWAP or DELETED; empty for a segment in use.
+        self.stage = ""  # A suffix such as CLEANED; empty for a segment in use.
         self.index_interval_bytes = index_interval_bytes
         self.created_ms = now_ms
         # The first batch's timestamp. None if there is no batch, or if it was not read yet.
@@ -235,7 +239,7 @@ class SegmentFiles:
         self.stage = stage
         for path, suffix in zip(before, SUFFIXES, strict=True):
             # Missing files are skipped, except the `.log` file of a segment that stays in use.
-            if (suffix == LOG_SUFFIX and stage != DELETED) or files.exists(path):
+            if (suffix == LOG_SUFFIX and not stage.endswith(DELETED)) or files.exists(path):
                 files.rename(path, self.path(suffix))
 
     def remove(self) -> None:
@@ -325,13 +329,9 @@ class SegmentFiles:
         """Return the content of an index file, or None if it is missing or unreadable."""
         if not self._directory.files.exists(self.path(suffix)):
             return None
-        file = self._directory.files.open(self.path(suffix))
-        try:
+        with closing(self._directory.files.open(self.path(suffix))) as file, suppress(StorageError):
             return bytes(await read_warm(file, 0, file.size()))
-        except StorageError:
-            return None  # The segment can be read without it, and the next scrub builds it again.
-        finally:
-            file.close()
+        return None  # The segment can be read without it, and the next scrub builds it again.
 
     def written_entry_counts(self) -> tuple[int, int]:
         """Return how many entries the files of the offset and time index have at least."""

@@ -51,6 +51,11 @@ def sizes(directory: Path) -> dict[Path, int]:
     return {path: path.stat().st_size for path in directory.rglob("*") if path.is_file()}
 
 
+def missing_files(directory: Path) -> list[str]:
+    texts = (finding.text for finding in diagnosis.diagnose_directory(directory))
+    return [text for text in texts if "the file is missing" in text]
+
+
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(1, directory=str(tmp_path)) as cluster:
@@ -126,25 +131,33 @@ def test_a_segment_that_is_lost_after_the_deleted_ones_is_repaired(tmp_path: Pat
         run_here("disk", "free", str(directory), "orders", "--size", "1MiB", "--execute")
         lost = directory / f"orders-0/{2:020}.log"
         content = lost.read_bytes()
+        assert missing_files(directory) == []
         lost.unlink()
+        assert missing_files(directory) == [
+            f"offsets 2 to 2 in {lost} are damaged: the file is missing"
+        ]
         cluster.restart(1)
         run_here("cluster", "scrub", "-b", cluster.bootstrap_servers)
         assert min(directory.glob("orders-0/*.log")) == lost
         assert lost.read_bytes() == content
 
 
-def test_a_disk_that_stays_full_needs_no_checkpoint(
+def test_a_disk_that_stays_full_needs_no_marker(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     directory = log_directory(cluster, 1)
     cluster.stop(1)
 
-    def refuse(self: full_disk.OsFiles, path: str, content: bytes) -> None:
-        raise StorageError("No space left on device")
+    create = full_disk._create_empty
 
-    with monkeypatch.context() as patch:
-        patch.setattr(full_disk.OsFiles, "replace", refuse)
-        run_here("disk", "free", str(directory), "orders", "--size", "1MiB", "--execute")
+    def refuse(path: Path) -> None:
+        if path.name.endswith(".last.deleted"):
+            raise StorageError("No space left on device")
+        create(path)
+
+    monkeypatch.setattr(full_disk, "_create_empty", refuse)
+    run_here("disk", "free", str(directory), "orders", "--size", "1MiB", "--execute")
+    assert missing_files(directory) == []
     cluster.restart(1)
     assert offsets(cluster) == [2, 3, 4]
     assert "are lost" not in caplog.text

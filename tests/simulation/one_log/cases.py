@@ -14,11 +14,11 @@ from typing import Final
 
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.damage import stored
-from tests.simulation.cluster.damage.harms import CUT, FLIP, GONE
+from tests.simulation.cluster.damage.harms import CUT, FLIP, GONE, MISSING
 from tests.simulation.one_log import checks
 from tests.simulation.one_log.checks import CLEANER, READER, SCRUB, UNCHECKED_READER, Case
 from tests.simulation.one_log.damages import Damage, Leftovers, damages_of
-from tests.simulation.one_log.histories import OPERATIONS, Steps, compact, roll
+from tests.simulation.one_log.histories import OPERATIONS, Steps, compact, expire, reset, roll
 from tests.simulation.one_log.replica import Replica, Stopped
 
 POWER_CUTS: Final = 2  # At each crash point. Each keeps other unsynced writes.
@@ -105,6 +105,19 @@ def crashes(history: Steps, rng: random.Random) -> Iterator[Case]:
         possible = list(damages_of(case.stopped.files()))
         kind = rng.choice(sorted({damage.harm.kind for damage in possible}))
         yield _damaged(case, rng.choice([each for each in possible if each.harm.kind == kind]), rng)
+
+
+def lost_starts(history: Steps, rng: random.Random) -> Iterator[Case]:
+    """The loss of the first segment, at each crash point while others are deleted or replaced."""
+    kills = [case for each in (expire, reset, compact) for case in _kills(_built(history), each)]
+    for case in _with_power_cuts(kills, rng):
+        files = case.stopped.files()
+        kind = rng.choice((GONE, MISSING))
+        losses = (
+            each for each in damages_of(files) if each.strikes_records and each.harm.kind == kind
+        )
+        if any(path.endswith(".deleted") for path in files):
+            yield replace(case, damage=next(losses, None))
 
 
 def interrupted_repairs(history: Steps, rng: random.Random) -> Iterator[Case]:

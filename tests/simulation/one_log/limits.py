@@ -28,9 +28,23 @@ def limit_of(history: Steps, case: Case, violation: Violation) -> str | None:
         contents = case.stopped.files().values()
         is_adopted = any(b'"end_offset":%d,' % KAFKA_GAPS_END in each for each in contents)
         return None if is_adopted else "readers wait at a gap of Kafka until its adoption"
+    if violation.check == "not repaired" and damage and _has_lost_all_gaps(case, damage):
+        return "a first segment is lost with its seal, and no later one has gaps"
     if case.has_all_records or violation.check not in ("records skipped", "wrong record"):
         return None
     return _why_unnoticed(history, case, damage)
+
+
+def _has_lost_all_gaps(case: Case, damage: Damage) -> bool:
+    struck = case.struck or case.stopped
+    files = struck.files()
+    segments = [path for path in files if path.endswith(".log")]
+    with_gaps = [
+        path for path in segments if re.search(rb'"gaps_crc":[1-9]', _checksums_of(path, files))
+    ]
+    has_policy = "cleanup.policy" in struck.image.topic_configs(NAME.topic)
+    is_only_proof = with_gaps == segments[:1] == [damage.path]
+    return damage.harm.kind == GONE and is_only_proof and not has_policy
 
 
 def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
@@ -50,9 +64,6 @@ def _why_unnoticed(history: Steps, case: Case, damage: Damage) -> str | None:
     if is_removed and place == 0:
         if not struck.image.brokers[OWN_ID].features:
             return "a first segment is lost before the first start after Kafka"
-        deleted = (path for path in files if path.endswith(".log.deleted"))
-        if any(stored.base_of(path) < offsets.stop for path in deleted):
-            return "a first segment is lost while the node deletes or replaces the former one"
     elif history in UNADOPTED and (is_removed or damage.harm.kind == CUT):
         before_gap = segments[place - 1] if is_removed else damage.path
         checksums = _checksums_of(before_gap, files)

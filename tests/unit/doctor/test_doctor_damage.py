@@ -262,6 +262,31 @@ def test_a_hole_in_the_chain_is_named(sealed: Path, lost: str, text: str) -> Non
     assert found == f"offsets {text} in {sealed / lost} are damaged: the file is missing"
 
 
+@pytest.mark.parametrize(
+    ("stage", "is_lost"), [(".deleted", False), (".swap", False), (".replaced.deleted", True)]
+)
+def test_a_first_segment_that_is_gone_after_a_crash(
+    sealed: Path, stage: str, is_lost: bool
+) -> None:
+    (sealed / ".kafka_cleanshutdown").unlink()
+    (sealed / CLOSED).rename(sealed / (CLOSED + stage))
+    assert any("the file is missing" in text for text in texts(sealed)) == is_lost
+
+
+def test_retention_may_end_during_the_check(sealed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (sealed / ".kafka_cleanshutdown").unlink()
+    (sealed / CLOSED).unlink()
+    read = partition_files.DirectoryCheck.read_checkpoints
+
+    def read_too_early(check: partition_files.DirectoryCheck) -> None:
+        read(check)
+        entries = {TopicPartition("orders", 0): 5 * checkpoints.FIRST_SEGMENT_FACTOR}
+        (sealed / checkpoints.FIRST_SEGMENTS).write_bytes(checkpoints.format_offsets(entries))
+
+    monkeypatch.setattr(partition_files.DirectoryCheck, "read_checkpoints", read_too_early)
+    assert texts(sealed) == []
+
+
 def test_a_leftover_is_no_loss(sealed: Path) -> None:
     leftover = sealed / f"orders-0/{2:020}.log"
     leftover.write_bytes(batch_at(2))

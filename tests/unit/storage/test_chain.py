@@ -57,13 +57,22 @@ def test_where_a_chain_is_broken(links, start_offset, holes, resized, leftovers)
 
 
 @pytest.mark.parametrize(
-    ("deleted_offset", "explains"),
-    [(0, False), (10, True), (20, False)],
-    ids=["before the checkpoint", "after the checkpoint", "by a compaction"],
+    ("files", "first_offset"),
+    [
+        pytest.param(["00.log.deleted", "09.log.last.deleted"], None, id="before the checkpoint"),
+        pytest.param(["10.log.deleted", "19.log.last.deleted"], 20, id="the next one is lost"),
+        pytest.param(["10.log.deleted", "10.log.last.deleted"], 11, id="a single offset"),
+        pytest.param(["19.log.last.deleted", "29.log.last.deleted"], 30, id="two deletions"),
+        pytest.param(["10.log.deleted", "39.log.last.deleted"], 30, id="interrupted"),
+        pytest.param(["10.log.replaced.deleted"], None, id="a compaction"),
+        pytest.param(["10.log.deleted"], 30, id="an earlier release"),
+        pytest.param(["10.log.deleted", "10.log.swap"], None, id="an earlier release's swap"),
+        pytest.param(["19.log.last.deleted", "20.log.deleted"], 30, id="no room for a marker"),
+    ],
 )
-def test_only_a_new_deletion_explains_a_later_start(deleted_offset, explains):
-    names = [f"{deleted_offset:020}.log.deleted", f"{20:020}.log"]
-    assert deletion_marker(names, 10) == (names[0] if explains else None)
+def test_a_deletion_explains_only_its_own_offsets(files, first_offset):
+    expected = first_offset and (first_offset, files[-1])
+    assert deletion_marker([*files, "30.log"], 10) == expected
 
 
 @pytest.mark.parametrize(

@@ -194,6 +194,21 @@ def test_deleted_segments_stay_until_the_checkpoint_has_the_new_start() -> None:
     virtual_time.run(main())
 
 
+def test_retention_needs_no_room_for_its_marker() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        manager, log = await with_flushed_log(files)
+        refuse(files, "open", ".last.deleted")
+        log.advance_log_start(2)
+        assert log.delete_old_segments(T0, log.log_end_offset) == 2
+
+        manager = await restarted(manager, files)
+        assert not manager.directories[0].broken_chains
+        assert manager.logs[NAME].log_start_offset == 2
+
+    virtual_time.run(main())
+
+
 def test_a_deleted_segment_that_cannot_be_removed_goes_at_the_next_start(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
