@@ -5,17 +5,14 @@ This client leaves nearly all CPU time to the nodes. Needs Linux and a compiler.
 
 from __future__ import annotations
 
-import atexit
-import functools
-import os
-import shutil
 import struct
 import subprocess
-import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
+
+from clusters.compiler import compiled
 
 from benchmarks.client import RECORD_BYTES, TIMEOUT_MS
 from raftlog.client.errors import ClientError
@@ -24,10 +21,6 @@ from raftlog.protocol.messages import encode_request
 
 PRODUCE: Final = 0
 VERSION: Final = 12  # The last one that names topics.
-
-
-class NoCompiler(ClientError):
-    """The client can't be built on this machine."""
 
 
 class Target(NamedTuple):
@@ -45,26 +38,9 @@ class Driven(NamedTuple):
     seconds: float
 
 
-@functools.cache
 def program() -> Path:
-    """Compile the client, once. Raises NoCompiler."""
-    compiler = os.environ.get("CC") or "cc"
-    if shutil.which(compiler) is None:
-        raise NoCompiler(f"the client in C needs a compiler, and {compiler} is not on the PATH")
-    path = Path(tempfile.mkdtemp(prefix="raftlog-load-"), "load")
-    atexit.register(shutil.rmtree, path.parent, ignore_errors=True)
-    done = subprocess.run(
-        [compiler, "-O2", "-o", path, Path(__file__).with_suffix(".c")],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    if done.returncode:
-        problem = next(
-            (line for line in done.stderr.splitlines() if "error" in line), f"{compiler} failed"
-        )
-        raise NoCompiler(f"the client in C needs Linux, and can't be compiled here: {problem}")
-    return path
+    """Return the compiled client. Raises NoCompiler."""
+    return compiled(Path(__file__).with_suffix(".c"))
 
 
 def produce_frame(topic: str, partition: int, batch: bytes, *, acks: int, client_id: str) -> bytes:

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from clusters.compiled_cluster import CompiledCluster
+from clusters.compiler import NoCompiler
 from clusters.local_cluster import HOST, LocalCluster, Node, cpu_s, running_cluster, wait_until
 
 from benchmarks.client import (
@@ -34,7 +35,7 @@ from benchmarks.client import (
 )
 from benchmarks.cluster import Measure
 from benchmarks.floor import running_floor
-from benchmarks.load import Driven, NoCompiler, Target, drive, error_at, produce_frame, program
+from benchmarks.load import Driven, Target, drive, error_at, produce_frame, program
 from benchmarks.replicated_floor import running_replicated_floor
 from benchmarks.shared import shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN, warm_up
