@@ -1,6 +1,7 @@
 """Other values in a field of numbers change nothing that a query does with the numbers.
 
-The other values are in replaced records. So they decide the column types, but are in no result.
+The other values must decide the column types, but be in no result. So they are in superseded
+records, and `result_of` lets the survey count those too.
 """
 
 from __future__ import annotations
@@ -9,10 +10,12 @@ import json
 import re
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.tables.sampling import Survey
 from tests.in_process import run_here
 from tests.tables.test_types import sql
 
@@ -52,15 +55,18 @@ def result_of(query: str, *, is_declared: bool) -> list[str]:
         options += ["--latest", topic]
         if is_declared:
             options += ["--types", f"{topic}:{TYPES[topic]}"]
-    lines = run_here("sql", query, "--json", "--timeout", "30", *options)[0].splitlines()
+    with mock.patch.object(Survey, "keep_latest"):
+        lines = run_here("sql", query, "--json", "--timeout", "30", *options)[0].splitlines()
     return lines if re.search(r"order by (\(.*\)|[^()]*);", query) else sorted(lines)
 
 
 @pytest.mark.usefixtures("topics")
-def test_only_the_guessed_columns_are_json() -> None:
-    query = "select count(*) from (describe o) where column_type like '%JSON%'"
-    assert sql(query, "--latest", "o")[0] == [7]
-    assert sql(query, "--types", TYPES["o"])[0] == [0]
+@pytest.mark.parametrize(("topic", "count"), [("o", 7), ("p", 1)])
+def test_only_the_guessed_columns_are_json(topic: str, count: int) -> None:
+    columns = f"describe select {topic}.* from o cross join p"
+    query = f"select count(*) n from ({columns}) where column_type like '%JSON%'"
+    assert json.loads(*result_of(query, is_declared=False)) == {"n": count}
+    assert json.loads(*result_of(query, is_declared=True)) == {"n": 0}
 
 
 @pytest.mark.usefixtures("topics")
