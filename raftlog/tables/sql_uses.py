@@ -35,7 +35,7 @@ PICKING_FUNCTIONS: Final = (
 )
 ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", *PICKING_FUNCTIONS)
 CHOICES: Final = ("OPERATOR_COALESCE", "CASE_EXPR")
-ANY_TYPE_OPERATORS: Final = ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL", "OPERATOR_CAST", *CHOICES)
+ANY_TYPE_OPERATORS: Final = ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL", *CHOICES)
 ANY_NAME: Final = "*"  # It stands for columns that a query does not name.
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
 
@@ -55,7 +55,7 @@ class TableUses(NamedTuple):
     # True if the query also compares columns that it does not name, as SUMMARIZE does.
     has_unnamed: bool = False
     qualifiers: frozenset[str] = frozenset()  # These come before a dot.
-    # These go to a function or an operator whose result depends on their types.
+    # These are sorted, or go to a function or an operator whose result depends on their types.
     arguments: frozenset[str] = frozenset()
 
     def may_look_into(self, place: Place) -> bool:
@@ -145,6 +145,7 @@ class ColumnUses:
 
     def _add_compared(self, expressions: list[Node]) -> None:
         self._compared.update(_references_of(expressions))
+        self._arguments.update(_shapes_of(expressions))  # JSON would sort as text.
 
     def _add_names(self, node: Node) -> None:
         alias = str(node.get("alias") or "").lower()
@@ -167,6 +168,11 @@ class ColumnUses:
             self._arguments.update(_shapes_of(operands_of(node)))
         if "class" in node and node.get("alias"):
             self._shapes[node["alias"].lower()].update(_shapes_of([node]))
+        if node.get("type") == "SET_OPERATION_NODE":
+            # The first part names each column, and all parts decide its type.
+            for first, *others in zip(*_select_lists(node), strict=False):
+                for name in filter(None, [first.get("alias"), *_shapes_of([first])]):
+                    self._shapes[name.lower()].update(_shapes_of(others))
         if node.get("type") != "TABLE_FUNCTION":
             renamed = [each["value"] for each in node.get("rename_list") or ()]
             for name in node.get("column_name_alias") or node.get("aliases") or renamed:

@@ -218,6 +218,8 @@ def test_a_query_keeps_a_late_shape(usual: Any, odd: Any, topic_with: TopicWith)
         "select max(b[1]) from {} t(a, b)",
         "select max(b[1]) from (select * rename (items as b) from {})",
         "select (select first(items) from {})[1]",
+        "select max((items::int[])[1]) from {}",
+        "select max(u[1]) from (select [0] u union all select items from {})",
     ],
 )
 def test_a_query_that_needs_a_shape_keeps_it(query: str, topic_with: TopicWith) -> None:
@@ -225,6 +227,14 @@ def test_a_query_that_needs_a_shape_keeps_it(query: str, topic_with: TopicWith) 
     found, warning = sql(query.format(topic), "--sample", "2")
     assert found == [3]
     assert "1 record does not fit" in warning
+
+
+@pytest.mark.parametrize(
+    "query", ["select n from {} order by x limit 1", "select arg_min(n, x) from {}"]
+)
+def test_a_late_shape_does_not_sort_lists_as_text(query: str, topic_with: TopicWith) -> None:
+    topic = topic_with(*({"n": n, "x": x} for n, x in enumerate([[10], [9], "none", [11], [100]])))
+    assert sql(query.format(topic), "--sample", "2")[0] == [1]
 
 
 def test_one_misfit_hides_no_other_value(topic_with: TopicWith) -> None:
