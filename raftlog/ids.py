@@ -48,6 +48,11 @@ SCHEMAS_TOPIC: Final = "_schemas"
 # Each job reports into the topic that has this prefix and the job's name.
 JOB_TOPIC_PREFIX: Final = "_jobs."
 
+# The metadata of the offsets that sinks and mirrors commit. It distinguishes them from the offsets
+# of consumers.
+SINK_MARK: Final = "raftlog sink"
+MIRROR_MARK: Final = "raftlog mirror"
+
 # The topic configs of a mirror topic.
 MIRROR_SOURCE_CONFIG: Final = "mirror.source"
 MIRROR_CAUGHT_UP_CONFIG: Final = "mirror.caught.up.ms"

@@ -13,6 +13,7 @@ from raftlog.admin.queries.groups import (
     SHARE,
     WITHOUT_MEMBERS,
     committed_by_group,
+    committed_metadata,
     describe_groups,
     list_groups,
 )
@@ -20,7 +21,7 @@ from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offs
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, MIRROR_MARK, SINK_MARK, TopicPartition
 from raftlog.protocol.batches import iterate_batches
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
@@ -67,6 +68,10 @@ def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) ->
     ends = {one.partition: one.end for one in growing}
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
+    # The groups of sinks and mirrors never have members, and lag between two commits.
+    late = {
+        group for group in late if committed_metadata(brokers, group) - {SINK_MARK, MIRROR_MARK}
+    }
     backlogs: Counter[str] = Counter()
     for one in growing:
         if one.group in late:

@@ -3,8 +3,9 @@
 An offset is never beyond the end of the target, where a consumer would reset its offset. It has
 no leader epoch, because the target has its own epochs.
 
-The mirror's commits have MARK as their metadata, and follow the source forward and backward. Any
-other offset was committed by a consumer on the target or by a promotion, and only moves forward.
+The mirror's commits have MIRROR_MARK as their metadata, and follow the source forward and backward.
+Any other offset was committed by a consumer on the target or by a promotion, and only moves
+forward.
 """
 
 from __future__ import annotations
@@ -25,11 +26,10 @@ from raftlog.admin.queries.groups import (
 )
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
-from raftlog.ids import GroupId, Offset, TopicPartition
+from raftlog.ids import MIRROR_MARK, GroupId, Offset, TopicPartition
 
 from .source import asking
 
-MARK: Final = "raftlog mirror"
 NO_COMMIT: Final = Commit(-1, "")
 # Unchanged offsets are committed again after this time, so that they do not expire on the target.
 REFRESH_S: Final = 3600.0
@@ -74,7 +74,7 @@ class GroupCopier:
         warnings = []
         for name, offsets in groups.items():
             wanted = _on_target(
-                {key: Commit(offset, MARK) for key, offset in offsets.items()}, ends
+                {key: Commit(offset, MIRROR_MARK) for key, offset in offsets.items()}, ends
             )
             positions = {(key, commit.offset) for key, commit in wanted.items()}
             if name in busy:
@@ -97,7 +97,7 @@ class GroupCopier:
 
 
 def copy_for_good(source: Brokers, target: Brokers, name: GroupId, ends: Ends) -> None:
-    """Copy a group for a promotion, with its own metadata, not MARK. Raises ClientError."""
+    """Copy a group for a promotion, with its own metadata. Raises ClientError."""
     with asking("source"):
         commits = {key: commit for key, commit in commits_of(source, name).items() if key in ends}
     with asking(f"target: group {name}"):
@@ -119,7 +119,7 @@ def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> list[str]:
         # Describe on the cluster also lists the groups that this user can't have copied.
         with asking(f"target: group {name}"), suppress(NotAuthorized):
             copied = {key: each for key, each in commits_of(target, name).items() if key in origins}
-        if not copied or any(commit.metadata != MARK for commit in copied.values()):
+        if not copied or any(commit.metadata != MIRROR_MARK for commit in copied.values()):
             continue
         with asking(f"source: group {name}"):
             kept = commits_of(source, name)
@@ -146,13 +146,13 @@ def _on_target(
 
 
 def _commit(target: Brokers, name: GroupId, wanted: Mapping[TopicPartition, Commit]) -> None:
-    """Commit the offsets, but never move one without MARK backward. Raises ClientError."""
+    """Commit the offsets. Only one with MIRROR_MARK may move backward. Raises ClientError."""
     present = commits_of(target, name)
     changed = {
         key: commit
         for key, commit in wanted.items()
         if key not in present
-        or present[key].metadata == MARK
+        or present[key].metadata == MIRROR_MARK
         or present[key].offset < commit.offset
     }
     if not changed:

@@ -35,7 +35,7 @@ from raftlog.client.errors import (
     Refused,
     Unreachable,
 )
-from raftlog.ids import TopicId
+from raftlog.ids import SINK_MARK, TopicId
 from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
@@ -71,9 +71,6 @@ RETRY_S_MAX: Final = 30.0
 REPORT_INTERVAL_S: Final = 0.25
 # The maximum number of batches in one commit. Each batch needs memory in addition to its rows.
 BATCHES_MAX: Final = 1000
-# The metadata of the offsets that the sink commits to its group. It distinguishes them from the
-# offsets of consumers.
-GROUP_MARK: Final = "raftlog sink"
 # A commit has many bad records if they are at least this fraction of its records.
 MANY_SHARE: Final = 0.1
 
@@ -922,7 +919,7 @@ class Sink:
         self._published = state
         self._published_s = time.monotonic()
         try:
-            self._client.commit_offsets(self._group, self._topic, state.offsets, mark=GROUP_MARK)
+            self._client.commit_offsets(self._group, self._topic, state.offsets, mark=SINK_MARK)
             self._has_publishing_failed = False
         except ClientError as error:
             if not self._has_publishing_failed:

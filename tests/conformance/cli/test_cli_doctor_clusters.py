@@ -9,12 +9,14 @@ import pytest
 from command_line import CommandLine, output, produce, unique
 from share_member import ShareMember
 
+from raftlog.admin.queries.groups import commit_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.doctor.checks import examine
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.gathering import gather
 from raftlog.doctor.reading import readings_of
+from raftlog.ids import TopicPartition
 from raftlog.testing import Cluster
 from raftlog.version import RELEASE
 from tests.waiting import eventually
@@ -79,6 +81,11 @@ def test_a_growing_backlog_without_members_is_only_a_note(
         ("deploying", "fresh", "--to-earliest"),
     ):
         cli("groups", "reset-offsets", group, "-t", topic, position, "--execute")
+    # Sinks and mirrors commit without being members, also while they run.
+    with Brokers(Session(cli.cluster.bootstrap_servers)) as brokers:
+        for group, mark in {"sink-delta-orders": "raftlog sink", "copy": "raftlog mirror"}.items():
+            errors = commit_offsets(brokers, group, {TopicPartition("orders", 0): 0}, mark)
+            assert not any(errors.values())
     note, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
     assert note.startswith("group invoices (5 records) has a growing backlog and no members")
     assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
