@@ -13,6 +13,7 @@ from raftlog.storage.segments.segment_files import (
     DELETED,
     INDEX_SUFFIX,
     LOG_SUFFIX,
+    REPLACED,
     SUFFIXES,
     SWAP,
     file_name,
@@ -36,13 +37,13 @@ def has_swap_begun(directory: PartitionDirectory, base_offset: Offset) -> bool:
 def undo_partial_deletions(directory: PartitionDirectory) -> None:
     """Rename `.deleted` indexes back if their `.log` file was not renamed. Raises StorageError."""
     names = set(directory.names())
-    ending = INDEX_SUFFIX + DELETED
-    stems = sorted(name.removesuffix(ending) for name in names if name.endswith(ending))
-    for stem in stems:
+    endings = (INDEX_SUFFIX + DELETED, INDEX_SUFFIX + REPLACED)
+    indexes = sorted(name.partition(INDEX_SUFFIX) for name in names if name.endswith(endings))
+    for stem, _, stage in indexes:
         if stem + LOG_SUFFIX not in names or stem + INDEX_SUFFIX in names:
             continue
         # The offset index is last, so that the next start continues after another crash.
         for suffix in reversed(SUFFIXES):
             name = stem + suffix
-            if name + DELETED in names and name not in names:
-                directory.files.rename(directory.file(name + DELETED), directory.file(name))
+            if name + stage in names and name not in names:
+                directory.files.rename(directory.file(name + stage), directory.file(name))

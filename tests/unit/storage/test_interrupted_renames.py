@@ -12,6 +12,7 @@ from storage_helpers import T0, ManualClock, append, new_log, open_log, read_all
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.storage.compaction.compaction_round import CompactionRound, assess
 from raftlog.storage.log.log import Log
+from raftlog.storage.segments.segment_files import CLEANED
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 RECORD_COUNT = 9
@@ -48,6 +49,17 @@ def delete_first(log: Log, files: MemoryFiles) -> None:
     files.sync_directory(log.directory)
 
 
+def replace_by_nothing(log: Log, files: MemoryFiles) -> None:
+    """Compact away all records of two segments. A start then finds no swap for the second one."""
+    cleaned = log.segments.new_segment(0)
+    cleaned.stage = CLEANED
+    cleaned.create()
+    cleaned.seal = cleaned.seal_at(log.segments.bases[2])
+    run(cleaned.sync_all())
+    assert run(log.replace_segments(cleaned, log.segments.from_offset(0)[:2]))
+    files.sync_directory(log.directory)
+
+
 def crashed_disks(files: MemoryFiles, work: Callable[[], object]) -> list[MemoryFiles]:
     """Return a disk for each set of names that a crash during `work` can leave."""
     disks: dict[tuple[str, ...], MemoryFiles] = {}
@@ -69,7 +81,7 @@ def crashed_disks(files: MemoryFiles, work: Callable[[], object]) -> list[Memory
     return list(disks.values())
 
 
-@pytest.mark.parametrize("change", [compact, delete_first])
+@pytest.mark.parametrize("change", [compact, replace_by_nothing, delete_first])
 def test_a_start_finds_no_damage(change: Callable[[Log, MemoryFiles], None]) -> None:
     files = MemoryFiles(wall_ms=lambda: T0)
     log = new_log(files, segment_bytes=250, cleanup_policy=("compact",), index_interval_bytes=0)
