@@ -39,6 +39,7 @@ from raftlog.storage.disk.file_ranges import (
 )
 from raftlog.storage.disk.file_systems import OsFileSystem
 from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
+from raftlog.storage.disk.sync_threads import sync_threads
 from raftlog.system import file_systems, page_cache
 from raftlog.system.files import (
     READ_CACHED,
@@ -314,9 +315,9 @@ class OsFile:
             self.sync()
             return
         syncing = asyncio.get_running_loop().run_in_executor(
-            None, self._syncs.run_and_close, copy, copy._fd
+            sync_threads(), self._syncs.run_and_close, copy, copy._fd
         )
-        await OS_WAITS.during(asyncio.shield(syncing), self._path, is_sync=True)
+        await OS_WAITS.during(syncing, self._path, is_sync=True)
         self._require_synced()
 
     def _require_synced(self) -> None:
@@ -424,7 +425,10 @@ class OsFiles:
             raise _failure("sync directory", path, error) from error
 
     async def sync_directory_later(self, path: str) -> None:
-        await OS_WAITS.during(_sync_directory_later(self, path), path, is_sync=True)
+        syncing = asyncio.get_running_loop().run_in_executor(
+            sync_threads(), self.sync_directory, path
+        )
+        await OS_WAITS.during(syncing, path, is_sync=True)
 
     def read(self, path: str) -> bytes:
         try:
@@ -528,7 +532,6 @@ def is_locked(path: str) -> bool:
     return False
 
 
-_sync_directory_later: Final = wrap(OsFiles.sync_directory)
 _replace_later: Final = wrap(OsFiles.replace)
 _remove_later: Final = wrap(OsFiles.remove)
 _space_later: Final = wrap(OsFiles.space)
