@@ -35,9 +35,10 @@ from benchmarks.cluster import (
 )
 from benchmarks.cold_reading import cold_reading
 from benchmarks.comparing import Comparison, Kinds
+from benchmarks.durable import both_flush, durable, slow_flushes
 from benchmarks.growth import emptied_broker
 from benchmarks.reading import reading
-from benchmarks.replication import durable, idle_partitions, replication
+from benchmarks.replication import idle_partitions, replication
 from benchmarks.requests import small_requests
 from benchmarks.results import Result, save, this_machine
 from benchmarks.security import logins, tls
@@ -55,6 +56,8 @@ WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
     "aged": aged,
     "requests": small_requests,
     "durable": durable,
+    "both-flush": both_flush,
+    "slow-flushes": slow_flushes,
     "idle-partitions": idle_partitions,
     # These share single nodes.
     "produce-cpu": produce_cpu,

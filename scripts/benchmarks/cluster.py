@@ -302,12 +302,16 @@ def latency(runs: int, kinds: Kinds) -> Comparison:
 
     Each record is sent after the previous acknowledgement.
     """
-    row = Measure("one record, acks=all, three replicas: time to its acknowledgement", "ms")
     with shared_clusters(kinds, nodes=3) as clusters:
-        warm_with_single_writes(clusters)
-        return in_turns(
-            runs, clusters, lambda cluster: [statistics.median(single_writes(cluster))], row
-        )
+        return write_latency(runs, clusters)
+
+
+def write_latency(runs: int, clusters: Sequence[LocalCluster]) -> Comparison:
+    row = Measure("one record, acks=all, three replicas: time to its acknowledgement", "ms")
+    warm_with_single_writes(clusters)
+    return in_turns(
+        runs, clusters, lambda cluster: [statistics.median(single_writes(cluster))], row
+    )
 
 
 class SteadyWriter(threading.Thread):

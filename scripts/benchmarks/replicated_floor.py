@@ -1,8 +1,11 @@
-"""A baseline: the minimum work of three Python processes for a write with acks=all.
+"""A baseline: the minimum work of one Python process for each replica, for a write with acks=all.
 
 The leader checks the CRC, appends, and answers the parked fetches from memory. Each follower checks
 the CRC, appends, and sends its next fetch in the same callback. The leader answers the producer in
 the callback of the second fetch. There are no epochs, indexes or sessions.
+
+A floor that flushes does so on its event loop, which costs the least CPU time. The leader flushes
+once for all batches of a turn of the loop, while the followers flush theirs.
 
 A fetch contains only the number of batches that the follower has. A response contains only batches.
 All batches have the same size.
@@ -26,9 +29,9 @@ from raftlog.local.ports import HOST, free_ports
 from raftlog.protocol.batches import CRC_START
 from raftlog.protocol.checksum import crc32c
 from raftlog.protocol.produce import ProducedPartition, encode_produce_response
+from raftlog.system.files import sync_data
 from raftlog.system.loops import new_fast_loop
 
-FOLLOWERS: Final = 2
 TAIL_BYTES: Final = 3  # A produce request has three empty lists of tagged fields after its batch.
 COUNT: Final = Struct(">q")
 
@@ -47,16 +50,32 @@ class Peer(asyncio.Protocol):
 class Leader:
     """The log, the followers, and the producers that wait."""
 
-    def __init__(self, descriptor: int, batch_bytes: int, topic: str) -> None:
+    def __init__(self, descriptor: int, batch_bytes: int, topic: str, *, flushes: bool) -> None:
         response = encode_produce_response(12, 0, [(topic, [ProducedPartition(0, 0)])])
         self.length = len(response).to_bytes(4, "big")
         self.rest = response[4:]
         self.descriptor = descriptor
         self.batch_bytes = batch_bytes
+        self.flushes = flushes
         self.count = 0
+        self.flushed_count = 0
         self.replicas: list[Replica] = []
         # The count of batches that a response waits for, its connection, and the response.
         self.waiting: deque[tuple[int, Peer, bytes]] = deque()
+
+    def flush(self) -> None:
+        if self.flushed_count < self.count:
+            sync_data(self.descriptor)
+            self.flushed_count = self.count
+            self.acknowledge()
+
+    def acknowledge(self) -> None:
+        own_count = self.flushed_count if self.flushes else self.count
+        high_watermark = min([own_count] + [replica.count for replica in self.replicas])
+        waiting = self.waiting
+        while waiting and waiting[0][0] <= high_watermark:
+            _, producer, response = waiting.popleft()
+            producer.write(response)
 
 
 class Producer(Peer):
@@ -64,6 +83,7 @@ class Producer(Peer):
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
+        self._loop = asyncio.get_running_loop()
 
     def data_received(self, data: bytes) -> None:
         leader = self._leader
@@ -87,6 +107,10 @@ class Producer(Peer):
         for replica in leader.replicas:
             replica.unsent += records
             replica.send()
+        if leader.flushes:
+            self._loop.call_soon(leader.flush)
+        elif not leader.replicas:
+            leader.acknowledge()
 
 
 class Replica(Peer):
@@ -98,8 +122,7 @@ class Replica(Peer):
         self.unsent = b""
         self._is_parked = True
         leader.replicas.append(self)
-        if len(leader.replicas) == FOLLOWERS:
-            print("ready", flush=True)
+        print("connected", flush=True)
 
     def send(self) -> None:
         if self._is_parked and self.unsent:
@@ -111,18 +134,15 @@ class Replica(Peer):
         (self.count,) = COUNT.unpack(data[-COUNT.size :])
         self._is_parked = True
         self.send()
-        waiting = self._leader.waiting
-        high_watermark = min([replica.count for replica in self._leader.replicas])
-        while waiting and waiting[0][0] <= high_watermark:
-            _, producer, response = waiting.popleft()
-            producer.write(response)
+        self._leader.acknowledge()
 
 
 class Follower(Peer):
     """A follower's connection to the leader."""
 
-    def __init__(self, descriptor: int, batch_bytes: int) -> None:
+    def __init__(self, descriptor: int, batch_bytes: int, *, flushes: bool) -> None:
         self._descriptor = descriptor
+        self._flushes = flushes
         self._batch_bytes = batch_bytes
         self._count = 0
 
@@ -134,19 +154,24 @@ class Follower(Peer):
             require_intact(data[at : at + size])
         self.pending = data[end:]
         os.write(self._descriptor, data[:end])
+        if self._flushes:
+            sync_data(self._descriptor)
         self._count += end // size
         self.write(COUNT.pack(self._count))
 
 
 @contextmanager
-def running_replicated_floor(topic: str, batch_bytes: int) -> Iterator[tuple[int, list[int]]]:
-    """Run the three processes. Yield the leader's port, and the process ids, the leader's first."""
+def running_replicated_floor(
+    topic: str, batch_bytes: int, *, replicas: int, flushes: bool
+) -> Iterator[tuple[int, list[int]]]:
+    """Run the processes. Yield the leader's port, and the process ids, the leader's first."""
     ports = free_ports(2)
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-floor-"))
 
         def start(number: int) -> subprocess.Popen[bytes]:
-            arguments = (number, *ports, Path(directory, str(number)), batch_bytes, topic)
+            path = Path(directory, str(number))
+            arguments = (number, *ports, path, batch_bytes, topic, int(flushes))
             command = [sys.executable, "-P", __file__, *map(str, arguments)]
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
             stack.callback(process.kill)
@@ -155,19 +180,22 @@ def running_replicated_floor(topic: str, batch_bytes: int) -> Iterator[tuple[int
         leader = start(0)
         assert leader.stdout is not None
         leader.stdout.readline()  # Wait until the leader listens.
-        followers = [start(1 + number) for number in range(FOLLOWERS)]
-        leader.stdout.readline()  # Wait until the followers have connected.
+        followers = [start(number) for number in range(1, replicas)]
+        for _ in followers:
+            leader.stdout.readline()  # Wait until a follower has connected.
         yield ports[0], [process.pid for process in (leader, *followers)]
 
 
-def main(number: str, port: str, inner_port: str, path: str, batch_bytes: str, topic: str) -> None:
+def main(
+    number: str, port: str, inner_port: str, path: str, batch_bytes: str, topic: str, flushes: str
+) -> None:
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
     loop = new_fast_loop()
     if int(number):
-        follower = Follower(descriptor, int(batch_bytes))
+        follower = Follower(descriptor, int(batch_bytes), flushes=flushes == "1")
         loop.run_until_complete(loop.create_connection(lambda: follower, HOST, int(inner_port)))
     else:
-        leader = Leader(descriptor, int(batch_bytes), topic)
+        leader = Leader(descriptor, int(batch_bytes), topic, flushes=flushes == "1")
         loop.run_until_complete(loop.create_server(lambda: Replica(leader), HOST, int(inner_port)))
         loop.run_until_complete(
             loop.create_server(lambda: Producer(leader), HOST, int(port), backlog=1000)

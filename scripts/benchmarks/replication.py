@@ -36,7 +36,6 @@ BUSY_PARTITIONS: Final = 100
 IDLE_PARTITIONS: Final = 5000
 IDLE_PARTITIONS_PER_TOPIC: Final = 500
 CREATION_TIMEOUT_S: Final = 600.0
-DURABLE: Final = {"log.flush.interval.messages": "1"}
 SENT_AT: Final = struct.Struct(">d")  # The send time, at the start of each record's value.
 
 _producer_ids: Final = itertools.count(2_000_000)
@@ -46,22 +45,13 @@ def replication(runs: int, kinds: Kinds) -> Comparison:
     """Three nodes: from a producer to a consumer, commits of offsets, and 100 busy partitions."""
     with shared_clusters(kinds, nodes=3) as clusters:
         return joined(
-            latencies(runs, clusters, ""),
+            latencies(runs, clusters),
             follower_reads(runs, clusters),
             busy_partitions(runs, clusters),
         )
 
 
-def durable(runs: int, kinds: Kinds) -> Comparison:
-    """Measure the latencies of `replication` with an fsync of each write on each replica."""
-    with ExitStack() as stack:
-        clusters = [
-            stack.enter_context(running_cluster(3, kind, settings=DURABLE)) for kind in kinds
-        ]
-        return latencies(runs, clusters, ", durable")
-
-
-def latencies(runs: int, clusters: Sequence[LocalCluster], suffix: str) -> Comparison:
+def latencies(runs: int, clusters: Sequence[LocalCluster]) -> Comparison:
     with ExitStack() as stack:
         clients = {each: stack.enter_context(closing(Clients(each))) for each in clusters}
         return joined(
@@ -69,14 +59,14 @@ def latencies(runs: int, clusters: Sequence[LocalCluster], suffix: str) -> Compa
                 runs,
                 clusters,
                 lambda cluster: clients[cluster].deliveries(),
-                f"producer to consumer, {RECORDS_PER_S:,} records/s, three replicas{suffix}",
+                f"producer to consumer, {RECORDS_PER_S:,} records/s, three replicas",
                 jvm_s_min=JVM_LONG_S_MIN,
             ),
             percentiles(
                 runs,
                 clusters,
                 lambda cluster: repeated(clients[cluster].commit),
-                f"synchronous commit of an offset, three nodes{suffix}",
+                "synchronous commit of an offset, three nodes",
             ),
         )
 

@@ -23,7 +23,15 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from clusters.compiled_cluster import CompiledCluster
 from clusters.compiler import NoCompiler
-from clusters.local_cluster import HOST, LocalCluster, Node, cpu_s, running_cluster, wait_until
+from clusters.local_cluster import (
+    HOST,
+    LocalCluster,
+    Node,
+    cpu_s,
+    flushing,
+    running_cluster,
+    wait_until,
+)
 
 from benchmarks.client import (
     BATCH_BYTES,
@@ -234,43 +242,49 @@ class Loaded(NamedTuple):
 
 
 def small_requests(
-    runs: int, kinds: Sequence[type[LocalCluster]], *, nodes: int = 1
+    runs: int,
+    kinds: Sequence[type[LocalCluster]],
+    *,
+    nodes: int = 1,
+    shapes: Sequence[Shape] = SHAPES,
 ) -> list[list[Measure]]:
     """Small produce requests from 1, 10 and 100 connections with 1 and 5 requests in flight each.
 
     The kinds are measured alternately.
 
-    Single nodes also get the requests of the client in C. Three nodes stay running and warm for the
-    next workloads. In the rows for compiled nodes and for
-    the floor, these replace the first kind, and the other kinds repeat their samples. After an
+    Single nodes that do not flush also get the requests of the client in C. Three nodes stay
+    running and warm for the next workloads. In the rows for compiled nodes and for the floor, these
+    replace the first kind, and flush if it does. The other kinds repeat their samples. After an
     error, the result has the rows that are complete.
     """
     measures: list[list[Measure]] = [[] for _ in kinds]
     with ExitStack() as stack:
-        compiled = compiled_kinds()
+        flushes = kinds[0].flushes
+        compiled = [flushing(kind) if flushes else kind for kind in compiled_kinds()]
         if nodes == 1:
             clusters = [stack.enter_context(running_cluster(nodes, kind)) for kind in kinds]
         else:
             clusters = stack.enter_context(shared_clusters(kinds, nodes=nodes))
         clusters += [stack.enter_context(running_cluster(nodes, kind)) for kind in compiled]
         try:
-            if nodes == 1:
+            if nodes == 1 and not flushes:
                 _measure_spread(runs, clusters, measures)
             servers = [_idempotent(cluster) for cluster in clusters]
             for server in servers:
                 server.warm()
-            if nodes > 1:
-                floor = running_replicated_floor(TOPIC, Requests(0).batch_bytes)
-                port, pids = stack.enter_context(floor)
-                servers.append(_idempotent_to(Node(0, port, Path()), pids))
-            for shape in SHAPES:
+            floor = running_replicated_floor(
+                TOPIC, Requests(0).batch_bytes, replicas=nodes, flushes=flushes
+            )
+            port, pids = stack.enter_context(floor)
+            servers.append(_idempotent_to(Node(0, port, Path()), pids))
+            for shape in shapes:
                 what = (
                     f"one small record a request, {_described(shape)}, {counted(nodes, 'replica')}"
                 )
                 rows = _alternate(runs, servers, shape, what)
                 add_rows(measures, rows[: len(clusters)], compiled_what="  with compiled modules")
-                if nodes > 1:
-                    _add_floor(measures, rows, "three processes in Python that only replicate")
+                steps = "appends and flushes" if flushes else "appends"
+                _add_floor(measures, rows, f"Python that only {steps}, one process a replica")
         except ClientError as error:
             if not measures[0]:
                 raise

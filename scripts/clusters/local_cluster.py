@@ -7,6 +7,7 @@ module only uses their commands, protocol and files.
 from __future__ import annotations
 
 import contextlib
+import functools
 import signal
 import subprocess
 import sys
@@ -95,6 +96,7 @@ class LocalCluster:
     """
 
     name: ClassVar[str] = "raftlog"
+    flushes: ClassVar[bool] = False  # See `flushing`.
     login: ClientLogin | None = None  # A subclass with TLS or logins sets it.
 
     def __init__(
@@ -120,6 +122,7 @@ class LocalCluster:
         more = {
             "offsets.topic.replication.factor": replicas,
             "default.replication.factor": replicas,
+            **({"log.flush.interval.messages": "1"} if self.flushes else {}),
             **(settings or {}),
         }
         cluster_id = new_kafka_id()
@@ -305,6 +308,12 @@ def cpu_s(pid: int) -> float:
     """Return the CPU time that a process has used, user and system."""
     used = psutil.Process(pid).cpu_times()
     return used.user + used.system
+
+
+@functools.cache
+def flushing(kind: type[LocalCluster]) -> type[LocalCluster]:
+    """Return a kind of cluster whose nodes flush each record before they acknowledge it."""
+    return type(f"Flushing{kind.__name__}", (kind,), {"flushes": True})
 
 
 @contextlib.contextmanager

@@ -1,10 +1,11 @@
 """Stream 336,776 flights through three nodes, kill two of them on the way, and check every event.
 
-The cluster has three real node processes. An idempotent producer writes with acks=all. The demo
-kills (kill -9) the node that leads most partitions and, later, the active controller, and restarts
-both. Then a group of two members reads everything, and a stream processor writes the mean delay per
-carrier and hour to a second topic. A query in SQL ends the demo. The exit status is 0 only if every
-event was acknowledged and none was lost, duplicated, altered or out of order for its key.
+The cluster has three real node processes, and is durable like that of `raftlog up`. An idempotent
+producer writes with acks=all. The demo kills (kill -9) the node that leads most partitions and,
+later, the active controller, and restarts both. Then a group of two members reads everything, and a
+stream processor writes the mean delay per carrier and hour to a second topic. A query in SQL ends
+the demo. The exit status is 0 only if every event was acknowledged and none was lost, duplicated,
+altered or out of order for its key.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import delays
-from clusters.local_cluster import LocalCluster, wait_until
+from clusters.local_cluster import LocalCluster, flushing, wait_until
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from raftlog_cli.main import run
@@ -573,7 +574,7 @@ def main() -> int:
     options = parser.parse_args()
     count = max(1000, min(options.flights, flights.FLIGHTS))
     try:
-        with LocalCluster(3, directory=options.dir) as cluster:
+        with flushing(LocalCluster)(3, directory=options.dir) as cluster:
             if not demo(cluster, count):
                 raise ClientError("the demo failed")
     except (ClientError, KafkaException) as error:
