@@ -35,6 +35,8 @@ store.py          the base class of all formats, which commits rows with their o
 postgres_store.py PostgreSQL; it needs its own extra
 delta.py          Delta Lake; it needs its own extra
 iceberg.py        Iceberg; it needs its own extra
+iceberg_recovery.py  sets a local table back to its last intact commit, after a power cut
+flushing.py       puts the files of a local table on disk
 
 Terms
 main table      The table that the user has named. The table of bad records is next to it.

@@ -21,6 +21,9 @@ raftlog:last:PARTITION  the offset of that record; only tables with upserts have
 
 A commit that replaces the rows can't set properties. It stores its layout in the metadata of the
 column `_offset`.
+
+The library writes the files and the commit in one call, and flushes neither. So `_flush` follows
+each call at once. A commit that a power cut has left empty counts as one without rows or offsets.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -45,6 +48,7 @@ from deltalake.transaction import AddAction, RemoveAction
 from raftlog.ids import NO_LEADER_EPOCH
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP
+from .flushing import flush_files, make_directory
 from .layout import Layout
 from .partitions import days_of
 from .store import (
@@ -64,6 +68,8 @@ from .store import (
 )
 
 APPLICATION: Final = "raftlog"
+LOG_DIRECTORY: Final = "_delta_log"
+LAST_CHECKPOINT: Final = "_last_checkpoint"
 EPOCH_FACTOR: Final = 2**31
 # This prefix keeps the layout from being JSON, which engines may parse and store in another form.
 LAYOUT_MARK: Final = "layout "
@@ -79,7 +85,7 @@ PROPERTIES: Final = {"delta.dataSkippingStatsColumns": f"{PARTITION},{OFFSET},{T
 class DeltaStore(LakeStore):
     FORMAT = "delta"
     CONFLICTS = (CommitFailedError,)
-    FIRST_FILES = "_delta_log/*"
+    FIRST_FILES = f"{LOG_DIRECTORY}/*"
     NULL_PARTITIONS = ("", "__HIVE_DEFAULT_PARTITION__")
 
     def __init__(self, place: str) -> None:
@@ -90,6 +96,8 @@ class DeltaStore(LakeStore):
         self._file_system: Any = None  # The file system that `_files` used last.
         # The table id, table version and topic id for which `state` is valid.
         self._known: tuple[str, int, str | None] | None = None
+        # The table id and the version up to which this object has flushed a local table.
+        self._flushed: tuple[str, int] | None = None
         # The offsets of the other topics that the table has, by the hashes of their ids.
         self._other_topics: dict[int, Mapping[int, int]] = {}
 
@@ -99,6 +107,8 @@ class DeltaStore(LakeStore):
     def _load(self, topic_id: str) -> State | None:
         if "://" not in self.place and not os.path.exists(self.place):
             return None
+        if self._flushed is None:
+            self._remove_empty_files()
         try:
             self._table = table = DeltaTable(self.place)
         except TableNotFoundError:
@@ -113,6 +123,7 @@ class DeltaStore(LakeStore):
         self.needs_commit = table is not self._table
         if LAYOUT_PROPERTY not in properties:
             raise self._foreign()
+        self._flush()  # Another sink may have been killed between its commit and its flush.
 
         topics: dict[int, Mapping[int, int]] = {}
         for n in range(self._number(table, "topics")):
@@ -144,6 +155,25 @@ class DeltaStore(LakeStore):
         self._other_topics = topics
         self._known = loaded
         return state
+
+    def _remove_empty_files(self) -> None:
+        """Remove a checkpoint or a first commit that a power cut has left empty.
+
+        No program can read the table with one. The commits have all that a checkpoint has.
+        """
+        if self._local is None or self.on_recovery is None:
+            return
+        log = self._local / LOG_DIRECTORY
+        paths = [*log.glob("*.checkpoint.parquet"), log / LAST_CHECKPOINT]
+        if not (log / _commit_name(1)).exists():
+            paths.append(log / _commit_name(0))
+        empty = [path for path in paths if path.exists() and path.stat().st_size == 0]
+        if empty:
+            for path in (log / LAST_CHECKPOINT, *empty):  # The first may name an empty one.
+                path.unlink(missing_ok=True)
+            self.on_recovery(
+                f"{self.place}: removed {empty[0].name}, which was empty, as after a power cut"
+            )
 
     def _layout(self, text: str) -> Layout:
         """Return the newest layout, from the table's property (`text`) or a column's metadata.
@@ -197,6 +227,8 @@ class DeltaStore(LakeStore):
             field.day_name if field.is_by_day else self.column_name(field.column)
             for field in self._partition_by
         ]
+        if self._local is not None:
+            make_directory(self._local)
         try:
             self._table = DeltaTable.create(
                 self.place,
@@ -240,6 +272,23 @@ class DeltaStore(LakeStore):
                 commit_properties=properties,
             )
         self._known = self._table.metadata().id, version, state.topic_id
+
+    def _flush(self) -> None:
+        """Flush the new data files, and only then the commits that name them."""
+        if self._local is None:
+            return
+        table_id, newest = self._table.metadata().id, self._table.version()
+        first = newest
+        if self._flushed is not None and self._flushed[0] == table_id:
+            first = self._flushed[1] + 1
+        log = self._local / LOG_DIRECTORY
+        for version in range(first, newest + 1):
+            commit = log / _commit_name(version)
+            flush_files(_files_added_by(commit), top=self._local)
+            checkpoint = commit.with_suffix(".checkpoint.parquet")
+            pointer = [log / LAST_CHECKPOINT] if checkpoint.exists() else []
+            flush_files([commit, checkpoint, *pointer], top=self._local)
+        self._flushed = table_id, newest
 
     def _with_days(self, rows: pa.Table) -> pa.Table:
         """Add a column for each partitioning by day, because Delta partitions only by columns."""
@@ -381,6 +430,7 @@ class DeltaStore(LakeStore):
             self._table.optimize.compact(
                 target_size=file_bytes, max_concurrent_tasks=1, writer_properties=WRITER
             )
+        self._flush()  # The merged files must be on disk before the replaced ones are deleted.
         # A full vacuum would also delete files that never were part of the table.
         self._table.vacuum(dry_run=False)
 
@@ -388,6 +438,29 @@ class DeltaStore(LakeStore):
         filters = [(TOPIC_ID, "=", topic_id), (PARTITION, "=", partition), (OFFSET, ">=", start)]
         rows = self._table.to_pyarrow_table(columns=[OFFSET], filters=filters, engine="datafusion")
         return rows[OFFSET]
+
+
+def _commit_name(version: int) -> str:
+    return f"{version:020}.json"
+
+
+def _files_added_by(commit: Path) -> Iterator[Path]:
+    """Yield the data files of a local commit. Raises ValueError if one is incomplete."""
+    try:
+        lines = commit.read_bytes().splitlines()
+    except FileNotFoundError:  # It has expired.
+        return
+    for action in map(json.loads, filter(None, lines)):
+        added = action.get("add") or action.get("cdc")
+        if added is None:
+            continue
+        path = commit.parent.parent / unquote(added["path"])
+        if path.is_file() and path.stat().st_size < added["size"]:
+            raise ValueError(
+                f"its file {path.name} is incomplete, as after a power cut; restore the table to "
+                f"version {int(commit.stem) - 1}, and the sink copies the later records again"
+            )
+        yield path
 
 
 def _packed(value: int, offset: int) -> int:

@@ -25,6 +25,7 @@ from pyiceberg.exceptions import (
     CommitFailedException,
     NoSuchTableError,
     TableAlreadyExistsError,
+    ValidationError,
     ValidationException,
 )
 from pyiceberg.expressions import AlwaysTrue
@@ -46,6 +47,8 @@ from sqlalchemy.exc import IntegrityError, OperationalError
 from raftlog.client.errors import ClientError, InvalidArgument
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
+from .flushing import FlushedFile, make_directory
+from .iceberg_recovery import find_damage, location_of, set_back
 from .layout import Layout, leaves_of
 from .store import (
     BUFFER_BYTES,
@@ -127,7 +130,13 @@ def _upper_bound(text: str, length: int | None) -> str | None:
     return bound and bound.replace("\ud800", "\ue000")
 
 
+def _open_flushed(_: Any, path: str, **__: Any) -> pa.NativeFile:
+    """Open a new local file. pyiceberg closes each file before the catalog learns of it."""
+    return pa.PythonFile(FlushedFile(Path(path)), mode="w")
+
+
 # Patch pyiceberg, because it has no arguments for replacing these.
+pyiceberg.io.pyarrow.PyArrowLocalFileSystem.open_output_stream = _open_flushed
 pyiceberg.io.pyarrow.ArrowProjectionVisitor = _KeepsNulls
 pyiceberg.io.pyarrow.truncate_upper_bound_text_string = _upper_bound
 
@@ -161,7 +170,7 @@ class IcebergStore(LakeStore):
             self._identifier[-1],
             self._directory if catalog is None else None,
         )
-        self._location = f"file://{self._directory.as_posix()}" if catalog is None else None
+        self._location = location_of(self._directory) if catalog is None else None
         self._table: Any = None
         # One of the rows of the sink's last commit with rows. See `_check_row`.
         self._last_row: Row | None = None
@@ -186,7 +195,7 @@ class IcebergStore(LakeStore):
     @cached_property
     def _catalog(self) -> Any:
         """The catalog beside the directory. It is created with the first table."""
-        self._directory.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(self._directory.parent)
         escaped_path = (self._directory.parent / CATALOG_FILE).as_posix().replace("%", "%25")
         uri = f"sqlite:///{escaped_path}?timeout=60"
         with suppress(OperationalError):  # Another sink may create the catalog at the same moment.
@@ -197,7 +206,7 @@ class IcebergStore(LakeStore):
         if self._local is not None and not self._local.with_name(CATALOG_FILE).exists():
             return None
         try:
-            self._table = table = self._catalog.load_table(self._identifier)
+            self._table = table = self._load_table()
         except NoSuchTableError:
             return None
         except FileNotFoundError as error:
@@ -213,6 +222,31 @@ class IcebergStore(LakeStore):
                 "an Iceberg table can't be copied or moved"
             )
         return self._read_state(topic_id)
+
+    def _load_table(self) -> Any:
+        """Load the table. If a power cut has broken its last commits, set it back first."""
+        try:
+            return self._catalog.load_table(self._identifier)
+        except (FileNotFoundError, ValueError, ValidationError):
+            if self._local is None:
+                raise
+            damage = find_damage(self._catalog, self._identifier, self._local)
+            if damage is None or not (damage.intact or damage.broken.exists()):
+                raise
+        problem = f"its metadata file {damage.broken.name} is incomplete, as after a power cut"
+        if damage.intact is None:
+            raise ValueError(
+                f"{problem}, and no earlier commit is intact; choose a new table, "
+                "or delete this one and drop it from the catalog"
+            )
+        if self.on_recovery is None:
+            raise ValueError(f"{problem}; run the sink, which sets it back to {damage.intact.name}")
+        set_back(self._catalog, self._identifier, damage)
+        self.on_recovery(
+            f"{self.place}: {problem}; the table was set back to {damage.intact.name}, "
+            "and the records since then are copied again"
+        )
+        return self._catalog.load_table(self._identifier)
 
     def _read_state(self, topic_id: str) -> State:
         """Return the state of the loaded table for this topic."""

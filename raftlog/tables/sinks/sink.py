@@ -210,6 +210,7 @@ class Sink:
         self._report = report
         self.errors = store.for_errors()
         store.on_loss = self.errors.on_loss = self._report_loss
+        store.on_recovery = self.errors.on_recovery = warn
         self._events = _ScanEvents(warn, self._report_lag_if_due)
         self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self._topic = client.find(topic)

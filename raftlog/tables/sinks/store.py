@@ -6,6 +6,8 @@ attempt takes these steps:
 2. Write the rows and the new state in one commit of the table's format.
 3. If that commit conflicts with another one, begin again at step 1.
 
+A commit to a local table is on disk when it returns.
+
 The subclasses for Delta, Iceberg and PostgreSQL implement the abstract methods.
 """
 
@@ -126,6 +128,8 @@ class Store(ABC):
         self.state: State | None = None  # It is None if the table does not exist.
         # Called if rows before the offsets may be missing. It may raise ClientError.
         self.on_loss: Callable[[str], None] | None = None
+        # Called after `load` has repaired what a power cut left. Without it, nothing is repaired.
+        self.on_recovery: Callable[[str], None] | None = None
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
         self._commits = 0
@@ -229,6 +233,7 @@ class Store(ABC):
             self.refresh(state.topic_id)
             with self._errors(), suppress(*self.CONFLICTS):
                 write(state)
+                self._flush()
                 self.state = state
                 self.needs_commit = False
                 return
@@ -266,6 +271,7 @@ class Store(ABC):
             if self._commits % TIDY_COMMITS == 0:
                 with self._errors(), suppress(*self.CONFLICTS):
                     self._tidy()
+                    self._flush()
         except ClientError as error:
             warn(f"small files were not merged, or replaced ones not deleted: {error}")
         self._commits += 1
@@ -281,6 +287,9 @@ class Store(ABC):
             field.day_name.lower().rstrip("_") for field in self._partition_by if field.is_by_day
         }
         return f"{name}_" if name.lower().rstrip("_") in days else name
+
+    def _flush(self) -> None:  # noqa: B027 - only Delta's library can't flush while it writes
+        """Put the commits since the last call on disk."""
 
     def _first_properties(self, state: State) -> dict[str, str]:
         properties = {LAYOUT_PROPERTY: state.layout.text()}
