@@ -27,6 +27,17 @@ ArchiveOption = Annotated[
         ),
     ),
 ]
+DurableOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--durable/--no-durable",
+        show_default=False,
+        help=(
+            "Acknowledge records only when they are on disk, so that they survive a power cut. "
+            "It is remembered. Default: on for a new cluster on one machine."
+        ),
+    ),
+]
 SetOption = Annotated[
     list[str] | None,
     typer.Option(

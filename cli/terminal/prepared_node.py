@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
     """Say where the node is, and what to do next."""
+    from raftlog.local.files.durability import describe_durability
     from raftlog.local.files.machine_files import machine_directory, start_command
     from raftlog.local.monitoring.prometheus import how_to_watch
 
@@ -32,6 +33,8 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
     print_text(
         f"node {node.node_id} of cluster {node.cluster_id} is prepared in {node.config.parent}"
     )
+    if node.is_durable:
+        print_text(describe_durability(True))
     for note in node.archive_notes:
         print_text(note)
     if node.further_ids:

@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from raftlog.system.files import open_file, patiently, sync_file
+from raftlog.system.files import open_file, patiently, sync_directory, sync_file
 from raftlog.system.permissions import copy_access, inherit_owner
 
 from .errors import file_error
@@ -40,6 +40,8 @@ def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
         with contextlib.suppress(OSError):
             temporary.unlink(missing_ok=True)
         raise file_error(path, error) from None
+    with contextlib.suppress(OSError):  # This user may not be allowed to open the directory.
+        sync_directory(target.parent)
 
 
 @contextlib.contextmanager

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import METADATA_TOPIC, new_kafka_id
+from raftlog.local.files.durability import FLUSH_SETTINGS
 from raftlog.local.files.machine_files import start_command
 from raftlog.local.files.node_files import (
     CONFIG_FILE,
@@ -221,7 +222,8 @@ def prepare_nodes(
             options, options.voters, directory, settings, is_secure=is_secure
         )
     else:
-        prepare_cluster(_up_options(options, directory, is_secure=is_secure), warn=lambda _: None)
+        up_options = _up_options(options, directory, settings, is_secure=is_secure)
+        prepare_cluster(up_options, warn=lambda _: None)
         FirstStart(directory).done()
         for config in configs:
             edit_properties(config, settings)
@@ -231,7 +233,9 @@ def prepare_nodes(
     return Prepared([config.with_name(HELD_CONFIG) for config in configs], commands)
 
 
-def _up_options(options: RestoreOptions, directory: Path, *, is_secure: bool) -> UpOptions:
+def _up_options(
+    options: RestoreOptions, directory: Path, settings: Mapping[str, str], *, is_secure: bool
+) -> UpOptions:
     """Raises InvalidArgument."""
     return UpOptions(
         directory=directory,
@@ -241,6 +245,7 @@ def _up_options(options: RestoreOptions, directory: Path, *, is_secure: bool) ->
         advertise=options.advertise,
         secure=is_secure,
         insecure=options.insecure,
+        settings={name: settings[name] for name in FLUSH_SETTINGS if name in settings},
     )
 
 

@@ -100,3 +100,17 @@ def _hint(address: str) -> str:
     if port.isdigit() and not 0 < int(port[:9]) <= PORT_MAX:
         return f": {port} is no port, which is 1 to 65535"
     return ""
+
+
+def is_loopback(host: str) -> bool:
+    from ipaddress import ip_address  # Its import takes time.
+
+    try:
+        return ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host.lower().rstrip(".") in ("localhost", "localhost.localdomain")
+
+
+def is_one_machine(hosts: Iterable[str]) -> bool:
+    """Return whether the hosts are all the same, or all loopback addresses."""
+    return len({"localhost" if is_loopback(host) else host.lower() for host in hosts}) == 1

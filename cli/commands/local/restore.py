@@ -15,7 +15,7 @@ from raftlog.text.times import parse_time
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
-from ...options import SetOption, parse_pairs
+from ...options import DurableOption, SetOption, parse_pairs
 from ...terminal.output import (
     StatusLine,
     print_json,
@@ -215,6 +215,7 @@ def restore(
             help="Take the archive over at once, even if its cluster is still running.",
         ),
     ] = False,
+    durable: DurableOption = None,
     overrides: SetOption = None,
 ) -> int:
     """Make a new cluster from an archive, in an empty directory. Start it with `raftlog up`.
@@ -228,6 +229,7 @@ def restore(
     The new cluster takes the archive over: the original cluster can neither upload nor delete any
     more. An interrupted restore can be repeated.
     """
+    from raftlog.local.files.durability import with_durability
     from raftlog.restore.procedure import RestoreOptions, restore_cluster
 
     if lists:
@@ -243,7 +245,7 @@ def restore(
         secure=secure,
         insecure=insecure,
         security=security,
-        settings=parse_pairs(overrides, "--set"),
+        settings=with_durability(parse_pairs(overrides, "--set"), durable),
         topics=topics or (),
         deleted=deleted or (),
         at=parse_at(at),

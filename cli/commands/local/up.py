@@ -16,7 +16,7 @@ from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
-from ...options import ArchiveOption, SetOption, parse_pairs
+from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
 from ...terminal.background import go_to_background
 from ...terminal.output import print_text, print_warning
 from ...terminal.signals import check_interrupted
@@ -91,16 +91,7 @@ def up(
             help="Allow --host without --secure: everybody who reaches the nodes has access.",
         ),
     ] = False,
-    durable: Annotated[
-        bool,
-        typer.Option(
-            "--durable",
-            help=(
-                "Acknowledge records only when they are on the disks, now and after each restart. "
-                "Slower."
-            ),
-        ),
-    ] = False,
+    durable: DurableOption = None,
     archive: ArchiveOption = None,
     registry: Annotated[
         bool,

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
 from raftlog.client.session import BOOTSTRAP_DEFAULT
+from raftlog.local.files.durability import describe_durability
 from raftlog.local.up.up import Observer, OpenCluster, Ready
 from raftlog.system.shells import SHELL
 from raftlog.text.display import counted, printable
@@ -84,6 +85,7 @@ class View(Observer):
                 f"bootstrap servers: {ready.bootstrap_servers}"
             ),
         )
+        self.event("durability", describe_durability(ready.is_durable))
         if any(ready.metrics):
             self.event("metrics", f"metrics for Prometheus: {','.join(ready.metrics)}")
         for name, address in ready.services.items():
@@ -126,6 +128,7 @@ class JsonView(View):
             "bootstrap_servers": ready.bootstrap_servers,
             "metrics": list(filter(None, ready.metrics)),
             "services": dict(ready.services),
+            "durable": ready.is_durable,
         }
         self._line("ready", **about, seconds=round(ready.seconds, 3), pids=pids)
 
@@ -166,6 +169,7 @@ class LiveView(View):
             f"ready in {ready.seconds:.1f} s · bootstrap servers: "
             f"{ready.bootstrap_servers} · data in {self.where} · Ctrl-C stops"
         )
+        self._headline += f"\n{describe_durability(ready.is_durable)}"
         if any(ready.metrics):
             self._headline += f"\nmetrics for Prometheus: {','.join(ready.metrics)}"
         self._headline += "".join(

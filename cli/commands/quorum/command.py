@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from ...command import CommandSession, command
-from ...options import ArchiveOption, SetOption, parse_pairs
+from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
 from ...terminal.prepared_node import print_prepared
 
 app = typer.Typer(
@@ -86,6 +86,7 @@ def init(
             ),
         ),
     ] = 1,
+    durable: DurableOption = None,
     archive: ArchiveOption = None,
     overrides: SetOption = None,
 ) -> None:
@@ -103,9 +104,10 @@ def init(
     If a node has lost its disk, prepare it again in the same way: the command is in the
     server.properties of the other nodes. It copies its data from them.
     """
+    from raftlog.local.files.durability import with_durability
     from raftlog.local.nodes.new_node import prepare_node
 
-    settings = parse_pairs(overrides, "--set")
+    settings = with_durability(parse_pairs(overrides, "--set"), durable)
     node = prepare_node(
         directory,
         node_id=node_id,

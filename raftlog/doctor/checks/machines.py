@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
+from raftlog.text.addresses import is_loopback
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Partition
 from ..findings import Finding, Fix, Level, listed, some, verb
 from .disks import disks_of
-from .nodes import is_loopback
 from .replicas import arguments
 
 

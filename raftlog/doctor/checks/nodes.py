@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from ipaddress import ip_address
 from typing import Final
 
+from raftlog.text.addresses import is_loopback
 from raftlog.text.display import counted, duration_text
 from raftlog.text.shell import KAFKA_START, shell_command
 
@@ -162,13 +162,6 @@ def _address_fix(facts: Facts, broker: Broker) -> Fix:
         f"{start_command(facts)} {option} advertised.listeners=NAME://HOST:PORT",
         f"if the address is wrong: restart broker {broker.node_id} with one that clients can reach",
     )
-
-
-def is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host.lower().rstrip(".") in ("localhost", "localhost.localdomain")
 
 
 def check_voters(facts: Facts) -> Iterator[Finding]:

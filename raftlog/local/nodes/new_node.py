@@ -26,6 +26,7 @@ from raftlog.local.files.archive_options import (
     store_settings,
     why_unusable,
 )
+from raftlog.local.files.durability import FLUSH, default_durability, is_durable
 from raftlog.local.files.machine_files import (
     BROKERS_MAX,
     addresses_from,
@@ -60,6 +61,8 @@ from raftlog.local.files.node_files import (
 from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.local.security.protection import CLUSTER_ID_FILE, LISTENER, Protection
 from raftlog.text.shell import shell_command
+
+from .neighbours import find_neighbours
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
@@ -144,6 +147,7 @@ class PreparedNode:
     new_target: str | None  # The address that the Prometheus of a running cluster lacks.
     prometheus_config: Path
     protection: Protection | None
+    is_durable: bool = False
     further_ids: tuple[int, ...] = ()  # The other brokers of its machine that are in its directory.
     warning: str | None = None
     archive_notes: tuple[str, ...] = ()
@@ -269,7 +273,7 @@ def _configure(request: _Request, addresses: _Addresses, cluster_id: str) -> _Co
     overrides = dict(request.overrides)
     if request.archive is not None:
         overrides |= store_settings(request.archive, request.overrides, tell=notes.append)
-    chosen = _with_defaults(request, addresses, overrides)
+    chosen = _durability(request, cluster_id) | _with_defaults(request, addresses, overrides)
     if request.archive is not None and not request.is_joining:
         begin_archive(chosen, home=directory, cluster_id=found_cluster_id(data))
 
@@ -298,6 +302,17 @@ def _configure(request: _Request, addresses: _Addresses, cluster_id: str) -> _Co
         )
     further = _unprepared(further, cluster_id)
     return _Configuration(pairs, settings, further, overrides, protection, notes)
+
+
+def _durability(request: _Request, cluster_id: str) -> dict[str, str]:
+    """Return the flush setting of a node. A cluster that exists keeps the one that it has."""
+    if request.running is not None:  # The overrides have the settings of a running broker.
+        return {}
+    if neighbours := find_neighbours(request.directory, cluster_id):
+        settings = read_properties(neighbours[0].directory / CONFIG_FILE)
+        return {FLUSH: settings[FLUSH]} if FLUSH in settings else {}
+    voters = voters_of({"controller.quorum.voters": request.voters})
+    return default_durability(map(host_of, voters.values()), request.overrides)
 
 
 def _with_defaults(
@@ -390,6 +405,7 @@ def _prepared(
         new_target=new_target or None,
         prometheus_config=prometheus_config,
         protection=configuration.protection,
+        is_durable=is_durable(pairs),
         further_ids=tuple(
             further_ids(node_id, request.brokers)
             or (prepared_nodes(request.directory) if pairs.get(MACHINE_SETTING) else ())

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from raftlog.client.errors import ClientError, InvalidArgument, reason_of
 from raftlog.ids import new_kafka_id
 from raftlog.local.files.archive_options import choose_archive
+from raftlog.local.files.durability import EACH_RECORD, FLUSH, NEVER, default_durability, is_durable
 from raftlog.local.files.machine_files import check_not_machine
 from raftlog.local.files.moved_paths import correct_paths
 from raftlog.local.files.node_files import (
@@ -49,7 +50,7 @@ from .first_start import FirstStart
 from .last_start import LastStart, read_last_start, write_last_start
 from .lazy_console import PORT_DEFAULT as CONSOLE_PORT_DEFAULT
 from .lost_nodes import check_not_all_vanished, recover_nodes
-from .up_options import FLUSH, HOST, Place, UpOptions
+from .up_options import HOST, Place, UpOptions
 
 BASE_PORT_DEFAULT: Final = 9092
 NODES_DEFAULT: Final = 3
@@ -64,6 +65,7 @@ class ClusterFiles(NamedTuple):
     prometheus_config: Path
     protection: Protection | None
     is_new: bool
+    is_durable: bool = False  # All nodes flush each record during this run.
     notes: tuple[str, ...] = ()  # Messages for the user about the archive.
     console_port: int | None = None  # None: no console runs.
     registry_port: int | None = None  # None: no schema registry runs.
@@ -104,8 +106,13 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
         former = describe(directory, found, base_port_of(directory, found, expected=base_port))
     numbers = _prepare_nodes(options, found, protection)
     archive.write([config_of(directory, number) for number in numbers])
-    if options.durable:
-        make_durable(directory, numbers)
+    if options.durable is not None:
+        set_durable(directory, numbers, options.durable)
+    elif not found:
+        for number in numbers:
+            edit_properties(
+                config_of(directory, number), default_durability([HOST], options.flush_overrides)
+            )
 
     former_base_port = BASE_PORT_DEFAULT if former is None else former.base_port
     present = describe(directory, numbers, base_port or former_base_port)
@@ -126,6 +133,10 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
         prometheus_config,
         protection,
         is_new=not found,
+        is_durable=all(
+            is_durable(read_properties(config_of(directory, number)) | options.flush_overrides)
+            for number in numbers
+        ),
         notes=archive.notes,
         console_port=console_port if options.console else None,
         registry_port=registry_port if options.registry else None,
@@ -312,20 +323,23 @@ def _choose_cluster_id(directory: Path, numbers: Sequence[int]) -> str:
     return known.pop() if known else new_kafka_id()
 
 
-def make_durable(directory: Path, numbers: Sequence[int]) -> None:
-    """Configure the nodes to acknowledge records only after they are flushed to disk.
+def set_durable(directory: Path, numbers: Sequence[int], durable: bool) -> None:
+    """Store `--durable` or `--no-durable` in the files of the nodes. Raises ClientError.
 
-    Raises ClientError. If a file has another flush interval, no file is changed.
+    A flush interval that the user has written stays. With `durable`, no file is changed then.
     """
-    paths = [config_of(directory, number) for number in numbers]
-    for path in paths:
-        if (value := read_properties(path).get(FLUSH, "1")) != "1":
+    paths = []
+    for path in (config_of(directory, number) for number in numbers):
+        value = read_properties(path).get(FLUSH, NEVER)
+        if value in (EACH_RECORD, NEVER):
+            paths.append(path)
+        elif durable:
             raise InvalidArgument(
                 f"--durable means {FLUSH}=1, but {path} has {FLUSH}={value}; remove that line, "
                 "or leave out the option"
             )
     for path in paths:
-        edit_properties(path, {FLUSH: "1"})
+        edit_properties(path, {FLUSH: EACH_RECORD if durable else NEVER})
 
 
 def check_ports(directory: Path, numbers: list[int]) -> None:

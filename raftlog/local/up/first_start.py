@@ -20,6 +20,7 @@ from raftlog.ids import METADATA_TOPIC
 from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, FOLDER, write_properties
 from raftlog.local.monitoring.prometheus import ALERTS_FILE
 from raftlog.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE
+from raftlog.system.files import sync_directory
 
 from .last_start import FILE as LAST_START_FILE
 
@@ -76,7 +77,9 @@ class FirstStart:
 
     def done(self) -> None:
         """Call this when the cluster is ready. From now on its files stay."""
-        self._mark.unlink(missing_ok=True)
+        if self._mark.exists():
+            self._mark.unlink()
+            sync_directory(self._directory)  # A power cut must not bring the marker back.
 
     def _nodes(self) -> list[Path]:
         return [

@@ -55,6 +55,7 @@ class Ready:
     services: Mapping[str, str]
     seconds: float  # Since the cluster was opened.
     needs_login: bool
+    is_durable: bool
 
 
 class Observer:
@@ -204,6 +205,7 @@ def _supervise(
                     services=services,
                     seconds=seconds,
                     needs_login=watch.config is not None,
+                    is_durable=cluster.files.is_durable,
                 )
             )
         if not is_ready and not is_slow and seconds > SLOW_START_S:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -10,11 +11,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.config.variables import variable_of
 from raftlog.extras import require
+from raftlog.local.files.durability import FLUSH_SETTINGS, with_durability
 from raftlog.local.files.node_files import ALL_ADDRESSES, OF_ONE_NODE
 
 HOST: Final = "127.0.0.1"
-FLUSH: Final = "log.flush.interval.messages"  # It is 1 in a durable cluster.
 # One value of these may suit all nodes. Nodes ignore `broker.id`, and say so in their logs.
 ALLOWED_FOR_ALL: Final = ("process.roles", "cordoned.log.dirs", "broker.id")
 
@@ -40,7 +42,7 @@ class UpOptions:
     advertise: str | None = None
     secure: bool = False
     insecure: bool = False
-    durable: bool = False
+    durable: bool | None = None  # None makes a new cluster durable. See files/durability.py.
     # A directory, or s3://BUCKET/PREFIX. With it, the `archive.s3.…` of `settings` are stored, too.
     archive: str | None = None
     replaced: Sequence[int] = ()  # The nodes whose data is lost, and which are prepared again.
@@ -59,10 +61,7 @@ class UpOptions:
         if wrong := next((name for name in self.settings if name in per_node), None):
             instead = f"see --host, --advertise and --base-port, or the files in {self.directory}"
             raise InvalidArgument(f"--set {wrong} would be the same for all nodes; {instead}")
-        if self.durable and self.settings.get(FLUSH, "1") != "1":
-            raise InvalidArgument(
-                f"--durable means {FLUSH}=1, so it excludes --set {FLUSH}={self.settings[FLUSH]}"
-            )
+        with_durability(self.settings, self.durable)  # It refuses a contradiction.
         _check_name(self.place.advertised)
         if self.registry:
             require("--registry", extra="registry")
@@ -70,6 +69,15 @@ class UpOptions:
     @cached_property
     def place(self) -> Place:
         return place_of(self.host, self.advertise, is_protected=self.secure or self.insecure)
+
+    @property
+    def flush_overrides(self) -> dict[str, str]:
+        """The flush settings that override the files of the nodes during this run."""
+        variables = {name: os.environ.get(variable_of(name)) for name in FLUSH_SETTINGS}
+        found = variables | {
+            name: self.settings[name] for name in variables if name in self.settings
+        }
+        return {name: value for name, value in found.items() if value is not None}
 
 
 def place_of(host: str | None, advertise: str | None, *, is_protected: bool) -> Place:

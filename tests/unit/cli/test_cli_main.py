@@ -14,7 +14,7 @@ from raftlog_cli.main import COMMANDS, TASKS, needed_commands, run
 
 from raftlog.local.files.node_files import client_address, read_properties
 from raftlog.local.ports import free_ports
-from raftlog.local.up.cluster_files import make_durable, prepare
+from raftlog.local.up.cluster_files import prepare, set_durable
 from raftlog.local.up.first_start import FirstStart
 from raftlog.local.up.up_options import UpOptions, place_of
 
@@ -361,7 +361,7 @@ def test_up_keeps_a_cluster_durable(tmp_path: Path) -> None:
     place = place_of(None, None, is_protected=False)
     prepare(tmp_path, [1, 2], 9092, place, None)
     before = read_properties(tmp_path / "node-2" / "server.properties")
-    make_durable(tmp_path, [1, 2])
+    set_durable(tmp_path, [1, 2], True)
     prepare(tmp_path, [1, 2], None, place, None)  # The next start, perhaps without the option.
     assert read_properties(tmp_path / "node-2" / "server.properties") == before | {
         "log.flush.interval.messages": "1"
