@@ -11,5 +11,6 @@ security/        creates the certificates, users and client properties of `--sec
 monitoring/      writes the configuration for Prometheus and the dashboard for Grafana
 processes.py     starts and stops child processes
 kept_process.py  restarts a child process for ever
+node_reports.py  follows the reports of a child node, and ends one that hangs
 ports.py         finds free ports
 """

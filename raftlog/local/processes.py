@@ -25,15 +25,20 @@ def raftlog_command(*arguments: str, python: str = sys.executable) -> list[str]:
 
 
 def start_process(
-    command: Sequence[str], log_path: Path, *, variables: Mapping[str, str] | None = None
+    command: Sequence[str],
+    log_path: Path,
+    *,
+    variables: Mapping[str, str] | None = None,
+    pipes_output: bool = False,
 ) -> Process:
     """Start a process that ends with this one, and append its output to a file.
 
-    See `start_child`.
+    With `pipes_output`, only standard error goes there. See `start_child`.
     """
     with open_appending(log_path) as log:
+        output = subprocess.PIPE if pipes_output else log
         return start_child(
-            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, variables=variables
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=log, variables=variables
         )
 
 

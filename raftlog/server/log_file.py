@@ -11,7 +11,7 @@ from raftlog.system.terminal import redirect_output
 
 SIZE_BYTES_MAX: Final = 10 * 1024 * 1024  # At this size, a new file begins.
 OLD_FILES_MAX: Final = 4  # From node.log.1, the newest, to node.log.4.
-_STANDARD_ERROR: Final = 2
+STANDARD_ERROR: Final = 2
 
 
 class LogFile:
@@ -32,7 +32,7 @@ class LogFile:
         If that fails, the output continues in the present file.
         """
         with contextlib.suppress(OSError):
-            present = os.fstat(_STANDARD_ERROR)
+            present = os.fstat(STANDARD_ERROR)
             if present.st_size < self._size_bytes_max:
                 return
             # If the path is no longer the open file, it was already renamed: only reopen it.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import gc
 import ipaddress
 import json
@@ -23,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog import compiled
 from raftlog.ids import LOCAL_CLUSTER_VARIABLE
 from raftlog.quorum.engine.no_cipher import leave_out_cipher
-from raftlog.server.log_file import LogFile
+from raftlog.server.log_file import STANDARD_ERROR, LogFile
 from raftlog.server.metrics.loop_watch import LoopWatch, TurnWatch
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
 from raftlog.system import descriptors
@@ -236,6 +237,8 @@ def run(
         logger.warning(
             "the compiled modules in %s %s, so this node runs the source; %s", place, problem, fix
         )
+    # A watchdog ends a node that hangs with SIGABRT. The log then has the stack of each thread.
+    faulthandler.enable(STANDARD_ERROR)
     leave_out_cipher()
     descriptors.raise_limit()  # Every partition and connection needs file descriptors.
     gc.set_threshold(*GC_THRESHOLDS)

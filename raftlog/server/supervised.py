@@ -1,4 +1,4 @@
-"""The process of a node that `raftlog start` runs as one of several on a machine.
+"""The process of a node that `raftlog start` or the service of `raftlog up` runs as its child.
 
 The parent process acts as the service manager. The node writes its systemd notifications to
 standard output, as one JSON object per line. The command line of this module is internal.

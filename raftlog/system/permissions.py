@@ -26,6 +26,14 @@ def copy_access(source: Path, target: Path) -> None:
         target.chmod(stat.S_IMODE(old.st_mode))
 
 
+def owner_name(path: Path) -> str | None:
+    """Return the user who owns a path. None for root, for a user without a name, and on Windows."""
+    if sys.platform != "win32":
+        with contextlib.suppress(OSError, KeyError):
+            return path.owner() if path.stat().st_uid != 0 else None
+    return None
+
+
 def let_others_read(path: Path) -> None:
     """Let every user who can use a file's directory read the file."""
     if sys.platform == "win32":

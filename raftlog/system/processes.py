@@ -108,6 +108,15 @@ def terminate(process: Process) -> None:
         process.terminate()
 
 
+def abort(process: Process) -> None:
+    """End a child with SIGABRT, as systemd's watchdog does. A node then logs its stacks."""
+    if sys.platform == "win32":
+        process.kill()
+    else:
+        process.send_signal(signal.SIGABRT)
+        process.send_signal(signal.SIGCONT)  # A suspended process handles no signal.
+
+
 def set_paused(process: Process, is_paused: bool) -> None:
     """Suspend a child, or let it continue. This needs CAN_PAUSE."""
     assert CAN_PAUSE

@@ -15,6 +15,7 @@ from typing import Final
 
 HAS_SYSTEMD: Final = sys.platform == "linux"
 SOCKET_VARIABLE: Final = "NOTIFY_SOCKET"
+READY: Final = "ready"  # The STATUS of a node or cluster that serves its clients.
 SEND_TIMEOUT_S: Final = 5.0  # The queue of the socket may be full while a machine boots.
 
 
@@ -30,6 +31,11 @@ def watchdog_timeout_s() -> float:
     """
     text = os.environ.get("WATCHDOG_USEC", "")
     return int(text) / 1e6 if text.isdecimal() and int(text) else math.inf
+
+
+def notify_stopping() -> None:
+    """Announce the stop, and turn the watchdog off, because a stop may take long."""
+    notify({"STOPPING": "1", "STATUS": "stopping", "WATCHDOG_USEC": "0"})
 
 
 def notify(fields: Mapping[str, str]) -> None:

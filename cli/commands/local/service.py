@@ -1,4 +1,4 @@
-"""`raftlog service`: print the systemd unit of a node, or of a file of jobs."""
+"""`raftlog service`: print the systemd unit of a cluster, a node, or a file of jobs."""
 
 from __future__ import annotations
 
@@ -28,28 +28,41 @@ def service(
         typer.Argument(
             metavar="DIR",
             help=(
-                "The directory of a node or machine, the .properties file of a node, "
-                "or a .toml file of jobs."
+                "The directory of `raftlog up`, of a node or of a machine, the .properties file "
+                "of a node, or a .toml file of jobs."
             ),
         ),
     ],
     user: Annotated[
-        str,
-        typer.Option("--user", metavar="NAME", help="The user of the system that runs the node."),
-    ] = "raftlog",
+        str | None,
+        typer.Option(
+            "--user",
+            metavar="NAME",
+            help=(
+                "The user of the system that runs the service. Default: raftlog, or for "
+                "`raftlog up` the owner of its directory, unless that is root."
+            ),
+        ),
+    ] = None,
     insecure: Annotated[
         bool, typer.Option("--insecure", help="Start the node with --insecure.")
     ] = False,
 ) -> None:
-    """Print a systemd unit that runs a node, all brokers of a machine, or a file of jobs.
+    """Print a systemd unit that runs `raftlog up`, a node, all brokers of a machine, or jobs.
 
     It changes nothing. The first lines of the unit say how to install it. The node runs with the
     Python of this command.
+
+    The unit of `raftlog up` runs its jobs, and the console and the registry if its last start did.
     """
+    from raftlog.local.service.systemd_unit import USER_DEFAULT, is_cluster
+
     if directory.suffix == ".toml" and not directory.is_dir():
-        unit = _jobs_unit(directory, user)
+        unit = _jobs_unit(directory, USER_DEFAULT if user is None else user)
+    elif is_cluster(directory):
+        unit = _cluster_unit(directory, user, insecure=insecure)
     else:
-        unit = _node_unit(directory, user, insecure=insecure)
+        unit = _node_unit(directory, USER_DEFAULT if user is None else user, insecure=insecure)
     if session.as_json:
         print_json({"unit": unit})
     else:
@@ -64,6 +77,18 @@ def _jobs_unit(file: Path, user: str) -> str:
 
     read_jobs(file, KINDS)  # Only the service has the variables, so the values are not checked.
     return jobs_unit_of(file, user=user)
+
+
+def _cluster_unit(directory: Path, user: str | None, *, insecure: bool) -> str:
+    from raftlog.local.service.systemd_unit import cluster_unit_of
+    from raftlog.local.up.running import process_of
+    from raftlog.text.shell import shell_command
+
+    unit = cluster_unit_of(directory, user=user, insecure=insecure)
+    if process_of(directory) is not None:
+        down = shell_command("raftlog", "down", "--dir", directory)
+        print_warning(f"this cluster is running: stop it with `{down}` before you start the unit")
+    return unit
 
 
 def _node_unit(directory: Path, user: str, *, insecure: bool) -> str:

@@ -7,29 +7,26 @@ not restart one that was stopped, or that has failed in a way that a restart can
 
 from __future__ import annotations
 
-import contextlib
-import json
 import logging
 import math
 import os
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.config.variables import variable_of
 from raftlog.local.files.machine_files import checked_configs, unusable_brokers
 from raftlog.local.files.node_files import OF_ONE_NODE, read_properties, why_unreadable
+from raftlog.local.node_reports import Reports, combined_state
 from raftlog.local.processes import is_running, stop_processes
 from raftlog.local.up.supervisor import STOPPED
 from raftlog.local.up.up import Stop
 from raftlog.server.log_file import LogFile
 from raftlog.server.run import EXIT_FAILED, EXIT_OK, EXIT_USAGE, set_up_logging
-from raftlog.server.service.health import READY
 from raftlog.server.supervised import node_command
 from raftlog.system import service_manager
 from raftlog.system.processes import Process, start_child
@@ -38,28 +35,6 @@ RESTART_PAUSE_S: Final = 5.0
 TICK_S: Final = 0.25
 
 logger = logging.getLogger("raftlog.machine")
-
-
-@dataclass(slots=True)
-class Reports:
-    """The reports of one process of a node so far. See `server/supervised.py`."""
-
-    state: str = "starting"
-    has_started: bool = False  # Its logs and ports are open.
-    # The time of its last report. It is infinite while the node starts or stops, which may take
-    # long.
-    watched_s: float = math.inf
-
-    def read(self, pipe: IO[bytes], clock: Callable[[], float]) -> None:
-        """Follow the reports until the process has ended."""
-        with pipe:
-            for line in pipe:
-                # A module may have printed something while Python started.
-                with contextlib.suppress(ValueError, AttributeError):
-                    fields = json.loads(line)
-                    self.state = fields.get("STATUS", self.state)
-                    self.has_started |= "READY" in fields
-                    self.watched_s = clock() if "WATCHDOG" in fields else math.inf
 
 
 @dataclass(slots=True)
@@ -100,10 +75,7 @@ class Machine:
         return not is_trying and any(node.reports.has_started for node in self.nodes)
 
     def state(self) -> str:
-        """Return "ready", or the states of the nodes that are not ready."""
-        not_ready = [node for node in self.nodes if node.reports.state != READY]
-        states = [f"node {node.node_id}: {node.reports.state}" for node in not_ready]
-        return "; ".join(states) or READY
+        return combined_state({node.node_id: node.reports.state for node in self.nodes})
 
     def tick(self) -> None:
         now_s = self.clock()
@@ -113,14 +85,14 @@ class Machine:
                     self._start(node)
             elif (status := node.process.poll()) is not None:
                 self._ended(node, status)
-            elif now_s - node.reports.watched_s > self.silence_s_max:
+            elif node.reports.end_if_silent(
+                node.process, now_s=now_s, silence_s_max=self.silence_s_max
+            ):
                 logger.error(
                     "node %d has not reported for %.0f s, and is killed",
                     node.node_id,
                     self.silence_s_max,
                 )
-                node.reports.watched_s = math.inf  # Log and kill only once.
-                node.process.kill()
 
     def _start(self, node: MachineNode) -> None:
         try:
@@ -131,12 +103,7 @@ class Machine:
             self._retry(node, f"could not be started ({error.strerror})")
             return
         node.reports = Reports()
-        threading.Thread(
-            target=node.reports.read,
-            args=(node.process.stdout, self.clock),
-            name=f"node-{node.node_id}",
-            daemon=True,
-        ).start()
+        node.reports.follow(node.process, self.clock)
         logger.info("node %d runs as process %d", node.node_id, node.process.pid)
 
     def _ended(self, node: MachineNode, status: int) -> None:
@@ -205,7 +172,7 @@ def run_machine(
                 service_manager.notify({"READY": "1"})
             service_manager.notify({"WATCHDOG": "1", "STATUS": machine.state()})
             time.sleep(TICK_S)
-        service_manager.notify({"STOPPING": "1", "STATUS": "stopping", "WATCHDOG_USEC": "0"})
+        service_manager.notify_stopping()
         return machine.stop(impatient=stop.is_impatient)
     finally:
         # They are still running only after an exception.

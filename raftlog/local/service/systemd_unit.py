@@ -1,4 +1,4 @@
-"""The systemd unit of a node, a machine or a file of jobs, for `raftlog service`.
+"""The systemd unit of a node, a machine, `raftlog up` or a file of jobs, for `raftlog service`.
 
 Source: systemd.service(5), systemd.exec(5), systemd.syntax(7).
 """
@@ -22,14 +22,20 @@ from raftlog.local.files.machine_files import checked_configs, machine_to_run
 from raftlog.local.files.moved_paths import corrected_settings, prepared_directory
 from raftlog.local.files.node_files import CONFIG_FILE, FOLDER, config_of, prepared_nodes
 from raftlog.local.processes import raftlog_command
+from raftlog.local.up.last_start import was_started
+from raftlog.local.up.local_jobs import JOBS_FILE
+from raftlog.local.up.running import last_services_of
+from raftlog.local.up.side_services import CONSOLE, REGISTRY
 from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
+from raftlog.system.permissions import owner_name
 from raftlog.text.shell import shell_command
 
 # More than the node's own limits for handing over leadership and flushing its logs.
 STOP_TIMEOUT_S: Final = 660
 # Everybody can read a unit, so the keys for the archive are in this file of the node's directory.
 KEYS_FILE: Final = "archive.env"
+USER_DEFAULT: Final = "raftlog"
 # A backslash at the end of a line is Python's line continuation. It is not part of the unit.
 UNIT: Final = """\
 # {title} of raftlog. Save this as /etc/systemd/system/raftlog.service. Then, as root:
@@ -64,6 +70,44 @@ RestartSec=5
 was replaced.
 RestartPreventExitStatus={final_status}
 # The node hands over leadership and flushes its logs.
+TimeoutStopSec={stop_s}
+KillMode=mixed
+
+[Install]
+WantedBy=multi-user.target
+"""
+CLUSTER_UNIT: Final = """\
+# A cluster of `raftlog up`. Save this as /etc/systemd/system/raftlog.service. Then, as root:
+{steps}
+# That user must be able to read the files that jobs name, and to write their tables.
+
+[Unit]
+Description=raftlog cluster
+Wants=network-online.target
+After=network-online.target
+RequiresMountsFor={mounts}
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+User={user}
+WorkingDirectory={directory}
+# Write the variables of jobs into this file, NAME=VALUE on each line, with mode 0600.
+EnvironmentFile=-{jobs_variables}
+{variables}ExecStart={command}
+SyslogIdentifier=raftlog
+NoNewPrivileges=yes
+LimitNOFILE=524288
+# The cluster has started when all nodes are ready. After a crash they check their logs first.
+TimeoutStartSec=infinity
+# systemd watches `raftlog up`, which watches each node with the same limit.
+WatchdogSec=60
+Restart=on-failure
+RestartSec=5
+# A restart can't fix wrong options.
+RestartPreventExitStatus={final_status}
+# If one node or job runs out of memory, only that one is started again.
+OOMPolicy=continue
 TimeoutStopSec={stop_s}
 KillMode=mixed
 
@@ -117,21 +161,13 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
 
     settings = nodes[0]
     name = f"machine {machine}" if machine else f"node {settings.node_id}"
-    logs = [
-        Path(os.path.normpath(home / path))
-        for node in nodes
-        for path in (*node.log_dirs, node.metadata_directory)
-    ]
+    logs = _log_directories(nodes, home)
     directories = list(dict.fromkeys([home, *logs]))
-    builds = [os.path.abspath(compiled.home())] if os.environ.get(compiled.VARIABLE) else []
-    _check_paths(python, config, *directories, *builds)
+    _check_paths(python, config, *directories)
 
     arguments = ["start", "-c", str(home if machine else config)]
     if insecure:
         arguments.append("--insecure")
-    variables = "".join(
-        "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds
-    )
     return UNIT.format(
         title=name[0].upper() + name[1:],
         name=name.replace("%", "%%"),
@@ -141,13 +177,68 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
         ),
         mounts=_words(map(str, directories)),
         user=user,
-        # This setting can't be quoted. A final slash protects a trailing space or backslash.
-        directory=str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else ""),
-        variables=variables + _keys_of_archive(nodes, home),
+        directory=_working_directory(home),
+        variables=_compiled_modules() + _keys_of_archive(nodes, home),
         command=_command_line(python, arguments),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
     )
+
+
+def is_cluster(place: Path) -> bool:
+    """Return whether a path is the directory of `raftlog up`."""
+    return was_started(place) and not (place / CONFIG_FILE).exists()
+
+
+def cluster_unit_of(
+    place: Path, *, user: str | None = None, insecure: bool = False, python: str = sys.executable
+) -> str:
+    """Return the unit that runs `raftlog up`, with the console and registry of its last start.
+
+    The default user is the owner of the directory, unless that is root. Raises ClientError if a
+    node would not start.
+    """
+    home = Path(os.path.abspath(place))
+    owner = owner_name(home)
+    if user is None:
+        user = owner or USER_DEFAULT
+    _check_system(user)
+    configs = [config_of(home, number) for number in prepared_nodes(home)]
+    if not configs:
+        raise ClientError(f"{home} has no nodes: create the cluster with `raftlog up`")
+    nodes = [_checked_settings(config, insecure=insecure) for config in configs]
+    archives = [Path(url) for node in nodes if (url := node.archive_url) and "://" not in url]
+    others = [*_log_directories(nodes, home), *archives]
+    directories = [home, *dict.fromkeys(path for path in others if not path.is_relative_to(home))]
+    _check_paths(python, *directories)
+
+    steps = ["systemctl enable --now raftlog"]
+    if user != owner:
+        give_files = shell_command("chown", "-R", f"{user}:", *directories)
+        steps = [_user_creation(user), give_files, *steps]
+    return CLUSTER_UNIT.format(
+        steps="\n".join(f"#   {step}" for step in steps),
+        mounts=_words(map(str, directories)),
+        user=user,
+        directory=_working_directory(home),
+        jobs_variables=_file_pattern((home / JOBS_FILE).with_suffix(".env")),
+        variables=_compiled_modules() + _keys_of_archive(nodes, home),
+        command=_command_line(python, _up_arguments(home, insecure=insecure)),
+        final_status=EXIT_USAGE,
+        stop_s=STOP_TIMEOUT_S,
+    )
+
+
+def _up_arguments(home: Path, *, insecure: bool) -> list[str]:
+    arguments = ["up", "--dir", str(home)]
+    services = last_services_of(home)
+    if services is not None and CONSOLE not in services:
+        arguments.append("--no-console")
+    if services is not None and REGISTRY in services:
+        arguments.append("--registry")
+    if insecure:
+        arguments += ["--set", "allow.insecure.listeners=true"]
+    return arguments
 
 
 def jobs_unit_of(file: Path, *, user: str, python: str = sys.executable) -> str:
@@ -181,6 +272,28 @@ def _check_paths(*paths: Path | str) -> None:
             raise ClientError(
                 f"systemd can't use the path {path!r}: it has a control character, or is not UTF-8"
             )
+
+
+def _log_directories(nodes: Iterable[Settings], home: Path) -> list[Path]:
+    return [
+        Path(os.path.normpath(home / path))
+        for node in nodes
+        for path in (*node.log_dirs, node.metadata_directory)
+    ]
+
+
+def _working_directory(home: Path) -> str:
+    """This setting can't be quoted. A final slash protects a trailing space or backslash."""
+    return str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else "")
+
+
+def _compiled_modules() -> str:
+    """Return the line that gives the nodes the compiled modules of this command, if it has any."""
+    if not os.environ.get(compiled.VARIABLE):
+        return ""
+    path = os.path.abspath(compiled.home())
+    _check_paths(path)
+    return "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n"
 
 
 def _user_creation(user: str) -> str:
@@ -262,7 +375,7 @@ def _config_at(place: Path) -> Path:
         return place / CONFIG_FILE
     if numbers := prepared_nodes(place):
         raise InvalidArgument(
-            f"{place} has a whole cluster, and a unit runs one node: "
+            f"`raftlog up` has not run in {place}, so a unit runs one node of it: "
             f"name {config_of(place, numbers[0]).parent}"
         )
     raise ClientError(

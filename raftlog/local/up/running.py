@@ -28,7 +28,7 @@ RUNNING_FILE: Final = ".up.running"
 # This folder exists until `raftlog restore` has written everything.
 RESTORE_FOLDER: Final = ".restore"
 LOCKS_OF_NODES: Final = "node-*/*/.lock"
-# The addresses of the console and the registry while they run.
+# The addresses of the console and the registry at the last start.
 SERVICES_FILE: Final = ".services.json"
 LOG_OF_UP: Final = "up.log"  # With --detach.
 POLL_S: Final = 0.05
@@ -140,11 +140,16 @@ def write_services(directory: Path, services: Mapping[str, str]) -> None:
 
 def services_of(directory: Path) -> dict[str, str]:
     """Return the addresses of the side services of a running cluster, by name."""
+    return last_services_of(directory) or {}
+
+
+def last_services_of(directory: Path) -> dict[str, str] | None:
+    """Return the side services of the last start that became ready. None if they are unknown."""
     try:
         found = json.loads((directory / SERVICES_FILE).read_text(encoding="utf-8"))
     except (OSError, ValueError):
-        return {}
-    return found if isinstance(found, dict) else {}
+        return None
+    return found if isinstance(found, dict) else None
 
 
 def _is_locked(path: Path) -> bool:

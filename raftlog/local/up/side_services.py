@@ -6,7 +6,7 @@ nodes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +16,7 @@ from raftlog.errors import ConfigError, RaftlogError
 from raftlog.extras import require
 from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.registry.embedded import EmbeddedRegistry
+from raftlog.text.shell import shell_command
 
 from .added_nodes import Spreading
 from .local_jobs import JOBS_FILE, LocalJobs
@@ -27,6 +28,15 @@ if TYPE_CHECKING:
 CONSOLE: Final = "console"
 REGISTRY: Final = "schema registry"
 JOBS: Final = "jobs"
+
+
+def without_keys(services: Mapping[str, str], directory: Path) -> dict[str, str]:
+    """Return the addresses for a log that others can read. The console's key is a login."""
+    address, _, key = services.get(CONSOLE, "").partition("?")
+    if not key:
+        return dict(services)
+    status = shell_command("raftlog", "status", "--dir", directory)
+    return {**services, CONSOLE: f"{address} (`{status}` shows the address with its key)"}
 
 
 class SideServices:

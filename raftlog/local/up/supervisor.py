@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.ids import LOCAL_CLUSTER_VARIABLE
+from raftlog.local.node_reports import Reports
 from raftlog.local.processes import is_running, raftlog_command, start_process, stop_processes
 from raftlog.system.processes import FORCED_STATUS, KILLED_STATUS, Process
 
@@ -36,7 +38,7 @@ class NodeState(Enum):
 class Event(NamedTuple):
     """Something that happened to a node."""
 
-    kind: str  # started, died, restarted, given-up, stopped, killed
+    kind: str  # started, died, restarted, given-up, stopped, killed, hung
     node_id: int
     text: str
     is_from_outside: bool = False  # The node was stopped or killed, and did not fail by itself.
@@ -57,6 +59,9 @@ class NodeProcess:
     restarts: int = 0
     crashes_in_a_row: int = 0
     python: str = sys.executable
+    # It replaces `arguments` for a node that reports to this process. See `server/supervised.py`.
+    reporting_command: Sequence[str] = ()
+    reports: Reports = field(default_factory=Reports)
 
     @property
     def pid(self) -> int | None:
@@ -66,10 +71,14 @@ class NodeProcess:
 
     def start(self, *, now_s: float) -> None:
         """Start the process, its output appended to its log file."""
-        command = raftlog_command(*self.arguments, python=self.python)
+        command = self.reporting_command or raftlog_command(*self.arguments, python=self.python)
         self.process = start_process(
-            command, self.log_path, variables={LOCAL_CLUSTER_VARIABLE: "1"}
+            command,
+            self.log_path,
+            variables={LOCAL_CLUSTER_VARIABLE: "1"},
+            pipes_output=bool(self.reporting_command),
         )
+        self.reports = Reports()
         self.state = NodeState.RUNNING
         self.started_s = now_s
 
@@ -96,10 +105,18 @@ class Supervisor:
 
     nodes: list[NodeProcess]
     clock: Callable[[], float] = time.monotonic
+    gives_up: bool = True  # After CRASHES_IN_A_ROW_MAX crashes of a node.
+    silence_s_max: float = math.inf  # A node that has not reported for this long is killed.
 
     def start(self) -> None:
         for node in self.nodes:
-            node.start(now_s=self.clock())
+            self._start(node)
+
+    def _start(self, node: NodeProcess) -> None:
+        node.start(now_s=self.clock())
+        if node.reporting_command:
+            assert node.process is not None
+            node.reports.follow(node.process, self.clock)
 
     def tick(self) -> list[Event]:
         """Check for crashes, and restart nodes after a pause. Returns what happened."""
@@ -109,8 +126,16 @@ class Supervisor:
             if node.state is NodeState.RUNNING and node.process is not None:
                 if (code := node.process.poll()) is not None:
                     happened.append(self._died(node, code, now_s=now_s))
+                elif node.reports.end_if_silent(
+                    node.process, now_s=now_s, silence_s_max=self.silence_s_max
+                ):
+                    text = (
+                        f"node {node.node_id} has not reported for {self.silence_s_max:.0f} s, "
+                        f"and is killed; {node.log_path} shows where it hung"
+                    )
+                    happened.append(Event("hung", node.node_id, text))
             elif node.state is NodeState.WAITING and now_s >= node.restart_s:
-                node.start(now_s=now_s)
+                self._start(node)
                 node.restarts += 1
                 happened.append(Event("restarted", node.node_id, f"node {node.node_id} restarted"))
         return happened
@@ -141,7 +166,7 @@ class Supervisor:
             f"node {node.node_id} ended ({cause}); last log line: "
             f"{node.last_log_line() or '(none)'}"
         )
-        if node.crashes_in_a_row >= CRASHES_IN_A_ROW_MAX:
+        if self.gives_up and node.crashes_in_a_row >= CRASHES_IN_A_ROW_MAX:
             node.state = NodeState.GIVEN_UP
             return Event(
                 "given-up",
@@ -149,9 +174,8 @@ class Supervisor:
                 f"{text}; not restarted after {CRASHES_IN_A_ROW_MAX} crashes in a row",
             )
         node.state = NodeState.WAITING
-        node.restart_s = now_s + min(
-            RESTART_PAUSE_S_MAX, RESTART_PAUSE_S_FIRST * 2 ** (node.crashes_in_a_row - 1)
-        )
+        doublings = min(node.crashes_in_a_row - 1, CRASHES_IN_A_ROW_MAX)
+        node.restart_s = now_s + min(RESTART_PAUSE_S_MAX, RESTART_PAUSE_S_FIRST * 2**doublings)
         return Event("died", node.node_id, text, is_from_outside=code == KILLED_STATUS)
 
     def stop(self, *, impatient: Callable[[], bool] = lambda: False) -> list[Event]:

@@ -5,11 +5,14 @@ after `stop.request()`:
 
     with open_cluster(UpOptions(directory=Path("data"))) as cluster:
         run_cluster(cluster, observer, stop)
+
+Under systemd, this process reports the state of the cluster, and is the watchdog of its nodes.
 """
 
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,13 +22,16 @@ from typing import Final
 from raftlog.client.errors import ClientError
 from raftlog.local.files.archive_options import of_store
 from raftlog.local.files.node_files import LOG_FILE, config_of
+from raftlog.local.node_reports import combined_state
+from raftlog.server.supervised import node_command
+from raftlog.system import service_manager
 from raftlog.text.shell import shell_command
 
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
 from .last_uploads import LastUploads
 from .running import RESTORE_FOLDER, locked
-from .side_services import SideServices
+from .side_services import SideServices, without_keys
 from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
 from .up_watch import ClusterView, Watch
@@ -33,6 +39,7 @@ from .up_watch import ClusterView, Watch
 TICK_S: Final = 0.05
 STOP_AGAIN_S: Final = 0.5
 SLOW_START_S: Final = 20.0
+REPORT_INTERVAL_S: Final = 0.25
 
 
 @dataclass(frozen=True)
@@ -108,7 +115,12 @@ def open_cluster(
         nodes = [
             _node_process(options, number, address) for number, address in files.addresses.items()
         ]
-        yield OpenCluster(options, files, Supervisor(nodes), opened_s)
+        supervisor = Supervisor(
+            nodes,
+            gives_up=not service_manager.is_listening(),  # Nobody would start a service again.
+            silence_s_max=service_manager.watchdog_timeout_s(),
+        )
+        yield OpenCluster(options, files, supervisor, opened_s)
 
 
 def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> NodeProcess:
@@ -117,15 +129,14 @@ def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> 
     # The store's settings may be secrets, and other users can see a command line. With --archive,
     # the node reads them from its file.
     stored = {} if options.archive is None else of_store(options.settings)
-    overrides = [
-        part
-        for name, value in options.settings.items()
-        if name not in stored
-        for part in ("--set", f"{name}={value}")
-    ]
+    settings = {name: value for name, value in options.settings.items() if name not in stored}
+    overrides = [part for name, value in settings.items() for part in ("--set", f"{name}={value}")]
     host, port = address
     arguments = ["start", "-c", str(config), "--log-file", str(log), *overrides]
-    return NodeProcess(number, f"{host}:{port}", arguments, log)
+    node = NodeProcess(number, f"{host}:{port}", arguments, log)
+    if service_manager.is_listening():
+        node.reporting_command = node_command(config, overrides=settings, log_path=log)
+    return node
 
 
 def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
@@ -152,11 +163,14 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     for note in files.notes:
         observer.event("archive", note)
     try:
+        if service_manager.is_listening():
+            faulthandler.enable()  # The journal then shows where this process hung.
         supervisor.start()
         watch.start()
         was_asked = _supervise(cluster, watch, side_services, observer, stop)
         observer.event("stopping", "stopping")
     finally:
+        service_manager.notify_stopping()
         watch.close()
         side_services.close(impatient=stop.is_impatient)
         # Read the status files before the stop, to recognize those that this stop writes.
@@ -178,6 +192,7 @@ def _supervise(
     is_slow = False
     is_kept = False  # True once the next start can't clean this cluster up as a failed first start.
     archive_warning = None
+    report_s = 0.0  # When the next report to a service manager is due.
     while not stop.requests_s:
         for event in cluster.supervisor.tick():
             observer.event(event.kind, event.text, node=event.node_id)
@@ -198,6 +213,8 @@ def _supervise(
             is_ready = True
             servers = ",".join(node.address for node in cluster.supervisor.nodes)
             services = side_services.start(servers, watch.config)
+            if service_manager.is_listening():
+                services = without_keys(services, cluster.options.directory)
             observer.ready(
                 Ready(
                     bootstrap_servers=servers,
@@ -208,6 +225,11 @@ def _supervise(
                     is_durable=cluster.files.is_durable,
                 )
             )
+            service_manager.notify({"READY": "1"})
+        if seconds >= report_s:
+            report_s = seconds + REPORT_INTERVAL_S
+            state = _state_of(cluster.supervisor) if is_ready else "starting"
+            service_manager.notify({"WATCHDOG": "1", "STATUS": state})
         if not is_ready and not is_slow and seconds > SLOW_START_S:
             is_slow = True
             doctor = shell_command("raftlog", "doctor", cluster.options.directory)
@@ -219,3 +241,14 @@ def _supervise(
             return False
         time.sleep(TICK_S)
     return True
+
+
+def _state_of(supervisor: Supervisor) -> str:
+    return combined_state(
+        {
+            node.node_id: node.reports.state
+            if node.state is NodeState.RUNNING
+            else node.state.value
+            for node in supervisor.nodes
+        }
+    )

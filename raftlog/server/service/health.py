@@ -15,9 +15,9 @@ from typing import Final
 
 from raftlog.errors import RaftlogError
 from raftlog.network.addresses import format_address, socket_problem
+from raftlog.system.service_manager import READY as READY
 from raftlog.system.sockets import check_unshared
 
-READY: Final = "ready"
 REQUEST_BYTES_MAX: Final = 8192
 REQUEST_TIMEOUT_S: Final = 10.0
 # One more connection closes the oldest, so that idle clients can't use up the file descriptors.

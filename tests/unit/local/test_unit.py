@@ -13,7 +13,11 @@ from pathlib import Path
 import pytest
 from raftlog_cli.main import run
 
-from raftlog.local.service.systemd_unit import STOP_TIMEOUT_S, unit_of
+from raftlog.local.service import systemd_unit
+from raftlog.local.service.systemd_unit import STOP_TIMEOUT_S, cluster_unit_of, unit_of
+from raftlog.local.up.cluster_files import prepare_cluster
+from raftlog.local.up.running import write_services
+from raftlog.local.up.up_options import UpOptions
 from raftlog.server.broker_role import LEAVE_TIMEOUT_MS
 from raftlog.server.node import LOGS_CLOSE_TIMEOUT_MS, PARTS_CLOSE_TIMEOUT_MS
 
@@ -136,3 +140,50 @@ def test_there_is_no_unit_for_a_node_that_would_not_start(
         assert err.count("\n") == 1
     assert run(["service", str(node), "--insecure", "--user", "kafka"]) == 0
     assert re.search(r"\nUser=kafka\n.*\nExecStart=.* --insecure\n", capsys.readouterr().out)
+
+
+@pytest.fixture
+def box(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return a directory of `raftlog up`, with an archive beside it."""
+    monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
+    options = UpOptions(directory=tmp_path / "the box", archive=str(tmp_path / "archive"))
+    prepare_cluster(options, warn=print)
+    return options.directory
+
+
+@pytest.mark.parametrize(
+    ("services", "options"),
+    [(None, ""), ({"console": ""}, ""), ({"schema registry": ""}, " --no-console --registry")],
+)
+def test_the_unit_of_up_has_the_services_of_its_last_start(
+    box: Path, capsys: pytest.CaptureFixture[str], services: dict[str, str] | None, options: str
+) -> None:
+    if services is not None:
+        write_services(box, services)
+    assert run(["service", str(box)]) == 0
+    assert f' up --dir "{box}"{options}\n' in capsys.readouterr().out
+
+
+def test_the_unit_of_up_runs_as_the_owner_but_not_as_root(
+    box: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(systemd_unit, "owner_name", lambda _: "anna")
+    unit = cluster_unit_of(box)
+    assert "\nUser=anna\n" in unit
+    assert "chown" not in unit
+
+    monkeypatch.setattr(systemd_unit, "owner_name", lambda _: None)
+    unit = cluster_unit_of(box)
+    assert "\nUser=raftlog\n" in unit
+    assert f"chown -R raftlog: '{box}' {box.with_name('archive')}\n" in unit
+
+
+@pytest.mark.skipif(
+    shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed"
+)
+def test_systemd_accepts_the_unit_of_up(box: Path) -> None:
+    unit = box.with_name("raftlog.service")
+    unit.write_text(cluster_unit_of(box), encoding="utf-8")
+    verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True)
+    assert verified.returncode == 0, verified.stderr
+    assert "raftlog.service" not in verified.stderr, verified.stderr

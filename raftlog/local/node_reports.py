@@ -1,0 +1,58 @@
+"""Follows the reports of a node to its parent process, which is its watchdog.
+
+`server/supervised.py` has the node's side.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import IO
+
+from raftlog.system.processes import Process, abort
+from raftlog.system.service_manager import READY
+
+
+@dataclass(slots=True)
+class Reports:
+    """The reports of one process of a node so far."""
+
+    state: str = "starting"
+    has_started: bool = False  # Its logs and ports are open.
+    # The time of its last report. It is infinite while the node starts or stops, which may take
+    # long.
+    watched_s: float = math.inf
+
+    def follow(self, process: Process, clock: Callable[[], float]) -> None:
+        """Read the standard output of a process in a thread, until the process has ended."""
+        threading.Thread(
+            target=self._read, args=(process.stdout, clock), name="reports", daemon=True
+        ).start()
+
+    def _read(self, pipe: IO[bytes], clock: Callable[[], float]) -> None:
+        with pipe:
+            for line in pipe:
+                # A module may have printed something while Python started.
+                with contextlib.suppress(ValueError, AttributeError):
+                    fields = json.loads(line)
+                    self.state = fields.get("STATUS", self.state)
+                    self.has_started |= "READY" in fields
+                    self.watched_s = clock() if "WATCHDOG" in fields else math.inf
+
+    def end_if_silent(self, process: Process, *, now_s: float, silence_s_max: float) -> bool:
+        """End a node that hangs, so that its log shows where. Return True if this call did."""
+        if now_s - self.watched_s <= silence_s_max:
+            return False
+        self.watched_s = math.inf
+        abort(process)
+        return True
+
+
+def combined_state(states: Mapping[int, str]) -> str:
+    """Return "ready", or the states of the nodes that are not ready. The keys are their ids."""
+    others = [f"node {node_id}: {state}" for node_id, state in states.items() if state != READY]
+    return "; ".join(others) or READY
