@@ -16,6 +16,7 @@ from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
 from .checks.clients import backlog_notes
 from .checks.damage import repair_notes, scrub_notes
+from .checks.power import power_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
@@ -78,6 +79,8 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     routine = versions if all_run(facts, RELEASE) else []
     if "archive" not in ignored:
         notes += archive_notes(facts)
+    if "durability" not in ignored:
+        notes += power_notes(facts)
     if "lag" not in ignored:
         notes += backlog_notes(facts)
     if "scrubs" not in ignored:

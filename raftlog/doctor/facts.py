@@ -233,6 +233,8 @@ class Facts:
     directories: Sequence[Directory] | None = None
     health: Mapping[int, HealthReport] | None = None  # By the brokers that report it.
     readings: Sequence[Reading] | None = None
+    # The offsets of groups, with or without members, that are beyond the end of their partition.
+    beyond_end: Sequence[Reading] | None = None
     # The growing backlog of each consumer group without members, in records.
     backlogs: Mapping[str, int] | None = None
     # When each group has rebalanced lately, oldest first.

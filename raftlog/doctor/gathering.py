@@ -78,7 +78,15 @@ from .facts import (
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
 from .queues import queues_of
-from .reading import active_groups, growing_backlogs, readings_of, rebalances_of, stopped_groups
+from .reading import (
+    active_groups,
+    growing_backlogs,
+    lasting_groups,
+    offsets_beyond_end,
+    readings_of,
+    rebalances_of,
+    stopped_groups,
+)
 
 if TYPE_CHECKING:
     from raftlog.jobs.status import JobStatus
@@ -523,6 +531,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "readings": lambda look: readings_of(
         look.brokers, groups_of(look), look.facts, now_ms=now_ms()
     ),
+    "beyond_end": lambda look: offsets_beyond_end(look.brokers, groups_of(look, lasting_groups)),
     "rebalances": lambda look: rebalances_of(
         look.brokers, groups_of(look), look.facts, now_ms=now_ms()
     ),

@@ -54,6 +54,25 @@ def stopped_groups(brokers: Brokers) -> list[str]:
     ]
 
 
+def lasting_groups(brokers: Brokers) -> list[str]:
+    """Return all groups except throwaway ones. Raises ClientError."""
+    names = (group.name for group in list_groups(brokers))
+    return [name for name in names if not name.startswith(THROWAWAY_PREFIXES)]
+
+
+def offsets_beyond_end(brokers: Brokers, groups: Sequence[str]) -> list[Reading]:
+    """Return the offsets that are beyond the end of their partition. Raises ClientError."""
+    committed, _ = _positions_of(brokers, groups)
+    # Ask for the ends last, because both grow.
+    partitions = sorted({partition for _, partition in committed})
+    ends = known_offsets(brokers, partitions, LATEST) if partitions else {}
+    return [
+        Reading(group, partition, offset, start=0, end=ends[partition])
+        for (group, partition), offset in committed.items()
+        if offset > ends.get(partition, offset)
+    ]
+
+
 def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) -> dict[str, int]:
     """Return each group's lag in the topics that still get records. Raises ClientError.
 

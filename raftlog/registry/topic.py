@@ -24,6 +24,8 @@ TOPICS_PER_REQUEST: Final = 200
 NAME_CHARS_MAX: Final = 1000
 OPERATIONS_VERSION_MAX: Final = 9  # The Metadata version used to ask for authorized operations.
 COMPACT: Final = "compact"
+# Hosted clusters allow only some configs.
+REFUSED_CONFIG: Final = (ErrorCode.policy_violation, ErrorCode.invalid_config)
 CONFIGS: Final = "configs"  # A separate connection, for requests that must not wait behind a write.
 
 
@@ -66,8 +68,10 @@ class Topic:
                 "a registry needs exactly one"
             )
 
-    async def _create(self, replicas: int) -> None:
+    async def _create(self, replicas: int, *, flushes: bool = True) -> None:
         configs = [{"name": "cleanup.policy", "value": COMPACT}]
+        if flushes:  # The id of a schema that a power cut has taken would be given again.
+            configs.append({"name": "flush.messages", "value": "1"})
         topic = {
             "name": self.name,
             "num_partitions": 1,
@@ -87,7 +91,9 @@ class Topic:
             and "machine(s)" in (result.error_message or "")
         )
         if has_too_few_machines and replicas > 1:
-            await self._create(replicas - 1)
+            await self._create(replicas - 1, flushes=flushes)
+        elif flushes and result.error_code in REFUSED_CONFIG:
+            await self._create(replicas, flushes=False)
         elif result.error_code != ErrorCode.topic_already_exists:  # Another instance was faster.
             self._brokers.check(result.error_code, result.error_message, about=f"topic {self.name}")
 

@@ -43,6 +43,7 @@ from raftlog.ids import (
     DIRECTORY_LOST,
     NO_UUID,
     RESERVED_UUIDS_MAX,
+    SCHEMAS_TOPIC,
     DirectoryId,
     LeaderEpoch,
     TopicId,
@@ -390,7 +391,7 @@ class ReplicaRoles:
             changes.logs_left -= 1
 
         try:
-            config = self._config_of(frozenset(image.topic_configs(name.topic).items()))
+            config = self._config_of(_overrides_of(name.topic, image))
             return self._add(name, topic_id, config, state)
         except FilesHeld:
             # The log of another topic has this name, and can't be renamed yet.
@@ -553,7 +554,7 @@ class ReplicaRoles:
         partitions = [] if topic is None else self._hosted.of_topic(topic.topic_id)
         if not partitions:
             return
-        config = self._config_of(frozenset(image.topic_configs(name).items()))
+        config = self._config_of(_overrides_of(name, image))
         for partition in partitions:
             partition.log.reconfigure(config)
             partition.configure(config, node_id=self._node_id)
@@ -593,3 +594,12 @@ class ReplicaRoles:
 
 def _of_topic(topic_ids: dict[TopicPartition, TopicId], topic_id: TopicId) -> list[TopicPartition]:
     return [name for name, its_id in topic_ids.items() if its_id == topic_id]
+
+
+def _overrides_of(topic: TopicName, image: MetadataImage) -> frozenset[tuple[str, str]]:
+    """Return the configs in which the logs of a topic differ from the broker's settings."""
+    overrides = image.topic_configs(topic)
+    if topic == SCHEMAS_TOPIC:
+        # The id of a lost schema would be given again, and old records be read with the new one.
+        overrides = {**overrides, "flush.messages": "1"}
+    return frozenset(overrides.items())

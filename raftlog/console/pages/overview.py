@@ -18,6 +18,7 @@ from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import count_added
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.doctor.checks.power import POWER_NOTE
 from raftlog.doctor.diagnosis import diagnose_cluster
 from raftlog.doctor.findings import Finding
 
@@ -158,11 +159,13 @@ async def attention(request: Request) -> Response:
         "findings", lambda brokers: diagnose_cluster(brokers.session), fresh_s=FINDINGS_FRESH_S
     )
     skipped = [each.check for each in found.skipped]
+    # A cluster that is not durable would show the note on power cuts for ever.
+    notes = [note for note in found.notes if not note.startswith(POWER_NOTE)]
     return render(
         request,
         "pages/attention.html",
         findings=found.findings,
-        notes=[note for note in found.notes if note not in found.routine_notes],
+        notes=[note for note in notes if note not in found.routine_notes],
         skipped=skipped,
         groups_in=groups_in,
     )

@@ -13,6 +13,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     archive.py        an archive that fails or falls behind
     settings.py       settings that contradict each other, or differ between brokers
     clients.py        lagging and rebalancing groups, and transactions that stay open
+    power.py          what a power cut would cost, and groups beyond the end of a log
     queues.py         dead letters, and jobs of share groups that are late
     jobs.py           jobs that do not work, or that retention will soon overtake
     schemas.py        the permissions of the schema registry
@@ -42,6 +43,7 @@ from . import (
     leaderless,
     machines,
     nodes,
+    power,
     queues,
     replicas,
     schemas,
@@ -117,6 +119,7 @@ CHECKS: Final[dict[str, Check]] = {
     "dead-letters": Check(queues.check_dead_letters, ("queues",)),
     "queues": Check(queues.check_queues, ("queues",)),
     "lost-records": Check(clients.check_lost_records, ("readings",)),
+    "beyond-end": Check(power.check_offsets_beyond_end, ("beyond_end",)),
     "lag": Check(clients.check_lag, ("readings",)),
     "rebalances": Check(clients.check_rebalances, ("rebalances",)),
 }

@@ -61,6 +61,7 @@ TOPIC_SETTINGS: Final = (
     "remote.storage.enable",
     "local.retention.ms",
     "local.retention.bytes",
+    "flush.messages",
 )
 TOPIC: Final = "topic"  # The source of a value that was set for this topic.
 # The settings by which Kafka creates its internal topics when they are first needed.
@@ -86,7 +87,7 @@ def check_durability(facts: Facts) -> Iterator[Finding]:
             found[wanted, count].append(topic)
     for (wanted, count), topics in sorted(found.items(), reverse=True):
         enough = Fix(
-            _for_topics("reassign", topics, "--replication-factor", wanted + 1, "--execute"),
+            for_topics("reassign", topics, "--replication-factor", wanted + 1, "--execute"),
             "adds replicas",
         )
         yield Finding(
@@ -108,10 +109,10 @@ def check_durability(facts: Facts) -> Iterator[Finding]:
 
 
 def _minimum(topics: list[str], value: int) -> Fix:
-    return Fix(_for_topics("alter", topics, "--config", f"min.insync.replicas={value}"))
+    return Fix(for_topics("alter", topics, "--config", f"min.insync.replicas={value}"))
 
 
-def _for_topics(command: str, topics: list[str], *options: Word) -> str:
+def for_topics(command: str, topics: list[str], *options: Word) -> str:
     """Return a command of `raftlog topics`, with a placeholder if there are too many topics."""
     return shell_command(
         "raftlog",
@@ -141,11 +142,7 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
                 "min.insync.replicas asks for safety, "
                 "but a replica that is not in sync may still become the leader."
             ),
-            (
-                Fix(
-                    _for_topics("alter", topics, "--config", "unclean.leader.election.enable=false")
-                ),
-            ),
+            (Fix(for_topics("alter", topics, "--config", "unclean.leader.election.enable=false")),),
             tuple(topics),
         )
 
@@ -183,7 +180,7 @@ def check_retention(facts: Facts) -> Iterator[Finding]:
                 ),
                 (
                     Fix(
-                        _for_topics(
+                        for_topics(
                             "alter",
                             topics,
                             "--config",

@@ -20,7 +20,8 @@ from raftlog.version import RELEASE
 from tests.waiting import eventually
 
 WAIT_S = 60.0
-OF_THIS_MACHINE = ("--ignore", "disk-space")  # Its disk may be full.
+# Its disk may be full, and the test kit does not flush.
+OF_THIS_MACHINE = ("--ignore", "disk-space", "--ignore", "durability")
 
 
 def test_a_healthy_cluster_and_one_without_a_broker(

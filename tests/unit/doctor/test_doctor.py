@@ -19,6 +19,7 @@ from raftlog.admin.dead_letter_topics import TOPIC_NAME, DeadLetterProblem
 from raftlog.doctor.checks import CHECKS, examine, left_out
 from raftlog.doctor.checks.archive import archive_notes
 from raftlog.doctor.checks.disks import seconds_until_full
+from raftlog.doctor.checks.power import power_notes
 from raftlog.doctor.clocks import clock_reports
 from raftlog.doctor.facts import (
     Broker,
@@ -686,6 +687,10 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "topic short keeps jobs for 1m 0s, but group failing retries them for 6m 56s",
         ],
     ),
+    "beyond-end": (
+        {"beyond_end": [reading(1011)]},
+        ["group billing is 11 records beyond the end of partition orders-0"],
+    ),
     "lost-records": (
         {
             "readings": [
@@ -974,6 +979,21 @@ def test_the_topics_of_jobs_get_no_advice() -> None:
     partitions = [partition("_jobs.a-0", (1,)), partition("_jobs.b-0", (2, 3))]
     settings = {"_jobs.b": topic(min_insync_replicas="2", unclean_leader_election_enable="true")}
     assert examine(changed(partitions=partitions, topic_settings=settings)) == []
+
+
+def test_the_note_on_power_cuts_is_for_unflushed_topics_on_one_machine() -> None:
+    def notes(flush: Setting, **changes: Any) -> list[str]:
+        settings = {name: {"flush.messages": flush} for name in ("orders", "_schemas")}
+        return power_notes(changed(topic_settings=settings, **changes))
+
+    apart = {node: Broker(node, f"host{node}", 9092) for node in (1, 2, 3)}
+    assert notes(Setting("1")) == notes(Setting("9"), brokers=apart) == []
+    assert notes(Setting("9"), brokers=apart, machines=dict.fromkeys(apart, "box"))
+    for source, fix in (("default", "configs set broker default"), ("topic", "topics alter")):
+        (note,) = notes(Setting("9", source))
+        assert "of topic orders," in note
+        assert fix in note
+        check_command(note.split("`")[1])
 
 
 def test_every_check_has_a_case() -> None:

@@ -1,0 +1,87 @@
+"""PURE: what a power cut would cost a cluster on one machine, and what one has left behind."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from raftlog.ids import SCHEMAS_TOPIC
+from raftlog.text.addresses import is_one_machine
+from raftlog.text.display import counted
+from raftlog.text.shell import shell_command, with_options
+
+from ..facts import Facts, Reading
+from ..findings import Finding, Fix, Level, some
+from .settings import TOPIC, for_topics
+
+POWER_NOTE: Final = "a power cut can lose"  # The note begins with these words.
+FLUSH: Final = "flush.messages"
+
+
+def power_notes(facts: Facts) -> list[str]:
+    """Name the topics that are not flushed, if all brokers lose power together.
+
+    This is not a finding, because the owner may have chosen speed.
+    """
+    brokers = facts.brokers or {}
+    hosts = (broker.host for broker in brokers.values())
+    if not (is_one_machine(hosts) or facts.machine_count(brokers) == 1):
+        return []
+    unflushed = {
+        topic: settings[FLUSH]
+        for topic, settings in sorted((facts.topic_settings or {}).items())
+        if topic != SCHEMAS_TOPIC and FLUSH in settings and settings[FLUSH].value != "1"
+    }
+    if not unflushed:
+        return []
+
+    # Name the user's topics before the internal ones.
+    topics = sorted(unflushed, key=lambda topic: topic.startswith("__"))
+    if all(setting.source == TOPIC for setting in unflushed.values()):
+        fix = for_topics("alter", topics, "--config", f"{FLUSH}=1")
+    else:
+        fix = "raftlog configs set broker default log.flush.interval.messages=1"
+    return [
+        f"{POWER_NOTE} about the last 30 s of {some(topics, 'topic')}, and parts of transactions: "
+        f"all brokers are on one machine, and do not flush each record; `{fix}` prevents that"
+    ]
+
+
+def check_offsets_beyond_end(facts: Facts) -> Iterator[Finding]:
+    """Report groups whose committed offset has outlived the records before it."""
+    by_group: dict[str, list[Reading]] = defaultdict(list)
+    for reading in sorted(facts.beyond_end or ()):
+        by_group[reading.group].append(reading)
+    for group, readings in by_group.items():
+        names = [reading.partition for reading in readings]
+        count = sum(reading.committed - reading.end for reading in readings)
+        chosen = [word for name in names for word in ("--topic", f"{name.topic}:{name.partition}")]
+        yield Finding(
+            Level.WARNING,
+            (
+                f"group {group} is {counted(count, 'record')} beyond the end of "
+                f"{some(names, 'partition')}"
+            ),
+            (
+                "The log has lost its last records, as in a power cut. "
+                "The group will skip that many new ones."
+            ),
+            (
+                Fix(
+                    _reset(group, *chosen, "--to-current"),
+                    "with the group stopped, if nothing was produced since the loss",
+                ),
+                Fix(
+                    _reset(group, *chosen, "--to-timestamp", "TIME"),
+                    "otherwise, with the time of the loss",
+                ),
+            ),
+            (f"group {group}", *map(str, names)),
+        )
+
+
+def _reset(group: str, *options: str) -> str:
+    return shell_command(
+        "raftlog", "groups", "reset-offsets", *with_options([group], *options, "--execute")
+    )
