@@ -33,6 +33,7 @@ from benchmarks.measures import Measure
 from raftlog import Admin
 from raftlog.client.errors import ClientError
 from raftlog.ids import new_kafka_id
+from raftlog.local.files.durability import FLUSH, NEVER
 from raftlog.local.nodes.new_node import prepare_node
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
@@ -68,6 +69,7 @@ class Machines:
         }
         for number, listener in zip(MACHINES, clients, strict=True):
             own = {"metrics.listener": "", "broker.machine": f"machine-{number}"}
+            own[FLUSH] = NEVER  # The default of several machines. These only share a host.
             prepare_node(
                 home / str(number), node_id=number, listener=listener, overrides=own, **common
             )

@@ -30,62 +30,52 @@ HEADLINES: Final = (
         "kill -9 of a leader to its next acked write: not the active controller",
     ),
 )
-SPEEDS: Final = (
-    Highlight(
-        "write batches, one replica",
-        "throughput",
-        "one librdkafka producer, 16 KiB batches, 100-byte records",
-    ),
-    Highlight(
-        "write batches, three replicas",
-        "transactions",
-        "one librdkafka producer, acks=all, three replicas",
-    ),
-    Highlight(
-        "write single records: 1 connection, 1 request in flight",
-        "replicated-requests",
-        "one small record a request, 1 connection, 1 in flight, 3 replicas",
-    ),
-    Highlight(
-        "write single records: 10 connections, 1 request in flight",
-        "replicated-requests",
-        "one small record a request, 10 connections, 1 in flight, 3 replicas",
-    ),
-    Highlight(
-        "write single records: 100 connections, 1 request in flight",
-        "replicated-requests",
-        "one small record a request, 100 connections, 1 in flight, 3 replicas",
-    ),
-    Highlight(
-        "write single records: 100 connections, 5 requests in flight",
-        "replicated-requests",
-        "one small record a request, 100 connections, 5 in flight, 3 replicas",
-    ),
-    Highlight(
-        "from producer to consumer, at 1,000 records/s",
-        "replication",
-        "producer to consumer, 1,000 records/s, three replicas: p50",
-    ),
-    Highlight(
-        "commit an offset", "replication", "synchronous commit of an offset, three nodes: p50"
-    ),
-    Highlight(
-        "commit an empty transaction",
-        "transactions",
-        "commit of an empty transaction, three nodes: to the answer",
-    ),
+# The rows of the workload `durable`, which has the defaults of both systems on one machine.
+SPEEDS: Final = tuple(
+    Highlight(label, "durable", f"{what}; raftlog flushes")
+    for label, what in {
+        "write batches, one replica": "one librdkafka producer, 16 KiB batches, 100-byte records",
+        "write batches, three replicas": "one librdkafka producer, acks=all, three replicas",
+        "write single records: 1 connection, 1 request in flight": (
+            "one small record a request, 1 connection, 1 in flight, 3 replicas"
+        ),
+        "write single records: 10 connections, 1 request in flight": (
+            "one small record a request, 10 connections, 1 in flight, 3 replicas"
+        ),
+        "write single records: 100 connections, 1 request in flight": (
+            "one small record a request, 100 connections, 1 in flight, 3 replicas"
+        ),
+        "write single records: 100 connections, 5 requests in flight": (
+            "one small record a request, 100 connections, 5 in flight, 3 replicas"
+        ),
+        "from producer to consumer, at 1,000 records/s": (
+            "producer to consumer, 1,000 records/s, three replicas: p50"
+        ),
+        "commit an offset": "synchronous commit of an offset, three nodes: p50",
+        "commit an empty transaction": "commit of an empty transaction, three nodes: to the answer",
+    }.items()
 )
 
 
 def summary(comparison_page: str) -> str:
-    """Return the table that the page of benchmarks begins with, and its machine.
+    """Return the tables that the page of benchmarks begins with, each with its machine.
 
     Raises:
-        LookupError: The full comparison lacks one of the rows, or has them from several machines.
+        LookupError: The full comparison lacks a row, or a table would mix several machines.
     """
     workloads = comparison_table.read(comparison_page)
-    highlights = (*HEADLINES, *SPEEDS)
-    table = _table(highlights, workloads)
+    return "\n".join(
+        f"{_table(highlights, workloads)}\n{_machine(highlights, workloads)}.\n"
+        for highlights in (HEADLINES, SPEEDS)
+    )
+
+
+def speeds(comparison_page: str) -> str:
+    """Return README's table, which is a part of the summary."""
+    return _table(SPEEDS, comparison_table.read(comparison_page))
+
+
+def _machine(highlights: Sequence[Highlight], workloads: Mapping[str, Workload]) -> str:
     names = sorted({highlight.workload for highlight in highlights})
     machines = sorted({workloads[name].machine for name in names})
     if len(machines) > 1:
@@ -93,12 +83,7 @@ def summary(comparison_page: str) -> str:
             f"the summary would mix different machines ({' and '.join(machines)}); "
             f"measure these workloads in one run: {', '.join(names)}"
         )
-    return f"{table}\n{machines[0]}.\n"
-
-
-def speeds(comparison_page: str) -> str:
-    """Return README's table, which is a part of the summary."""
-    return _table(SPEEDS, comparison_table.read(comparison_page))
+    return machines[0]
 
 
 def _table(highlights: Sequence[Highlight], workloads: Mapping[str, Workload]) -> str:

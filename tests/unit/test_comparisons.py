@@ -108,19 +108,19 @@ def test_results_without_a_row_of_the_summary_are_refused(docs: Path) -> None:
         write_page([docs / "saved.json"], docs)
 
 
-def write_throughput(docs: Path, *, machine: str | None = None) -> None:
-    """Write a result in which raftlog loses. By default, it is from the summary's machine."""
-    before = comparison_table.read(pages.comparison_page())["throughput"]
+def write_loss(docs: Path, name: str, *, machine: str | None = None) -> None:
+    """Write a result in which raftlog loses each row. By default, its machine stays the same."""
+    before = comparison_table.read(pages.comparison_page())[name]
     systems = {
-        kind.name: [Measure(before.rows[0].what, "/s", samples=[rate])]
+        kind.name: [Measure(row.what, "/s", samples=[rate]) for row in before.rows]
         for kind, rate in zip(KINDS, (100, 300), strict=True)
     }
-    save(docs / "saved.json", {"throughput": Result(machine or before.machine, systems)})
+    save(docs / "saved.json", {name: Result(machine or before.machine, systems)})
     write_page([docs / "saved.json"], docs)
 
 
 def test_a_result_reaches_the_summary_and_the_readme(docs: Path) -> None:
-    write_throughput(docs)
+    write_loss(docs, "durable")
     for name in (pages.BENCHMARKS, pages.README):
         text = (docs / name).read_text(encoding="utf-8")
         assert "| 100 /s | 300 /s | **Apache Kafka, 3.0 times** |" in text
@@ -128,7 +128,7 @@ def test_a_result_reaches_the_summary_and_the_readme(docs: Path) -> None:
 
 def test_a_summary_of_different_machines_is_refused(docs: Path) -> None:
     with pytest.raises(ClientError, match="different machines"):
-        write_throughput(docs, machine="another")
+        write_loss(docs, "nodes", machine="another")
     assert (docs / pages.COMPARISON).read_text(encoding="utf-8") == pages.comparison_page()
 
 
