@@ -38,6 +38,8 @@ class Ledger:
     """The answers that the shop owes, by the place where they must appear."""
 
     owed: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+    # The answers to requests that were interrupted. Each may appear once.
+    possible: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
 
     def expect(self, place: str, values: Iterable[Json | bytes | None]) -> None:
         self.owed[place].update(map(normalized, values))
@@ -45,6 +47,11 @@ class Ledger:
     def expect_orders(self, orders: list[Json]) -> None:
         self.expect(BILLS, map(bill_of, orders))
         self.expect("invoices", map(invoice_of, orders))
+
+    def allow(self, other: Ledger) -> None:
+        """Accept what the other ledger expects, but do not require it."""
+        for place, answers in other.owed.items():
+            self.possible[place] += answers
 
     def expect_dead_letters(self, orders: list[Json]) -> None:
         self.expect("dlq.billing", map(bill_of, orders))
@@ -58,7 +65,7 @@ class Ledger:
         differences = Differences([], [])
         for place in sorted({*self.owed, *found}):
             given = found.get(place, Counter())
-            if extra := given - self.owed[place]:
+            if extra := given - self.owed[place] - self.possible[place]:
                 differences.wrong.append(f"{place}: {extra.total()} too many, such as {min(extra)}")
             if lack := self.owed[place] - given:
                 differences.missing.append(f"{place}: {lack.total()} missing, such as {min(lack)}")
@@ -82,10 +89,12 @@ def invoice_of(order: Json) -> Json:
 
 
 class TopicReader:
-    """Follows the committed records of TOPICS from their start, without joining a group."""
+    """Follows the committed records of topics from their start, without joining a group."""
 
-    def __init__(self, settings: Mapping[str, str], *, timeout_s: float) -> None:
-        self.values: dict[str, Counter[str]] = {topic: Counter() for topic in TOPICS}
+    def __init__(
+        self, settings: Mapping[str, str], *, timeout_s: float, topics: Iterable[str] = TOPICS
+    ) -> None:
+        self.values: dict[str, Counter[str]] = {topic: Counter() for topic in topics}
         self._timeout_s = timeout_s
         self._assigned: set[tuple[str, int]] = set()
         self._ended: set[tuple[str, int]] = set()
@@ -105,7 +114,7 @@ class TopicReader:
 
     def read(self) -> bool:
         """Add what has arrived to `values`. Return True once each partition's end was reached."""
-        if {topic for topic, _ in self._assigned} != set(TOPICS):
+        if {topic for topic, _ in self._assigned} != self.values.keys():
             self._assign_new_partitions()
         for message in self._consumer.consume(RECORDS_PER_READ_MAX, 0.01):
             error = message.error()
@@ -122,7 +131,9 @@ class TopicReader:
     def _assign_new_partitions(self) -> None:
         topics = self._consumer.list_topics(timeout=self._timeout_s).topics
         existing = {
-            (name, number) for name in topics.keys() & TOPICS for number in topics[name].partitions
+            (name, number)
+            for name in topics.keys() & self.values
+            for number in topics[name].partitions
         }
         for topic, number in existing - self._assigned:
             self._consumer.incremental_assign([TopicPartition(topic, number, OFFSET_BEGINNING)])

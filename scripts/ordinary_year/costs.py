@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 import psutil
-from clusters.local_cluster import LocalCluster, Node
+from clusters.local_cluster import Node
 
+from .machines import ShopCluster
 from .programs import Programs
 
 KIB: Final = 1024
@@ -54,7 +55,7 @@ class Costs:
 class Meter:
     """Measures the costs, also across restarts of nodes."""
 
-    def __init__(self, cluster: LocalCluster, programs: Programs) -> None:
+    def __init__(self, cluster: ShopCluster, programs: Programs) -> None:
         self._cluster = cluster
         self._programs = programs
         self._earlier: Counter[str] = Counter()  # The counters of processes that have ended.
@@ -71,7 +72,7 @@ class Meter:
 
     def _counters(self, node: Node) -> dict[str, int]:
         counters = dict.fromkeys(("read_bytes", *METRICS), 0)
-        process = psutil.Process(node.process.pid)
+        process = psutil.Process(self._cluster.pid_of(node))
         if hasattr(process, "io_counters"):  # macOS does not count the bytes that a process reads.
             counters["read_bytes"] = process.io_counters().read_chars
         for name, metric in METRICS.items():
@@ -81,7 +82,7 @@ class Meter:
 
     def _held(self) -> dict[tuple[str, str], int]:
         nodes = self._cluster.nodes.values()
-        pids = [("node", node.process.pid) for node in nodes]
+        pids = [("node", self._cluster.pid_of(node)) for node in nodes]
         pids += [(one.role, one.process.pid) for one in self._programs.running()]
         segments, others = zip(*map(_count_files, nodes), strict=True)
         held = {("node", "segments"): max(segments), ("node", "other files"): max(others)}

@@ -6,8 +6,9 @@ import contextlib
 import http.client
 import itertools
 import json
+import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from random import Random
@@ -16,7 +17,7 @@ from typing import Any, Final
 from clusters.local_cluster import HOST
 from confluent_kafka import Producer
 
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, eventually
 
 from .answers import Json, Ledger
 
@@ -25,6 +26,8 @@ PAGES: Final = ("/", "/tea", "/cups", "/cart")
 REQUESTS_AT_ONCE: Final = 16
 ORDERS_PER_BATCH: Final = 5
 CLICKS_PER_REQUEST: Final = 50
+RUSHING_CUSTOMERS: Final = 4
+RUSH_PAUSE_S: Final = 0.02
 ANY_PARTITION: Final = -1
 
 
@@ -37,6 +40,7 @@ class Customers:
         self._web_port = web_port
         self._settings = settings
         self._numbers = itertools.count(1)
+        self.acknowledged: set[str] = set()  # The ids of the orders and clicks of all rushes.
 
     def new_orders(self, count: int, **fields: Any) -> list[Json]:
         """Return orders that are not sent yet."""
@@ -60,15 +64,57 @@ class Customers:
         self.send(orders)
         return orders
 
-    def click(self, count: int) -> None:
+    def new_clicks(self, count: int) -> list[Json]:
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        clicks = [
+        return [
             {"id": f"click-{next(self._numbers)}", "page": self._random.choice(PAGES), "at": now}
             for _ in range(count)
         ]
+
+    def click(self, count: int) -> None:
+        clicks = self.new_clicks(count)
         self._ledger.expect("clicks", clicks)
         starts = range(0, count, CLICKS_PER_REQUEST)
         self._post_all("/clicks", [clicks[start : start + CLICKS_PER_REQUEST] for start in starts])
+
+    @contextlib.contextmanager
+    def rushing(self, *, at_least: int) -> Iterator[None]:
+        """Keep ordering and clicking during the block, in which the shop may fail.
+
+        The block begins when that many orders were accepted. The ledger is right only after it.
+        """
+        orders: list[Json] = []
+        clicks: list[Json] = []
+        closing = threading.Event()
+
+        def shop_around() -> None:
+            while not closing.wait(RUSH_PAUSE_S):
+                [order] = self.new_orders(1)
+                orders.append(order)
+                self._try_post("/orders", order, [order])
+                visit = self.new_clicks(2)
+                clicks.extend(visit)
+                self._try_post("/clicks", visit, visit)
+
+        def accepted(records: list[Json]) -> list[Json]:
+            return [one for one in records if one["id"] in self.acknowledged]
+
+        with ThreadPoolExecutor(RUSHING_CUSTOMERS) as threads:
+            customers = [threads.submit(shop_around) for _ in range(RUSHING_CUSTOMERS)]
+            try:
+                eventually(lambda: len(accepted(orders)) >= at_least, f"{at_least} orders")
+                yield
+            finally:
+                closing.set()
+        for customer in customers:
+            customer.result()
+
+        self._ledger.expect_orders(accepted(orders))
+        self._ledger.expect("clicks", accepted(clicks))
+        interrupted = Ledger()
+        interrupted.expect_orders([one for one in orders if one["id"] not in self.acknowledged])
+        interrupted.expect("clicks", [one for one in clicks if one["id"] not in self.acknowledged])
+        self._ledger.allow(interrupted)
 
     def import_orders(
         self,
@@ -102,6 +148,11 @@ class Customers:
             answer = connection.getresponse()
             answer.read()
             return answer.status
+
+    def _try_post(self, path: str, body: object, records: list[Json]) -> None:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            if self.post(path, body) == HTTPStatus.ACCEPTED:
+                self.acknowledged.update(record["id"] for record in records)
 
     def _post_all(self, path: str, bodies: list[Any]) -> None:
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:

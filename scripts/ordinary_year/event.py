@@ -18,6 +18,7 @@ class Event:
 
     happen: Callable[[World], None]
     is_short: bool = False  # It belongs to `--short`.
+    is_on_one_box: bool = False  # Its cluster is a Box, and not Machines.
 
     @property
     def name(self) -> str:

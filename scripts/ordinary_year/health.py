@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import raftlog
 from raftlog.doctor.findings import Finding
 
-from .machines import Machines
+from .machines import ShopCluster
 
 PAUSE_S: Final = 1.0  # Between two diagnoses.
 # From Python's logging, from a crash, or from librdkafka.
@@ -40,7 +40,7 @@ class Health:
     Each finding and each error is a complaint, unless one of the current causes explains it.
     """
 
-    def __init__(self, admin: raftlog.Admin, cluster: Machines, directory: Path) -> None:
+    def __init__(self, admin: raftlog.Admin, cluster: ShopCluster, directory: Path) -> None:
         self._admin = admin
         self._cluster = cluster
         self._directory = directory
@@ -133,7 +133,8 @@ class Health:
                     self._complaints.setdefault("failed", f"doctor has failed: {error!r}")
 
     def _read_logs(self) -> None:
-        for path in (*self._directory.glob("*.log"), *self._directory.glob("*/node.log")):
+        patterns = ("*.log", "*/node.log", "raftlog-data/*/node.log")
+        for path in [path for pattern in patterns for path in self._directory.glob(pattern)]:
             with path.open("rb") as log:
                 log.seek(self._read_bytes[path])
                 lines, end, _ = log.read().rpartition(b"\n")

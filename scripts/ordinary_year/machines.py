@@ -29,17 +29,48 @@ from raftlog.local.security.protection import PASSWORDS_FILE, PROMETHEUS
 from tests.waiting import PATIENT, WAIT_S
 
 NODES: Final = 3
-SETTINGS: Final = {
-    **PATIENT,
-    # Minutes are compressed into seconds.
+# Minutes are compressed into seconds.
+SHORT_INTERVALS: Final = {
     "log.cleaner.backoff.ms": "1000",
     "log.retention.check.interval.ms": "1000",
     "log.segment.delete.delay.ms": "1000",
 }
+SETTINGS: Final = PATIENT | SHORT_INTERVALS
 
 
-class Machines(LocalCluster):
-    """The nodes, and the operator's terminal. `python` has the release that they begin with."""
+class ShopCluster(LocalCluster):
+    """The nodes, and the operator's terminal."""
+
+    client_settings: dict[str, str]  # For librdkafka.
+    admin_config: Path | None = None
+    app_config: Path | None = None
+
+    def has_older_release(self) -> bool:
+        return False
+
+    def pid_of(self, node: Node) -> int:
+        return node.process.pid
+
+    def attempt(
+        self, line: str, *more: str | Path, stdin: str = ""
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a command line of `raftlog` as the administrator. `more` needs no quotes."""
+        _, *arguments = shlex.split(line)
+        profile = ["-b", self.bootstrap_servers]
+        if self.admin_config:
+            profile += ["--client-config", str(self.admin_config)]
+        command = raftlog_command(*profile, "--timeout", str(WAIT_S), *arguments, *map(str, more))
+        return _run(command, stdin)
+
+    def run(self, line: str, *more: str | Path, stdin: str = "") -> str:
+        """Like `attempt`, for a command that must succeed. Return its output."""
+        done = self.attempt(line, *more, stdin=stdin)
+        assert done.returncode == 0, f"`{line}` has failed: {done.stdout}{done.stderr}"
+        return done.stdout
+
+
+class Machines(ShopCluster):
+    """A node on each machine. `python` has the release that they begin with."""
 
     def __init__(self, directory: Path, *, ports: Sequence[int], python: str) -> None:
         self.pythons = dict.fromkeys(range(1, NODES + 1), python)
@@ -55,7 +86,7 @@ class Machines(LocalCluster):
         }
         for config in (self.admin_config, self.app_config):
             edit_properties(config, corrections)
-        self.client_settings = read_properties(self.admin_config)  # For librdkafka.
+        self.client_settings = read_properties(self.admin_config)
         self.login = ClientLogin(self.client_settings)
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
@@ -79,6 +110,9 @@ class Machines(LocalCluster):
     def command(self, node: Node) -> list[str]:
         return raftlog_command("start", "-c", str(node.config), python=self.pythons[node.node_id])
 
+    def has_older_release(self) -> bool:
+        return set(self.pythons.values()) != {sys.executable}
+
     def install_this_release(self, node: Node) -> None:
         self.pythons[node.node_id] = sys.executable
 
@@ -95,21 +129,6 @@ class Machines(LocalCluster):
         )
         with opener.open(request, timeout=WAIT_S) as answer:
             return answer.read().decode()
-
-    def attempt(
-        self, line: str, *more: str | Path, stdin: str = ""
-    ) -> subprocess.CompletedProcess[str]:
-        """Run a command line of `raftlog` as the administrator. `more` needs no quotes."""
-        _, *arguments = shlex.split(line)
-        profile = ["-b", self.bootstrap_servers, "--client-config", str(self.admin_config)]
-        command = raftlog_command(*profile, "--timeout", str(WAIT_S), *arguments, *map(str, more))
-        return _run(command, stdin)
-
-    def run(self, line: str, *more: str | Path, stdin: str = "") -> str:
-        """Like `attempt`, for a command that must succeed. Return its output."""
-        done = self.attempt(line, *more, stdin=stdin)
-        assert done.returncode == 0, f"`{line}` has failed: {done.stdout}{done.stderr}"
-        return done.stdout
 
 
 def _run(command: list[str], stdin: str = "") -> subprocess.CompletedProcess[str]:

@@ -14,12 +14,10 @@ from raftlog.system.processes import terminate
 
 from .health import Cause
 from .programs import INVOICES
+from .shop import REPEATED_JOBS_MAX
 from .world import World
 
 UNLOADED: Final = "kafka_server_coordinator_unloaded_partitions"
-# Jobs that run while their partition gets a new leader may run again: see reference/workers.md.
-# Leadership leaves the node and returns, and the workers have 16 threads.
-REPEATED_JOBS_MAX: Final = 2 * 16
 
 
 @contextlib.contextmanager

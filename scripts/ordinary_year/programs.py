@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import psutil
 from clusters.local_cluster import HOST
 
 from raftlog.local.processes import kill_processes, start_process, wait_for_end
@@ -56,6 +57,9 @@ class Programs:
     def running(self, role: str | None = None) -> list[Program]:
         return [program for program in self._running if role in (None, program.role)]
 
+    def processes(self) -> list[psutil.Process]:
+        return [psutil.Process(program.process.pid) for program in self._running]
+
     def start(self, role: str, count: int = 1) -> None:
         command = [sys.executable, *self.commands[role]]
         for _ in range(count):
@@ -83,6 +87,11 @@ class Programs:
             clean = -signal.SIGTERM if program.role == WEB else 0
             assert program.process.returncode == clean, program.ending()
             self._stopping.remove(program)
+
+    def kill(self, programs: list[Program]) -> None:
+        kill_processes(program.process for program in programs)
+        for program in programs:
+            self._running.remove(program)
 
     def check_alive(self) -> None:
         for program in self._running:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -22,21 +24,33 @@ from raftlog.local.ports import free_ports
 from tests.released.releases import RELEASES, python_of
 
 from . import costs
+from .box import Box
 from .event import Event
+from .machines import NODES, Machines, ShopCluster
 from .parts import OPENING, PARTS, UPGRADE
 from .programs import BILLING
-from .world import PORT_COUNT, World
+from .world import World
 
+PORT_COUNT: Final = 3 * NODES + 3  # Also the console, the web service and the payment service.
 FAILURES: Final = (AssertionError, ClientError, KafkaException, OSError, subprocess.TimeoutExpired)
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
-    """Return the events of these parts and with these names, or all, in the order of the seed."""
+    """Return the events of these parts and with these names, or all, in the order of the seed.
+
+    Those on one box come last, and open a shop of their own.
+    """
     events = [(part, event) for part, events in PARTS.items() for event in events]
     Random(seed).shuffle(events)
     chosen = [event for part, event in events if not names or {part, event.name} & set(names)]
     chosen.sort(key=lambda event: event is not UPGRADE)
-    return [OPENING, *(event for event in chosen if event.is_short or not is_short)]
+    chosen = [event for event in chosen if event.is_short or not is_short]
+    on_machines = [event for event in chosen if not event.is_on_one_box]
+    on_box = [event for event in chosen if event.is_on_one_box]
+    year = [OPENING, *on_machines] if on_machines or not on_box else []
+    if on_box:
+        year += [replace(OPENING, is_on_one_box=True), *on_box]
+    return year
 
 
 class Year:
@@ -89,6 +103,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--list", action="store_true")
     parser.add_argument("--costs", action="store_true")
     parser.add_argument("--worker", type=Path)
+    parser.add_argument("--no-durable", action="store_true")
     parser.add_argument("--base-port", type=int)
     parser.add_argument("--dir", type=Path)
     options = parser.parse_intermixed_args(arguments)
@@ -114,12 +129,20 @@ def last_release(directory: Path) -> str:
 
 
 def run(events: list[Event], directory: Path, options: argparse.Namespace) -> int:
-    """Return the number of events that have passed."""
+    """Run events that share a cluster. Return the number of those that have passed."""
     first_port = options.base_port
     ports = range(first_port, first_port + PORT_COUNT) if first_port else free_ports(PORT_COUNT)
-    python = last_release(directory) if UPGRADE in events else sys.executable
+    *node_ports, web_port, payments_port = ports
+    cluster: ShopCluster
+    if events[0].is_on_one_box:
+        directory /= "one-box"
+        up_options = ["--no-durable"] if options.no_durable else []
+        cluster = Box(directory, ports=node_ports, options=up_options)
+    else:
+        python = last_release(directory) if UPGRADE in events else sys.executable
+        cluster = Machines(directory, ports=node_ports, python=python)
     with contextlib.ExitStack() as stack:
-        world = World(stack, directory, ports=ports, seed=options.seed, python=python)
+        world = World(stack, directory, cluster, ports=(web_port, payments_port), seed=options.seed)
         if options.worker:
             world.programs.commands[BILLING] = [str(options.worker)]
         year = Year(world, shows_costs=options.costs)
@@ -137,7 +160,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     started_s = time.monotonic()
     passed = 0
     try:
-        passed = run(events, directory, options)
+        for _, together in itertools.groupby(events, lambda event: event.is_on_one_box):
+            passed += run(list(together), directory, options)
         took_s = time.monotonic() - started_s
         print(f"{passed} of {len(events)} events passed in {took_s:.0f} s, seed {options.seed}")
     except (*FAILURES, KeyboardInterrupt) as error:

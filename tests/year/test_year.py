@@ -26,10 +26,17 @@ def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("part", ["application", "brokers"])
+@pytest.mark.parametrize("part", ["application", "brokers", "machine"])
 def test_the_shop_lives_through_a_part_of_the_year(tmp_path: Path, part: str) -> None:
     done = year(tmp_path, part, f"--seed={SEED}")
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.soak
+def test_a_power_cut_fails_without_flushing(tmp_path: Path) -> None:
+    done = year(tmp_path, "power-cut", "--no-durable")
+    assert done.returncode == 1
+    assert re.search(r"FAILED +power-cut .*\n +\d+ acknowledged records are lost", done.stdout)
 
 
 @pytest.mark.parametrize(

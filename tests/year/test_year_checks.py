@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import re
+import shutil
+import subprocess
+import sys
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -12,6 +15,7 @@ from unittest import mock
 
 import pytest
 from ordinary_year import answers, costs, keyed_topics, run
+from ordinary_year.box_disk import BoxDisk
 from ordinary_year.health import Cause, Health
 from ordinary_year.keyed_topics import History, Stored
 from ordinary_year.payments import Payments
@@ -40,6 +44,38 @@ def test_answers(changed: dict[str, list[bytes]], wrong: list[str], missing: lis
     given = {"bills": [BILL], "invoices": [INVOICE]} | changed
     found = ledger.compare({name: Counter(map(answers.normalized, given[name])) for name in given})
     assert [[line.partition(":")[0] for line in lines] for lines in found] == [wrong, missing]
+
+
+@pytest.mark.parametrize(("count", "is_wrong"), [(0, False), (1, False), (2, True)])
+def test_an_interrupted_order_may_have_one_invoice(count: int, is_wrong: bool) -> None:
+    ledger = answers.Ledger()
+    interrupted = answers.Ledger()
+    interrupted.expect_orders([ORDER])
+    ledger.allow(interrupted)
+    found = ledger.compare({"invoices": Counter([answers.normalized(INVOICE)] * count)})
+    assert (bool(found.wrong), found.missing) == (is_wrong, [])
+
+
+@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="needs Linux and cc")
+def test_a_power_cut_takes_what_was_not_flushed(tmp_path: Path) -> None:
+    root = tmp_path / "disk"
+    root.mkdir()
+    disk = BoxDisk(root)
+    (root / "old").write_text("written back")
+    disk.write_back()
+    program = """if True:
+        import os
+        with open("flushed", "wb", buffering=0) as file:
+            file.write(b"safe")
+            os.fdatasync(file)
+        for name in ("old", "flushed", "new"):
+            with open(name, "a") as file:
+                file.write("lost")
+    """
+    subprocess.run([sys.executable, "-c", program], cwd=root, env=disk.variables, check=True)
+    assert disk.lose_unflushed() == 3 * len("lost")
+    left = {path.name: path.read_text() for path in root.iterdir()}
+    assert left == {"old": "written back", "flushed": "safe", "new": ""}
 
 
 @pytest.mark.parametrize(
@@ -146,6 +182,9 @@ def test_the_seed_decides_the_order() -> None:
     assert first == again != other
     assert set(first) == set(other)
     assert first[:2] == other[:2] == [run.OPENING, run.UPGRADE]
+    on_box = [event for event in first if event.is_on_one_box]
+    assert first[-len(on_box) :] == on_box
+    assert on_box[0].name == run.OPENING.name
 
 
 @pytest.mark.parametrize("argument", ["easter", "--dir=.", "--worker=.", "--base-port=65535"])

@@ -2,9 +2,13 @@
 
 from typing import Final
 
-from . import application, brokers
+from . import application, brokers, machine
 
-OPENING: Final = application.OPENING  # It starts the shop, so each year begins with it.
+OPENING: Final = application.OPENING  # It starts the shop, so each cluster begins with it.
 # A year with this event opens on the last release. It comes next, so that all others test this one.
 UPGRADE: Final = brokers.UPGRADE
-PARTS: Final = {"application": application.EVENTS, "brokers": brokers.EVENTS}
+PARTS: Final = {
+    "application": application.EVENTS,
+    "brokers": brokers.EVENTS,
+    "machine": machine.EVENTS,
+}
