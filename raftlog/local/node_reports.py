@@ -26,6 +26,8 @@ class Reports:
     # The time of its last report. It is infinite while the node starts or stops, which may take
     # long.
     watched_s: float = math.inf
+    checked_s: float = -math.inf  # The last call of `end_if_silent`.
+    resumed_s: float = -math.inf  # When this process last continued after a long pause.
 
     def follow(self, process: Process, clock: Callable[[], float]) -> None:
         """Read the standard output of a process in a thread, until the process has ended."""
@@ -45,7 +47,12 @@ class Reports:
 
     def end_if_silent(self, process: Process, *, now_s: float, silence_s_max: float) -> bool:
         """End a node that hangs, so that its log shows where. Return True if this call did."""
-        if now_s - self.watched_s <= silence_s_max:
+        # After Ctrl-Z or a pause of the whole machine, the node has had no time to report, or its
+        # reports are still in the pipe. So the silence counts only while this process runs.
+        if now_s - self.checked_s > silence_s_max / 2:
+            self.resumed_s = now_s
+        self.checked_s = now_s
+        if now_s - max(self.watched_s, self.resumed_s) <= silence_s_max:
             return False
         self.watched_s = math.inf
         abort(process)

@@ -34,6 +34,25 @@ def owner_name(path: Path) -> str | None:
     return None
 
 
+def is_root() -> bool:
+    return sys.platform != "win32" and os.geteuid() == 0
+
+
+def private_parent(path: Path) -> Path | None:
+    """Return a directory above a path that only root can enter, such as /root, or None.
+
+    Symbolic links are followed.
+    """
+    if sys.platform != "win32":
+        for parent in (*path.parents, *Path(os.path.realpath(path)).parents):
+            with contextlib.suppress(OSError):
+                found = parent.stat()
+                # With an ACL, the bits of the group are its mask. So they may admit any user.
+                if found.st_uid == 0 and not found.st_mode & (stat.S_IXGRP | stat.S_IXOTH):
+                    return parent
+    return None
+
+
 def let_others_read(path: Path) -> None:
     """Let every user who can use a file's directory read the file."""
     if sys.platform == "win32":

@@ -80,14 +80,11 @@ def _jobs_unit(file: Path, user: str) -> str:
 
 
 def _cluster_unit(directory: Path, user: str | None, *, insecure: bool) -> str:
-    from raftlog.local.service.systemd_unit import cluster_unit_of
-    from raftlog.local.up.running import process_of
-    from raftlog.text.shell import shell_command
+    from raftlog.local.service.systemd_unit import cluster_unit_of, cluster_warnings
 
     unit = cluster_unit_of(directory, user=user, insecure=insecure)
-    if process_of(directory) is not None:
-        down = shell_command("raftlog", "down", "--dir", directory)
-        print_warning(f"this cluster is running: stop it with `{down}` before you start the unit")
+    for warning in cluster_warnings(directory, user=user):
+        print_warning(warning)
     return unit
 
 

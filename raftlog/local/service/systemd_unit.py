@@ -20,15 +20,21 @@ from raftlog.errors import ConfigError
 from raftlog.local.files.archive_options import ENVIRONMENT, KEY_VARIABLES
 from raftlog.local.files.machine_files import checked_configs, machine_to_run
 from raftlog.local.files.moved_paths import corrected_settings, prepared_directory
-from raftlog.local.files.node_files import CONFIG_FILE, FOLDER, config_of, prepared_nodes
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    FOLDER,
+    config_of,
+    prepared_nodes,
+    read_properties,
+)
 from raftlog.local.processes import raftlog_command
-from raftlog.local.up.last_start import was_started
+from raftlog.local.up.last_start import read_last_start, was_started
 from raftlog.local.up.local_jobs import JOBS_FILE
-from raftlog.local.up.running import last_services_of
+from raftlog.local.up.running import last_services_of, process_of
 from raftlog.local.up.side_services import CONSOLE, REGISTRY
 from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
-from raftlog.system.permissions import owner_name
+from raftlog.system.permissions import owner_name, private_parent
 from raftlog.text.shell import shell_command
 
 # More than the node's own limits for handing over leadership and flushing its logs.
@@ -229,6 +235,33 @@ def cluster_unit_of(
     )
 
 
+def cluster_warnings(place: Path, *, user: str | None, python: str = sys.executable) -> list[str]:
+    """Return what to do before the unit of `cluster_unit_of` is started. Raises ClientError."""
+    home = Path(os.path.abspath(place))
+    found = []
+    if process_of(home) is not None:
+        down = shell_command("raftlog", "down", "--dir", place)
+        found.append(f"this cluster is running: stop it with `{down}` before you start the unit")
+    last = read_last_start(home)
+    overridden = () if last is None else last.overridden
+    files = [read_properties(config_of(home, number)) for number in prepared_nodes(home)]
+    if missing := [name for name in overridden if any(name not in file for file in files)]:
+        found.append(
+            f"the last `raftlog up` had --set {', '.join(missing)}, but the unit does not: "
+            f"write these settings into {home}/node-*/{CONFIG_FILE} before you start it"
+        )
+    for path, fix in (
+        (home, "move the cluster's directory"),
+        (Path(python), "install raftlog and its Python"),
+    ):
+        if user != "root" and (parent := private_parent(path)):
+            found.append(
+                f"the service can't reach {path}, because only root may enter {parent}: "
+                f"{fix} elsewhere, such as below /srv, and repeat this command"
+            )
+    return found
+
+
 def _up_arguments(home: Path, *, insecure: bool) -> list[str]:
     arguments = ["up", "--dir", str(home)]
     services = last_services_of(home)
@@ -260,9 +293,11 @@ def _check_system(user: str) -> None:
         raise ClientError(
             "a unit for systemd needs Linux: run this command on the machine of the node"
         )
-    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,30}", user):
+    # systemd also accepts names such as anna.smith and anna@example.com.
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.@-]{0,254}", user):
         raise InvalidArgument(
-            f"--user {user!r} is not the name of a user: it has at most 31 letters, digits, _ and -"
+            f"--user {user!r} is not the name of a user: "
+            "it begins with a letter or _, and has only letters, digits, and _ . @ -"
         )
 
 

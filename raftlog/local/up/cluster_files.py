@@ -117,6 +117,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     former_base_port = BASE_PORT_DEFAULT if former is None else former.base_port
     present = describe(directory, numbers, base_port or former_base_port)
     present = with_service_ports(present, former or present, options)
+    present = replace(present, overridden=tuple(options.settings))
     console_port = present.console_port or CONSOLE_PORT_DEFAULT
     registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
     prometheus_config = write_files_of_clients(directory, present, former or present, protection)

@@ -32,6 +32,7 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     metrics: tuple[str, ...] = ()
     console_port: int | None = None  # None if no start has chosen one.
     registry_port: int | None = None
+    overridden: tuple[str, ...] = ()  # The names in `--set`. Their values may be secrets.
 
 
 def was_started(directory: Path) -> bool:

@@ -6,6 +6,9 @@ nodes.
 
 from __future__ import annotations
 
+import contextlib
+import queue
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
 CONSOLE: Final = "console"
 REGISTRY: Final = "schema registry"
 JOBS: Final = "jobs"
+REGISTRY_PAUSE_S: Final = 5.0  # Between two attempts to start the registry.
 
 
 def without_keys(services: Mapping[str, str], directory: Path) -> dict[str, str]:
@@ -57,6 +61,9 @@ class SideServices:
         self._registry: EmbeddedRegistry | None = None
         self._spreading: Spreading | None = None
         self._jobs: LocalJobs | None = None
+        self._addresses: dict[str, str] = {}
+        self._late_registries: queue.SimpleQueue[EmbeddedRegistry] = queue.SimpleQueue()
+        self._is_closed = threading.Event()
 
     def start(self, servers: str, config: Path | None) -> dict[str, str]:
         """Start the services. Return the address of each, or the reason why it does not run.
@@ -66,15 +73,18 @@ class SideServices:
         found = {}
         registry = None
         if self._registry_port is not None:
+            session = Session(servers, config=config)
             try:
-                self._registry = EmbeddedRegistry(
-                    Session(servers, config=config), port=self._registry_port
-                )
+                self._registry = EmbeddedRegistry(session, port=self._registry_port)
                 url = found[REGISTRY] = self._registry.url
                 # For a protected cluster, the console starts its own registry with the login.
                 registry = url if config is None else LOCAL
             except (ClientError, RaftlogError) as error:
                 found[REGISTRY] = f"could not start: {error}"
+                arguments = (session, self._registry_port)
+                threading.Thread(
+                    target=self._retry_registry, args=arguments, name="registry-retry", daemon=True
+                ).start()
         if self._console_port is not None:
             from .lazy_console import open_lazily
 
@@ -94,10 +104,22 @@ class SideServices:
             self._spreading = Spreading(servers, config=config)
             self._spreading.start()
         write_services(self._directory, found)
+        self._addresses = found
         return found
+
+    def _retry_registry(self, session: Session, port: int) -> None:
+        """Try until the registry starts. After a boot, its topic may get a leader only later."""
+        while not self._is_closed.wait(REGISTRY_PAUSE_S):
+            with contextlib.suppress(ClientError, RaftlogError):
+                self._late_registries.put(EmbeddedRegistry(session, port=port))
+                return
 
     def tick(self) -> Iterator[tuple[str, str]]:
         """Start what is due, and yield the kind and the text of each event. Call this often."""
+        if not self._late_registries.empty():
+            self._registry = self._late_registries.get()
+            write_services(self._directory, self._addresses | {REGISTRY: self._registry.url})
+            yield "service", f"{REGISTRY}: {self._registry.url}"
         if self._jobs is not None and (problem := self._jobs.tick()) is not None:
             yield JOBS, problem
         if self._console is not None:
@@ -106,6 +128,7 @@ class SideServices:
             yield "rebalance", self._spreading.events.get()
 
     def close(self, *, impatient: Callable[[], bool] = lambda: False) -> None:
+        self._is_closed.set()
         if self._jobs is not None:
             self._jobs.close(impatient=impatient)
         if self._console is not None:

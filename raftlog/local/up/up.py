@@ -21,10 +21,12 @@ from typing import Final
 
 from raftlog.client.errors import ClientError
 from raftlog.local.files.archive_options import of_store
+from raftlog.local.files.durability import FLUSH
 from raftlog.local.files.node_files import LOG_FILE, config_of
 from raftlog.local.node_reports import combined_state
 from raftlog.server.supervised import node_command
 from raftlog.system import service_manager
+from raftlog.system.permissions import is_root, owner_name
 from raftlog.text.shell import shell_command
 
 from .cluster_files import ClusterFiles, prepare_cluster
@@ -110,6 +112,12 @@ def open_cluster(
             raise ClientError(
                 f"the restore into {options.directory} was interrupted: repeat `raftlog restore`, "
                 "or delete that directory"
+            )
+        if is_root() and (owner := owner_name(options.directory)):
+            chown = shell_command("chown", "-R", f"{owner}:", options.directory)
+            warn(
+                f"the new files of this run will belong to root. Before the user {owner} or its "
+                f"service starts this cluster again, run `{chown}`"
             )
         files = prepare_cluster(options, warn=warn)
         nodes = [
@@ -215,6 +223,7 @@ def _supervise(
             services = side_services.start(servers, watch.config)
             if service_manager.is_listening():
                 services = without_keys(services, cluster.options.directory)
+            is_durable = _is_durable(cluster, watch, observer)
             observer.ready(
                 Ready(
                     bootstrap_servers=servers,
@@ -222,14 +231,15 @@ def _supervise(
                     services=services,
                     seconds=seconds,
                     needs_login=watch.config is not None,
-                    is_durable=cluster.files.is_durable,
+                    is_durable=is_durable,
                 )
             )
             service_manager.notify({"READY": "1"})
-        if seconds >= report_s:
+        # The first report starts systemd's watchdog. So there is none before the registry has
+        # started, which may take longer than the watchdog allows.
+        if is_ready and seconds >= report_s:
             report_s = seconds + REPORT_INTERVAL_S
-            state = _state_of(cluster.supervisor) if is_ready else "starting"
-            service_manager.notify({"WATCHDOG": "1", "STATUS": state})
+            service_manager.notify({"WATCHDOG": "1", "STATUS": _state_of(cluster.supervisor)})
         if not is_ready and not is_slow and seconds > SLOW_START_S:
             is_slow = True
             doctor = shell_command("raftlog", "doctor", cluster.options.directory)
@@ -241,6 +251,21 @@ def _supervise(
             return False
         time.sleep(TICK_S)
     return True
+
+
+def _is_durable(cluster: OpenCluster, watch: Watch, observer: Observer) -> bool:
+    """Return whether the brokers flush each record. Warn if the user has asked for the opposite."""
+    configured = cluster.files.is_durable
+    actual = configured if watch.is_durable is None else watch.is_durable
+    was_asked = configured or cluster.options.durable is False
+    if was_asked and actual != configured:
+        option = "--durable" if configured else "--no-durable"
+        observer.event(
+            "durability",
+            f"warning: a dynamic config overrides {option}. Remove it with `raftlog configs unset "
+            f"broker default {FLUSH}`, or with a broker's id in place of `default`",
+        )
+    return actual
 
 
 def _state_of(supervisor: Supervisor) -> str:

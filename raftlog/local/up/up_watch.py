@@ -6,13 +6,14 @@ import contextlib
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
+from raftlog.local.files.durability import FLUSH, is_durable
 
 from .archive_watch import ArchiveWatch
 
@@ -57,6 +58,8 @@ class Watch:
     ) -> None:
         """`config` has the client properties for a cluster that needs a login."""
         self.view: ClusterView | None = None
+        # What the brokers said when all were first ready. None if they did not answer.
+        self.is_durable: bool | None = None
         self.addresses = addresses
         self.config = config
         self._archive = ArchiveWatch()
@@ -77,6 +80,7 @@ class Watch:
         from raftlog.client.session import Session
 
         servers = deque(f"{host}:{port}" for host, port in self.addresses.values())
+        was_complete = False
         while not self._stop.is_set():
             with (
                 Brokers(
@@ -90,6 +94,9 @@ class Watch:
                         view, brokers=frozenset(filter(self._has_answered, view.brokers))
                     )
                     if view.brokers >= set(self.addresses):
+                        if not was_complete:
+                            was_complete = True
+                            self.is_durable = are_durable(brokers, self.addresses)
                         view = replace(view, archive_warning=self._archive.warning(brokers))
                         view = self._with_rate(view, brokers, metadata)
                     self.view = view
@@ -127,6 +134,21 @@ class Watch:
         if total < total_before:  # For example, a topic was deleted.
             return view
         return replace(view, messages_per_s=(total - total_before) / (now_s - before_s))
+
+
+def are_durable(brokers: Brokers, node_ids: Iterable[int]) -> bool | None:
+    """Ask whether all these brokers flush each record. Return None if one does not answer.
+
+    Their files can't tell, because `raftlog configs set` overrides them.
+    """
+    from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
+
+    resources = [Resource(BROKER, str(node_id)) for node_id in node_ids]
+    try:
+        found = [describe_configs(brokers, resource, [FLUSH]) for resource in resources]
+    except ClientError:
+        return None
+    return all(is_durable({each.name: each.value for each in configs}) for configs in found)
 
 
 def look(brokers: Brokers) -> tuple[ClusterView, Any]:

@@ -172,6 +172,21 @@ def test_a_record_with_acks_of_one_is_on_disk_and_a_mirror_continues(box: Box) -
     assert copied == [b"copied", b"last", b"new"]
 
 
+def test_up_calls_a_cluster_durable_if_its_brokers_are(box: Box) -> None:
+    def start(*options: str) -> tuple[bool, bool]:
+        box.close()
+        box.boot("--nodes=1", *options)
+        output = (box.home / "up.out").read_text()
+        return '"durable": true' in output, "a dynamic config overrides" in output
+
+    assert start("--no-durable") == (False, False)
+    box.run("configs", "set", "broker", "default", "log.flush.interval.messages=1")
+    assert start() == (True, False)
+    assert start("--no-durable") == (True, True)
+    box.run("configs", "set", "broker", "default", "log.flush.interval.messages=100")
+    assert start("--durable") == (False, True)
+
+
 def test_a_cluster_that_is_not_durable_keeps_its_schemas_and_durable_topics(box: Box) -> None:
     box.boot("--nodes", "1", "--no-durable")
     with box.admin() as admin:

@@ -481,8 +481,20 @@ def test_a_node_that_hangs_is_killed_but_not_one_that_is_starting(scripted: Scri
     scripted.wait_for("node 2: starting")
     eventually(lambda: scripted.machine.nodes[0].reports.watched_s == 0)
     assert not scripted.machine.has_started
-    scripted.now_s += 61
+    for _ in range(61):
+        scripted.now_s += 1
+        scripted.machine.tick()
     scripted.wait_for("node 1: restarting; node 2: starting")
+
+
+def test_a_pause_of_the_watchdog_itself_is_no_silence_of_the_node(scripted: Scripted) -> None:
+    (node,) = scripted.start(REPORTS)
+    scripted.wait_for("ready")
+    eventually(lambda: node.reports.watched_s == 0)
+    assert node.process is not None
+    for now_s in range(3600, 3661):
+        assert not node.reports.end_if_silent(node.process, now_s=now_s, silence_s_max=60)
+    assert node.reports.end_if_silent(node.process, now_s=3661, silence_s_max=60)
 
 
 def test_the_service_fails_for_good_if_no_node_can_run(scripted: Scripted) -> None:

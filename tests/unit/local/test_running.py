@@ -12,7 +12,7 @@ from raftlog_cli.main import run
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.local.files.node_files import config_of
-from raftlog.local.up import running, status, up_watch
+from raftlog.local.up import running, side_services, status, up_watch
 from raftlog.local.up.running import LOCK_FILE, RUNNING_FILE, locked, stop_cluster
 from raftlog.storage.disk.files import OsFiles, is_locked
 from tests.waiting import eventually
@@ -94,6 +94,7 @@ def test_a_node_that_is_only_listed_is_not_ready(monkeypatch: pytest.MonkeyPatch
     )
     monkeypatch.setattr(up_watch.Watch, "_with_rate", lambda _, view, *__: view)
     monkeypatch.setattr(up_watch.ArchiveWatch, "warning", lambda *_: None)
+    monkeypatch.setattr(up_watch, "are_durable", lambda *_: None)
     watch = up_watch.Watch({1: ("127.0.0.1", 1), 2: ("127.0.0.1", 2)})
     watch.start()
     try:
@@ -102,6 +103,25 @@ def test_a_node_that_is_only_listed_is_not_ready(monkeypatch: pytest.MonkeyPatch
         eventually(lambda: watch.view.brokers == {1, 2})
     finally:
         watch.close()
+
+
+def test_a_registry_that_could_not_start_is_tried_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registry = mock.Mock(url="http://127.0.0.1:2")
+    attempts = [Unreachable("no leader"), Unreachable("no leader"), registry]
+    monkeypatch.setattr(side_services, "EmbeddedRegistry", mock.Mock(side_effect=attempts))
+    monkeypatch.setattr(side_services, "REGISTRY_PAUSE_S", 0)
+    services = side_services.SideServices(
+        tmp_path, console_port=None, registry_port=2, has_new_nodes=False
+    )
+    assert services.start("127.0.0.1:1", None) == {"schema registry": "could not start: no leader"}
+
+    events = eventually(lambda: list(services.tick()))
+    assert events == [("service", f"schema registry: {registry.url}")]
+    assert running.services_of(tmp_path) == {"schema registry": registry.url}
+    services.close()
+    registry.close.assert_called_once()
 
 
 @pytest.mark.parametrize(

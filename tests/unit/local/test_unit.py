@@ -13,13 +13,20 @@ from pathlib import Path
 import pytest
 from raftlog_cli.main import run
 
+from raftlog.local.files.node_files import config_of, edit_properties
 from raftlog.local.service import systemd_unit
-from raftlog.local.service.systemd_unit import STOP_TIMEOUT_S, cluster_unit_of, unit_of
+from raftlog.local.service.systemd_unit import (
+    STOP_TIMEOUT_S,
+    cluster_unit_of,
+    cluster_warnings,
+    unit_of,
+)
 from raftlog.local.up.cluster_files import prepare_cluster
 from raftlog.local.up.running import write_services
 from raftlog.local.up.up_options import UpOptions
 from raftlog.server.broker_role import LEAVE_TIMEOUT_MS
 from raftlog.server.node import LOGS_CLOSE_TIMEOUT_MS, PARTS_CLOSE_TIMEOUT_MS
+from raftlog.system.permissions import is_root
 
 
 def prepare(directory: Path, host: str = "127.0.0.1") -> None:
@@ -167,15 +174,33 @@ def test_the_unit_of_up_has_the_services_of_its_last_start(
 def test_the_unit_of_up_runs_as_the_owner_but_not_as_root(
     box: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(systemd_unit, "owner_name", lambda _: "anna")
+    monkeypatch.setattr(systemd_unit, "owner_name", lambda _: "anna.smith")
     unit = cluster_unit_of(box)
-    assert "\nUser=anna\n" in unit
+    assert "\nUser=anna.smith\n" in unit
     assert "chown" not in unit
 
     monkeypatch.setattr(systemd_unit, "owner_name", lambda _: None)
     unit = cluster_unit_of(box)
     assert "\nUser=raftlog\n" in unit
     assert f"chown -R raftlog: '{box}' {box.with_name('archive')}\n" in unit
+
+
+def test_a_setting_that_the_unit_of_up_would_drop_is_named(box: Path) -> None:
+    forever = {"log.retention.hours": "-1"}
+    prepare_cluster(UpOptions(directory=box, settings=forever), warn=print)
+    for number in (1, 2, 3):
+        (warning,) = cluster_warnings(box, user="root")
+        assert "--set log.retention.hours, but" in warning
+        edit_properties(config_of(box, number), forever)
+    assert cluster_warnings(box, user="root") == []
+
+
+@pytest.mark.skipif(not is_root(), reason="needs a directory of root")
+def test_a_place_that_the_service_cannot_reach_is_named(box: Path) -> None:
+    box.parent.chmod(0o700)
+    of_cluster, of_python = cluster_warnings(box, user=None, python=str(box.with_name("python")))
+    assert f"can't reach {box}, because only root may enter {box.parent}:" in of_cluster
+    assert "install raftlog and its Python elsewhere" in of_python
 
 
 @pytest.mark.skipif(

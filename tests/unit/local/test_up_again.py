@@ -317,3 +317,13 @@ def test_what_root_writes_belongs_to_the_owner_of_the_directory(tmp_path: Path, 
         (data / ".lock").symlink_to(tmp_path / "up.json")
     assert {path.stat().st_uid for path in (data / "__cluster_metadata-0").rglob("*")} == {12345}
     assert (tmp_path / "up.json").stat().st_uid == 0
+
+
+def test_root_is_told_to_give_its_files_to_the_owner_of_the_directory(
+    up: Up, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("raftlog.local.up.up.owner_name", lambda _: "anna")
+    for is_root in (False, True):
+        monkeypatch.setattr("raftlog.local.up.up.is_root", lambda is_root=is_root: is_root)
+        assert up("--nodes", "1") == 0
+        assert ("`chown -R anna: " in capsys.readouterr().err) == is_root
