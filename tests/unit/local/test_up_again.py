@@ -86,7 +86,10 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     edit(security / "prometheus.yml", '"localhost:7002"', '"other:1", "localhost:7002"')
     edit(security / "alerts.yml", "for: 1m", "for: 9m")
     before = contents(tmp_path)
-    for options in (first, [], ["--set", "num.partitions=3"]):
+    assert up("--set", "num.partitions=3") == 0
+    noted = tmp_path / "up.json"  # It has the names in --set.
+    assert contents(tmp_path) | {noted: before[noted]} == before
+    for options in (first, []):
         assert up(*options) == 0
         assert contents(tmp_path) == before
 
