@@ -481,7 +481,7 @@ def test_a_node_that_hangs_is_killed_but_not_one_that_is_starting(scripted: Scri
     scripted.wait_for("node 2: starting")
     eventually(lambda: scripted.machine.nodes[0].reports.watched_s == 0)
     assert not scripted.machine.has_started
-    for _ in range(61):
+    for _ in range(62):  # The first check may only begin to count.
         scripted.now_s += 1
         scripted.machine.tick()
     scripted.wait_for("node 1: restarting; node 2: starting")
