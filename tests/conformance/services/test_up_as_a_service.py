@@ -79,7 +79,8 @@ def test_it_reports_its_state_and_restarts_a_node_that_hangs(
     service.wait_for("STATUS=node 1: restarting")
     service.wait_for("STATUS=ready")
     assert "shows where it hung" in (tmp_path / "journal").read_text()
-    assert re.search(r'run\.py", line \d+ in run', (box / "node-1" / "node.log").read_text())
+    # A suspended node continues while its stacks are written, so the last one may be incomplete.
+    assert re.search(r'\.py", line \d+ in \w+', (box / "node-1" / "node.log").read_text())
 
     service.process.terminate()
     service.wait_for("STOPPING=1")
