@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import errno
+import json
 import os
+import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.table import StaticTable
 
 from raftlog import Admin, ClientError, Record
 from raftlog.system import files
 from raftlog.tables.sinks import delta, iceberg
 from raftlog.tables.sinks import store as stores
+from raftlog.tables.sinks.iceberg_recovery import Damage, find_damage, set_back
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import numbered
 
@@ -167,19 +172,133 @@ def test_delta_begins_again_after_an_empty_first_commit(
     assert lake.column() == [0]
 
 
-def test_delta_names_the_version_before_an_incomplete_data_file(
-    tmp_path: Path, topic_with: TopicWith, admin: Admin
+def roll_back_as_advised(lake: Lake, refusal: str) -> None:
+    found = re.search(r"(?:to version|to snapshot) (\d+), and the sink copies", refusal)
+    assert found, refusal
+    if lake.form == "delta":
+        lake.open().restore(int(found[1]))
+    else:
+        lake.open().manage_snapshots().rollback_to_snapshot(int(found[1])).commit()
+
+
+@pytest.mark.parametrize(
+    ("form", "pattern"),
+    [
+        ("delta", "*.parquet"),
+        ("iceberg", "*.parquet"),
+        ("iceberg", "*-m0.avro"),
+        ("iceberg", "snap-*.avro"),
+    ],
+)
+def test_a_sink_names_the_version_before_an_incomplete_file(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, form: str, pattern: str
 ) -> None:
-    lake = Lake("delta", tmp_path / "t")
+    """The file may be one of another program, on whose commit the sink has built its own."""
+    lake = Lake(form, tmp_path / "t")
+    values = [json.dumps({"n": n, "shop": "a b%20c"}) for n in range(3)]
+    topic = topic_with(values[0])
+    lake.sink(topic, "--partition-by", "shop")
+    written_back = files_of(lake)
+    produce(admin, topic, values[1])
+    lake.sink(topic)
+    unflushed = [path for path in files_of(lake) - written_back if path.match(pattern)]
+    produce(admin, topic, values[2])
+    if not pattern.startswith("snap"):  # A later snapshot does not need that file.
+        lake.sink(topic)
+    empty(unflushed)
+
+    with pytest.raises(ClientError, match="is incomplete, as after a power cut"):
+        lake.store().load("any")
+    roll_back_as_advised(lake, lake.refusal(topic))
+    lake.sink(topic)
+    assert sorted(lake.column()) == [0, 1, 2]
+
+
+def test_an_incomplete_file_can_be_accepted(lake: Lake, topic_with: TopicWith) -> None:
     topic = topic_with(*numbered(0))
     lake.sink(topic)
-    written_back = files_of(lake)
-    produce(admin, topic, *numbered(1))
-    lake.sink(topic)
-    empty(path for path in files_of(lake) - written_back if path.suffix == ".parquet")
+    empty(lake.path.rglob("*.parquet"))
+    assert "--accept-loss" in lake.refusal(topic)
+    assert "is incomplete" in lake.notes(topic, "--accept-loss")
 
-    version = lake.open().version() - 1
-    assert f"restore the table to version {version}," in lake.refusal(topic)
-    lake.open().restore(version)
+
+@pytest.mark.parametrize("error", [OSError(errno.EMFILE, "Too many open files"), MemoryError()])
+def test_iceberg_skips_no_intact_commit_that_it_fails_to_read(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, error: Exception
+) -> None:
+    lake = Lake("iceberg", tmp_path / "t")
+    topic = topic_with(*numbered(0, 1))
     lake.sink(topic)
-    assert sorted(lake.column()) == [0, 1]
+    lake.open().delete("n = 0")  # The sink could not repeat this commit of another program.
+    written_back = files_of(lake)
+    produce(admin, topic, *numbered(2))
+    lake.sink(topic)
+    empty(files_of(lake) - written_back)
+
+    read = StaticTable.from_metadata
+    errors = [error]
+
+    def fail_once(location: str) -> Any:
+        if errors:
+            raise errors.pop()
+        return read(location)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(StaticTable, "from_metadata", fail_once)
+        lake.refusal(topic)
+    assert "repeat their changes" in lake.notes(topic)
+    assert sorted(lake.column()) == [1, 2]
+
+
+def test_iceberg_continues_if_another_sink_has_set_it_back(
+    tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lake = Lake("iceberg", tmp_path / "t")
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    empty([max(lake.path.glob("metadata/*.metadata.json"))])
+
+    def find_too_late(catalog: Any, identifier: tuple[str, ...], directory: Path) -> Damage | None:
+        damage = find_damage(catalog, identifier, directory)
+        assert damage is not None
+        set_back(catalog, identifier, damage)
+        return find_damage(catalog, identifier, directory)
+
+    monkeypatch.setattr(iceberg, "find_damage", find_too_late)
+    lake.sink(topic)
+    assert lake.column() == [0]
+
+
+def test_iceberg_flushes_the_deletion_of_the_catalogs_journal(
+    tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That deletion is SQLite's commit."""
+    lake = Lake("iceberg", tmp_path.resolve() / "t")
+    catalog = lake.path.with_name(iceberg.CATALOG_FILE)
+    committed: list[bytes] = []
+
+    def note_catalog(directory: Path) -> None:
+        if directory == catalog.parent and catalog.exists():
+            committed.append(catalog.read_bytes())
+
+    monkeypatch.setattr(files, "sync_directory", note_catalog)
+    lake.sink(topic_with(*numbered(0)))
+    assert committed[-1] == catalog.read_bytes()
+
+
+def test_a_sink_works_where_directories_cannot_be_flushed(
+    lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    number = errno.EINVAL  # As in a shared folder of a virtual machine.
+
+    def fail(_directory: Path) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(files, "sync_directory", fail)
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    assert lake.column() == [0]
+
+    number = errno.EIO
+    produce(admin, topic, *numbered(1))
+    assert os.strerror(errno.EIO) in lake.refusal(topic)

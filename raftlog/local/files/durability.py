@@ -25,6 +25,7 @@ def default_durability(hosts: Iterable[str], chosen: Mapping[str, str]) -> dict[
     """Return the setting that a new cluster gets, if any.
 
     `hosts` are those of its controllers. `chosen` are the settings that its owner has given.
+    If they make it durable, the setting is returned too, so that it lasts beyond one run of `up`.
     """
     has_chosen = any(name in chosen for name in FLUSH_SETTINGS)
     if is_durable(chosen) or (is_one_machine(hosts) and not has_chosen):
@@ -33,9 +34,10 @@ def default_durability(hosts: Iterable[str], chosen: Mapping[str, str]) -> dict[
 
 
 def with_durability(settings: Mapping[str, str], durable: bool | None) -> dict[str, str]:
-    """Add the setting that `--durable` or `--no-durable` stands for. None is neither option.
+    """Add the setting that `--durable` or `--no-durable` stands for.
 
-    Raises InvalidArgument if the settings contradict the option.
+    `durable` is None if neither option was given. Raises InvalidArgument if the settings
+    contradict the option.
     """
     if durable is None:
         return dict(settings)

@@ -306,7 +306,7 @@ def _configure(request: _Request, addresses: _Addresses, cluster_id: str) -> _Co
 
 def _durability(request: _Request, cluster_id: str) -> dict[str, str]:
     """Return the flush setting of a node. A cluster that exists keeps the one that it has."""
-    if request.running is not None:  # The overrides have the settings of a running broker.
+    if request.running is not None:  # The node copies the settings of a running broker.
         return {}
     if neighbours := find_neighbours(request.directory, cluster_id):
         settings = read_properties(neighbours[0].directory / CONFIG_FILE)

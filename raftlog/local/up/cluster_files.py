@@ -326,7 +326,8 @@ def _choose_cluster_id(directory: Path, numbers: Sequence[int]) -> str:
 def set_durable(directory: Path, numbers: Sequence[int], durable: bool) -> None:
     """Store `--durable` or `--no-durable` in the files of the nodes. Raises ClientError.
 
-    A flush interval that the user has written stays. With `durable`, no file is changed then.
+    A file with a flush interval of the user's own is not changed. With `durable`, such a file is an
+    error, and no file is changed.
     """
     paths = []
     for path in (config_of(directory, number) for number in numbers):

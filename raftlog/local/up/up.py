@@ -117,7 +117,8 @@ def open_cluster(
         ]
         supervisor = Supervisor(
             nodes,
-            gives_up=not service_manager.is_listening(),  # Nobody would start a service again.
+            # A service runs unattended, so it restarts its nodes without a limit.
+            gives_up=not service_manager.is_listening(),
             silence_s_max=service_manager.watchdog_timeout_s(),
         )
         yield OpenCluster(options, files, supervisor, opened_s)

@@ -36,6 +36,8 @@ class SyncThreads(Executor):
     ) -> asyncio.Future[None]:
         """Call `sync` in a thread, even if the future is cancelled meanwhile.
 
+        Callers rely on that: `sync` may have to close a file descriptor.
+
         The future belongs to the running loop, so `run_in_executor` returns it without a wrapper.
         """
         if not self._thread_count:
@@ -67,7 +69,10 @@ class SyncThreads(Executor):
             future.get_loop().call_soon_threadsafe(_finish, future, error)
 
     def _become_busy(self) -> None:
-        """Keep one thread free for the next job. Starting it would block the event loop."""
+        """Count this thread as busy. If it was the last idle one, start another for the next job.
+
+        `submit` does not do this, because the start of a thread would block the event loop.
+        """
         with self._counting:
             self._busy_count += 1
             if self._busy_count < self._thread_count or self._thread_count == THREADS_MAX:

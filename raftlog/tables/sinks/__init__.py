@@ -31,12 +31,12 @@ partitions.py     partitions a table by day or by a column
 written_back.py   restores the topic's columns when a table is written back to a topic
 
 Tables
-store.py          the base class of all formats, which commits rows with their offsets
-postgres_store.py PostgreSQL; it needs its own extra
-delta.py          Delta Lake; it needs its own extra
-iceberg.py        Iceberg; it needs its own extra
+store.py             the base class of all formats, which commits rows with their offsets
+postgres_store.py    PostgreSQL; it needs its own extra
+delta.py             Delta Lake; it needs its own extra
+iceberg.py           Iceberg; it needs its own extra
 iceberg_recovery.py  sets a local table back to its last intact commit, after a power cut
-flushing.py       puts the files of a local table on disk
+flushing.py          puts the files of a local table on disk
 
 Terms
 main table      The table that the user has named. The table of bad records is next to it.
@@ -46,7 +46,7 @@ state           The layout, the offsets and the counters that each commit stores
 young table     A table with fewer than 10,000 rows, which the sink may rewrite to change a type.
                 The manual calls it small.
 rewrite         One commit that replaces all rows of a table.
-set back        Rolled back to an earlier version of the table by another program.
+set back        Rolled back to an earlier version of the table, usually by another program.
 whole values    Values that are text or bytes. They have no fields, and fill the column `value`.
 misfit          A field of one record that its column can't hold.
 MIXED           The type of a field that has both text and numbers or booleans. It is stored as

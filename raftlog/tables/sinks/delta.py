@@ -23,7 +23,8 @@ A commit that replaces the rows can't set properties. It stores its layout in th
 column `_offset`.
 
 The library writes the files and the commit in one call, and flushes neither. So `_flush` follows
-each call at once. A commit that a power cut has left empty counts as one without rows or offsets.
+each call at once. If a power cut leaves a commit empty, the library reads it as a commit without
+rows or offsets, so the sink copies its records again.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from deltalake.transaction import AddAction, RemoveAction
 from raftlog.ids import NO_LEADER_EPOCH
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP
-from .flushing import flush_files, make_directory
+from .flushing import flush_files, is_incomplete, make_directory
 from .layout import Layout
 from .partitions import days_of
 from .store import (
@@ -58,6 +59,7 @@ from .store import (
     TOPIC_ID,
     TOPIC_PROPERTY,
     DataFile,
+    IncompleteFile,
     LakeStore,
     LastRecord,
     Replacement,
@@ -159,7 +161,8 @@ class DeltaStore(LakeStore):
     def _remove_empty_files(self) -> None:
         """Remove a checkpoint or a first commit that a power cut has left empty.
 
-        No program can read the table with one. The commits have all that a checkpoint has.
+        Such a file can make the table unreadable. Nothing is lost: a checkpoint only repeats the
+        commits, and the first commit has no rows.
         """
         if self._local is None or self.on_recovery is None:
             return
@@ -169,11 +172,25 @@ class DeltaStore(LakeStore):
             paths.append(log / _commit_name(0))
         empty = [path for path in paths if path.exists() and path.stat().st_size == 0]
         if empty:
-            for path in (log / LAST_CHECKPOINT, *empty):  # The first may name an empty one.
+            for path in (log / LAST_CHECKPOINT, *empty):  # It may point to an empty checkpoint.
                 path.unlink(missing_ok=True)
             self.on_recovery(
                 f"{self.place}: removed {empty[0].name}, which was empty, as after a power cut"
             )
+
+    def _incomplete_file(self) -> IncompleteFile | None:
+        assert self._local is not None
+        actions = pa.table(self._table.get_add_actions())
+        paths = (self._local / unquote(path) for path in actions["path"].to_pylist())
+        sizes = zip(paths, actions["size_bytes"].to_pylist(), strict=True)
+        incomplete = {path for path, size_bytes in sizes if is_incomplete(path, size_bytes)}
+        if not incomplete:
+            return None
+        for commit in sorted((self._local / LOG_DIRECTORY).glob("[0-9]" * 20 + ".json")):
+            if added := incomplete.intersection(_files_added_by(commit)):
+                fix = f"restore the table to version {int(commit.stem) - 1}"
+                return IncompleteFile(min(added), fix)
+        return IncompleteFile(min(incomplete), fix=None)  # Its commit has expired.
 
     def _layout(self, text: str) -> Layout:
         """Return the newest layout, from the table's property (`text`) or a column's metadata.
@@ -327,6 +344,7 @@ class DeltaStore(LakeStore):
         self._known = None
         # Earlier releases read only the property, and must refuse the table.
         if has_new_layout:
+            self._flush()  # The next commit must not survive a power cut without this one.
             with suppress(CommitFailedError):
                 self._set_layout(state)
 
@@ -445,22 +463,15 @@ def _commit_name(version: int) -> str:
 
 
 def _files_added_by(commit: Path) -> Iterator[Path]:
-    """Yield the data files of a local commit. Raises ValueError if one is incomplete."""
+    """Yield the data files of a local commit."""
     try:
         lines = commit.read_bytes().splitlines()
     except FileNotFoundError:  # It has expired.
         return
     for action in map(json.loads, filter(None, lines)):
         added = action.get("add") or action.get("cdc")
-        if added is None:
-            continue
-        path = commit.parent.parent / unquote(added["path"])
-        if path.is_file() and path.stat().st_size < added["size"]:
-            raise ValueError(
-                f"its file {path.name} is incomplete, as after a power cut; restore the table to "
-                f"version {int(commit.stem) - 1}, and the sink copies the later records again"
-            )
-        yield path
+        if added is not None:
+            yield commit.parent.parent / unquote(added["path"])
 
 
 def _packed(value: int, offset: int) -> int:

@@ -5,13 +5,35 @@ After a power cut, a file that nobody has flushed may be missing, or keep its na
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from raftlog.system import files
+
+# Some network drives and shared folders can't flush a directory, and some users may not open it.
+_CANNOT_FLUSH: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EACCES})
+
+
+def is_incomplete(path: Path, size_bytes: int) -> bool:
+    """Return whether a file exists, but is shorter than its table says."""
+    try:
+        return path.stat().st_size < size_bytes
+    except OSError:
+        return False
+
+
+def flush_directory(directory: Path) -> None:
+    """Flush the names in a directory, if that is possible here."""
+    try:
+        files.sync_directory(directory)
+    except OSError as error:
+        if error.errno not in _CANNOT_FLUSH:
+            raise
 
 
 def make_directory(directory: Path) -> None:
@@ -19,7 +41,7 @@ def make_directory(directory: Path) -> None:
     if not directory.is_dir():
         make_directory(directory.parent)
         directory.mkdir(exist_ok=True)
-        files.sync_directory(directory.parent)
+        flush_directory(directory.parent)
 
 
 def flush_files(paths: Iterable[Path], *, top: Path) -> None:
@@ -33,7 +55,7 @@ def flush_files(paths: Iterable[Path], *, top: Path) -> None:
             files.sync_file(file.fileno())
             directories.update(each for each in path.parents if each.is_relative_to(top))
     for directory in sorted(directories, reverse=True):
-        files.sync_directory(directory)
+        flush_directory(directory)
 
 
 class FlushedFile(io.BufferedWriter):
@@ -52,4 +74,4 @@ class FlushedFile(io.BufferedWriter):
             files.sync_file(self.fileno())
         finally:
             super().close()
-        files.sync_directory(self._directory)
+        flush_directory(self._directory)

@@ -47,8 +47,8 @@ from sqlalchemy.exc import IntegrityError, OperationalError
 from raftlog.client.errors import ClientError, InvalidArgument
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
-from .flushing import FlushedFile, make_directory
-from .iceberg_recovery import find_damage, location_of, set_back
+from .flushing import FlushedFile, flush_directory, make_directory
+from .iceberg_recovery import find_damage, find_incomplete_file, location_of, set_back
 from .layout import Layout, leaves_of
 from .store import (
     BUFFER_BYTES,
@@ -58,6 +58,7 @@ from .store import (
     TOPIC_ID,
     TOPIC_PROPERTY,
     DataFile,
+    IncompleteFile,
     LakeStore,
     LastRecord,
     Replacement,
@@ -231,8 +232,10 @@ class IcebergStore(LakeStore):
             if self._local is None:
                 raise
             damage = find_damage(self._catalog, self._identifier, self._local)
-            if damage is None or not (damage.intact or damage.broken.exists()):
-                raise
+        # Another sink may have set it back already, or it has another problem, such as a directory
+        # that was deleted. A second attempt returns the table, or raises that error.
+        if damage is None or (damage.intact is None and not damage.broken.exists()):
+            return self._catalog.load_table(self._identifier)
         problem = f"its metadata file {damage.broken.name} is incomplete, as after a power cut"
         if damage.intact is None:
             raise ValueError(
@@ -244,9 +247,22 @@ class IcebergStore(LakeStore):
         set_back(self._catalog, self._identifier, damage)
         self.on_recovery(
             f"{self.place}: {problem}; the table was set back to {damage.intact.name}, "
-            "and the records since then are copied again"
+            "and the records since then are copied again; "
+            "if other programs have changed it since then, repeat their changes"
         )
         return self._catalog.load_table(self._identifier)
+
+    def _incomplete_file(self) -> IncompleteFile | None:
+        return find_incomplete_file(self._table)
+
+    def _flush(self) -> None:
+        """Flush the catalog's directory. The table's own files are flushed when they are closed.
+
+        SQLite commits by deleting its journal, and does not flush that. After a power cut, the
+        journal could come back and undo the commit. Source: SQLite's `PRAGMA synchronous`.
+        """
+        if self._local is not None:
+            flush_directory(self._local.parent)
 
     def _read_state(self, topic_id: str) -> State:
         """Return the state of the loaded table for this topic."""

@@ -108,6 +108,13 @@ class Replacement(NamedTuple):
     added: Iterator[pa.Table]
 
 
+class IncompleteFile(NamedTuple):
+    """A file that is shorter than its table says."""
+
+    path: Path
+    fix: str | None  # How to return to the newest version without incomplete files, if one exists.
+
+
 class Store(ABC):
     """One table. Its public methods raise ClientError."""
 
@@ -132,6 +139,7 @@ class Store(ABC):
         self.on_recovery: Callable[[str], None] | None = None
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
+        self._are_files_checked = False
         self._commits = 0
         self._partition_by: tuple[PartitionField, ...] = ()
 
@@ -167,6 +175,23 @@ class Store(ABC):
             self.needs_commit &= self.state is not None
             if self.state is not None:
                 self._partition_by = self.state.layout.partition_by
+                self._check_files()
+
+    def _check_files(self) -> None:
+        """Report a loss if the offsets cover rows whose file a power cut has left incomplete.
+
+        Once is enough, because a power cut also ends this process.
+        """
+        if self._local is None or self._are_files_checked:
+            return
+        if (file := self._incomplete_file()) is not None:
+            problem = f"{self.place}: its file {file.path.name} is incomplete, as after a power cut"
+            if file.fix is not None:
+                problem += f"; {file.fix}, and the sink copies the later records again"
+            if self.on_loss is None:
+                raise ClientError(problem)
+            self.on_loss(problem)
+        self._are_files_checked = True
 
     def refresh(self, topic_id: str) -> None:
         """Load the commits of other programs, such as a compaction.
@@ -259,7 +284,7 @@ class Store(ABC):
         with self._errors():
             return self._row_count()
 
-    def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg calls on_loss
+    def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg stores it
         """Store that a loss was accepted, so that the next start does not stop at it."""
 
     def tidy(self, warn: Callable[[str], None]) -> None:
@@ -288,8 +313,12 @@ class Store(ABC):
         }
         return f"{name}_" if name.lower().rstrip("_") in days else name
 
-    def _flush(self) -> None:  # noqa: B027 - only Delta's library can't flush while it writes
+    def _flush(self) -> None:  # noqa: B027 - PostgreSQL flushes its own commits
         """Put the commits since the last call on disk."""
+
+    def _incomplete_file(self) -> IncompleteFile | None:
+        """Return an incomplete file of the loaded version of a local table, or None."""
+        return None
 
     def _first_properties(self, state: State) -> dict[str, str]:
         properties = {LAYOUT_PROPERTY: state.layout.text()}
@@ -408,6 +437,7 @@ class LakeStore(Store):
             self._check(schema)
             if self._missing(schema):
                 self._commit(self.state._replace(topic_id=state.topic_id), schema.empty_table())
+                self._flush()  # The next commit must not survive a power cut without this one.
             removed, added = plan(self._files())
             own = self._schema()
             self._replace(state, Replacement(removed, (padded(rows, own) for rows in added)))
