@@ -12,6 +12,7 @@ from raftlog.admin.queries.groups import (
     GROUPS_PER_REQUEST_MAX,
     SHARE,
     WITHOUT_MEMBERS,
+    commits_of,
     committed_by_group,
     committed_metadata,
     describe_groups,
@@ -20,7 +21,7 @@ from raftlog.admin.queries.groups import (
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import GROUP_METADATA_TOPIC, MIRROR_MARK, SINK_MARK, TopicPartition
 from raftlog.protocol.batches import iterate_batches
 
@@ -63,15 +64,46 @@ def lasting_groups(brokers: Brokers) -> list[str]:
 
 def offsets_beyond_end(brokers: Brokers, groups: Sequence[str]) -> list[Reading]:
     """Return the offsets that are beyond the end of their partition. Raises ClientError."""
-    committed, _ = _positions_of(brokers, groups)
+    committed = _visible_positions(brokers, groups)
     # Ask for the ends last, because both grow.
     partitions = sorted({partition for _, partition in committed})
     ends = known_offsets(brokers, partitions, LATEST) if partitions else {}
-    return [
+    found = [
         Reading(group, partition, offset, start=0, end=ends[partition])
         for (group, partition), offset in committed.items()
         if offset > ends.get(partition, offset)
     ]
+    of_jobs = {group: _committed_by_jobs(brokers, group) for group in {one.group for one in found}}
+    return [one for one in found if one.partition not in of_jobs[one.group]]
+
+
+def _visible_positions(brokers: Brokers, groups: Sequence[str]) -> dict[_GroupPartition, int]:
+    """Return the committed offsets of the groups that this user may describe.
+
+    A user with Describe on the cluster gets the other groups listed, too. Raises ClientError.
+    """
+    try:
+        committed, _ = _positions_of(brokers, groups)
+    except NotAuthorized:
+        committed = {}
+        for group in groups:
+            with suppress(NotAuthorized):
+                offsets, _ = _positions_of(brokers, [group])
+                committed |= offsets
+    return committed
+
+
+def _committed_by_jobs(brokers: Brokers, group: str) -> set[TopicPartition]:
+    """Return the partitions in which a sink or a mirror has committed the offset of a group.
+
+    A reset would not help there. A sink reads its position from its table, a mirror overwrites the
+    offset, and both report a loss themselves.
+    """
+    try:
+        commits = commits_of(brokers, group)
+    except ClientError:  # A share group has no commits.
+        return set()
+    return {key for key, commit in commits.items() if commit.metadata in (SINK_MARK, MIRROR_MARK)}
 
 
 def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) -> dict[str, int]:

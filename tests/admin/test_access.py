@@ -252,3 +252,18 @@ def test_the_rights_for_retrying_dead_letters(
             operator.retry_dead_letters("b")
         admin.create_acls("ops", operations="read", groups="b.dead-letters")
         assert operator.retry_dead_letters("b").count == 1
+
+
+def test_the_doctor_leaves_out_stopped_groups_that_the_user_may_not_describe(
+    cluster: Cluster, admin: Admin, tmp_path: Path
+) -> None:
+    admin.create_topic("watched", partitions=1)
+    for group in ("visible", "hidden"):
+        admin.alter_offsets(group, offsets={("watched", 0): 5})
+    admin.set_password("monitor", password="pw")
+    admin.create_acls("monitor", operations="describe", topics="*", groups="visible", cluster=True)
+    with log_in(cluster, tmp_path, "monitor", "pw") as monitor:
+        found = monitor.diagnose()
+    admin.delete_acls("monitor")
+    assert "beyond-end" not in {each.check for each in found.skipped}
+    assert [each.subjects[0] for each in found if each.check == "beyond-end"] == ["group visible"]

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from raftlog.admin.queries.partitions import partitions_text
 from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.text.addresses import is_one_machine
 from raftlog.text.display import counted
@@ -56,7 +57,7 @@ def check_offsets_beyond_end(facts: Facts) -> Iterator[Finding]:
     for group, readings in by_group.items():
         names = [reading.partition for reading in readings]
         count = sum(reading.committed - reading.end for reading in readings)
-        chosen = [word for name in names for word in ("--topic", f"{name.topic}:{name.partition}")]
+        chosen = [word for text in partitions_text(names).split() for word in ("--topic", text)]
         yield Finding(
             Level.WARNING,
             (
@@ -64,8 +65,8 @@ def check_offsets_beyond_end(facts: Facts) -> Iterator[Finding]:
                 f"{some(names, 'partition')}"
             ),
             (
-                "The log has lost its last records, as in a power cut. "
-                "The group will skip that many new ones."
+                "The log has lost its last records, as in a power cut, or a program has committed "
+                "a wrong offset. The group may skip that many new records."
             ),
             (
                 Fix(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable
 
@@ -90,6 +91,24 @@ def test_a_growing_backlog_without_members_is_only_a_note(
     note, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
     assert note.startswith("group invoices (5 records) has a growing backlog and no members")
     assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
+
+
+def test_only_a_consumer_beyond_the_end_is_told_to_reset(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
+    cli = CommandLine(raftlog_cluster_factory(nodes=1), capfd)
+    cli("topics", "create", "orders", "-p", "2")
+    offsets = {TopicPartition("orders", number): 5 for number in (0, 1)}
+    marks = {"billing": "", "sink-delta-orders": "raftlog sink", "copy": "raftlog mirror"}
+    with Brokers(Session(cli.cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
+        for group, mark in marks.items():
+            assert not any(commit_offsets(brokers, group, offsets, mark).values())
+
+    (finding,) = cli.json("doctor", *OF_THIS_MACHINE, status=4)["findings"]
+    command = finding["cures"][0]["command"]
+    assert "reset-offsets billing --topic orders:0,1 " in command
+    cli(*shlex.split(command)[1:])
+    assert cli("doctor", *OF_THIS_MACHINE).splitlines() == ["nothing is wrong"]
 
 
 def test_a_group_that_loses_records(cli: CommandLine) -> None:
