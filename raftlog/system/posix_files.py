@@ -11,6 +11,7 @@ from typing import Final
 assert sys.platform != "win32"
 
 _OWNER_ONLY: Final = 0o600
+_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 
 pread = os.pread
 truncate = os.ftruncate
@@ -47,8 +48,6 @@ def absolute_path(path: str | os.PathLike[str]) -> str:
 if sys.platform == "darwin":
     import fcntl
 
-    _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
-
     def sync_file(fd: int, /) -> None:
         """Use F_FULLFSYNC, because the fsync of macOS may leave data in the drive's cache."""
         try:
@@ -66,9 +65,13 @@ else:
 
 
 def sync_directory(path: str | os.PathLike[str]) -> None:
+    """Flush a directory, unless its file system can't, like some network drives."""
     fd = os.open(path, os.O_RDONLY)
     try:
         sync_file(fd)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
     finally:
         os.close(fd)
 

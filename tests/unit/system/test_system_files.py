@@ -120,6 +120,21 @@ def test_macos_syncs_past_the_cache_and_hides_no_error(
     assert seen == calls
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has other errors")
+def test_a_directory_that_cant_be_flushed_is_no_error_but_a_bad_disk_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    numbers = [errno.EINVAL, errno.EIO]
+
+    def fail(_fd: int) -> None:
+        raise OSError(numbers.pop(0), "no flush")
+
+    monkeypatch.setattr("raftlog.system.posix_files.sync_file", fail)
+    files.sync_directory(tmp_path)
+    with pytest.raises(OSError, match="no flush"):
+        files.sync_directory(tmp_path)
+
+
 def test_a_busy_file_is_tried_again_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
 
