@@ -82,6 +82,17 @@ def test_every_kind_of_commit_is_flushed(
     assert len(lake.errors.read()) == 1
 
 
+def test_a_delta_table_at_a_file_url_is_flushed(
+    tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lake = Lake("delta", tmp_path.resolve() / "t")
+    lake.option = ("--delta", lake.path.as_uri())
+    flushes = Flushes(monkeypatch)
+    lake.sink(topic_with(*numbered(1, 2)))
+    assert lake.column() == [1, 2]
+    assert flushes.at_risk(lake) == set()
+
+
 def test_iceberg_flushes_before_the_catalog_commits(
     tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,7 +37,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlsplit
+from urllib.request import url2pathname
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -92,6 +93,10 @@ class DeltaStore(LakeStore):
         """`place` is a directory, or the URL of one in a cloud."""
         place = place.rstrip("/") if "://" in place else os.path.abspath(place)
         super().__init__(place, os.path.basename(place), None if "://" in place else Path(place))
+        # The directory to flush and repair. A `file:` URL has one, too.
+        self._directory = self._local
+        if place.startswith("file://"):
+            self._directory = Path(url2pathname(urlsplit(place).path))
         self._table: Any = None
         self._file_system: Any = None  # The file system that `_files` used last.
         # The table id, table version and topic id for which `state` is valid.
@@ -161,9 +166,9 @@ class DeltaStore(LakeStore):
 
         No program can read the table with one. The commits have all that a checkpoint has.
         """
-        if self._local is None or self.on_recovery is None:
+        if self._directory is None or self.on_recovery is None:
             return
-        log = self._local / LOG_DIRECTORY
+        log = self._directory / LOG_DIRECTORY
         paths = [*log.glob("*.checkpoint.parquet"), log / LAST_CHECKPOINT]
         if not (log / _commit_name(1)).exists():
             paths.append(log / _commit_name(0))
@@ -227,8 +232,8 @@ class DeltaStore(LakeStore):
             field.day_name if field.is_by_day else self.column_name(field.column)
             for field in self._partition_by
         ]
-        if self._local is not None:
-            make_directory(self._local)
+        if self._directory is not None:
+            make_directory(self._directory)
         try:
             self._table = DeltaTable.create(
                 self.place,
@@ -275,19 +280,19 @@ class DeltaStore(LakeStore):
 
     def _flush(self) -> None:
         """Flush the new data files, and only then the commits that name them."""
-        if self._local is None:
+        if self._directory is None:
             return
         table_id, newest = self._table.metadata().id, self._table.version()
         first = newest
         if self._flushed is not None and self._flushed[0] == table_id:
             first = self._flushed[1] + 1
-        log = self._local / LOG_DIRECTORY
+        log = self._directory / LOG_DIRECTORY
         for version in range(first, newest + 1):
             commit = log / _commit_name(version)
-            flush_files(_files_added_by(commit), top=self._local)
+            flush_files(_files_added_by(commit), top=self._directory)
             checkpoint = commit.with_suffix(".checkpoint.parquet")
             pointer = [log / LAST_CHECKPOINT] if checkpoint.exists() else []
-            flush_files([commit, checkpoint, *pointer], top=self._local)
+            flush_files([commit, checkpoint, *pointer], top=self._directory)
         self._flushed = table_id, newest
 
     def _with_days(self, rows: pa.Table) -> pa.Table:
