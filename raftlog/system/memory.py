@@ -1,4 +1,4 @@
-"""Settings of the C library's memory allocator."""
+"""Settings of the C library's memory allocator, and the limit of the address space."""
 
 from __future__ import annotations
 
@@ -21,3 +21,14 @@ def share_heap() -> None:
         import ctypes
 
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+def address_space_bytes() -> int:
+    """Return how much address space this process may use, as `ulimit -v` sets it."""
+    if sys.platform == "win32":
+        return sys.maxsize
+    else:
+        import resource
+
+        soft, _ = resource.getrlimit(resource.RLIMIT_AS)
+        return sys.maxsize if soft == resource.RLIM_INFINITY else soft

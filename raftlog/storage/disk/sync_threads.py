@@ -18,8 +18,13 @@ from queue import SimpleQueue
 from typing import Final
 
 from raftlog.system.descriptors import after_fork
+from raftlog.system.memory import address_space_bytes
 
+THREADS_MIN: Final = 4  # The pool tries to have this many, whatever the limits of the system.
 THREADS_MAX: Final = 64  # Further fsyncs wait for a free thread.
+# A thread reserves up to 72 MiB of address space, for its stack and a heap of glibc. With one
+# thread for this many bytes, the pool takes about a quarter of what `ulimit -v` allows.
+ADDRESS_BYTES_PER_THREAD: Final = 256 * 1024 * 1024
 
 
 class SyncThreads(Executor):
@@ -30,6 +35,8 @@ class SyncThreads(Executor):
         self._counting = threading.Lock()
         self._thread_count = 0
         self._busy_count = 0
+        self._threads_max = THREADS_MAX
+        self._limit_to(address_space_bytes() // ADDRESS_BYTES_PER_THREAD)
 
     def submit(  # type: ignore[override]
         self, sync: Callable[..., None], *arguments: object
@@ -46,6 +53,9 @@ class SyncThreads(Executor):
         self._jobs.put((partial(sync, *arguments), future))
         return future
 
+    def _limit_to(self, count: int) -> None:
+        self._threads_max = max(THREADS_MIN, min(self._threads_max, count))
+
     def _start_thread(self) -> None:
         # A daemon, so that a hung disk can't keep the process from ending.
         threading.Thread(target=self._work, name="raftlog-sync", daemon=True).start()
@@ -53,6 +63,10 @@ class SyncThreads(Executor):
     def _work(self) -> None:
         while True:
             self._run_job(*self._jobs.get())
+            with self._counting:
+                if self._thread_count > self._threads_max:
+                    self._thread_count -= 1
+                    return
 
     def _run_job(self, sync: Callable[[], None], future: asyncio.Future[None]) -> None:
         self._become_busy()
@@ -70,14 +84,17 @@ class SyncThreads(Executor):
         """Keep one thread free for the next job. Starting it would block the event loop."""
         with self._counting:
             self._busy_count += 1
-            if self._busy_count < self._thread_count or self._thread_count == THREADS_MAX:
+            if self._busy_count < self._thread_count or self._thread_count >= self._threads_max:
                 return
             self._thread_count += 1
         try:
             self._start_thread()
-        except RuntimeError:  # The system allows no more threads. The others do the work.
+        except RuntimeError:
+            # The system allows no more threads. Give half of them back, because the node needs
+            # some for other work.
             with self._counting:
                 self._thread_count -= 1
+                self._limit_to(self._thread_count // 2)
 
 
 def _finish(future: asyncio.Future[None], error: Exception | None) -> None:

@@ -13,6 +13,7 @@ import pytest
 from raftlog.errors import StorageError
 from raftlog.storage.disk import files as os_files
 from raftlog.storage.disk.sync_threads import THREADS_MAX, SyncThreads
+from tests.waiting import eventually
 
 WAIT_S = 60
 
@@ -90,6 +91,43 @@ def test_one_thread_is_enough_if_the_system_allows_no_more(monkeypatch: pytest.M
     monkeypatch.setattr(threading.Thread, "start", start_only_the_first)
     asyncio.run(main())
     assert done == [0, 1, 2, 3, 4]
+
+
+def test_the_threads_leave_most_of_a_limited_address_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.storage.disk.sync_threads.address_space_bytes", lambda: 2**30)
+    pool = SyncThreads()
+    before = set(threading.enumerate())
+    four_begun = threading.Barrier(4)
+
+    async def main() -> None:
+        await asyncio.gather(*(pool.submit(four_begun.wait, WAIT_S) for _ in range(12)))
+
+    asyncio.run(main())
+    assert len(set(threading.enumerate()) - before) == 4
+
+
+def test_at_the_limit_of_threads_half_are_given_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    pool = SyncThreads()
+    start = threading.Thread.start
+    started: list[threading.Thread] = []
+    was_refused = threading.Event()
+
+    def start_only_ten(thread: threading.Thread) -> None:
+        if len(started) == 10:
+            was_refused.set()
+            raise RuntimeError("can't start new thread")
+        started.append(thread)
+        start(thread)
+
+    async def sync_until_refused() -> None:
+        await asyncio.gather(*(pool.submit(was_refused.wait, WAIT_S) for _ in range(20)))
+
+    def has_shrunk() -> bool:
+        asyncio.run(sync_until_refused())
+        return sum(thread.is_alive() for thread in started) == 5
+
+    monkeypatch.setattr(threading.Thread, "start", start_only_ten)
+    eventually(has_shrunk)
 
 
 def test_an_error_reaches_the_caller(tmp_path: Path) -> None:
