@@ -261,10 +261,11 @@ def _is_durable(cluster: OpenCluster, watch: Watch, observer: Observer) -> bool:
     was_asked = configured or cluster.options.durable is False
     if was_asked and actual != configured:
         option = "--durable" if configured else "--no-durable"
+        unset = shell_command("raftlog", "configs", "unset", "broker", "default", FLUSH)
         observer.event(
             "durability",
-            f"warning: a dynamic config overrides {option}. Remove it with `raftlog configs unset "
-            f"broker default {FLUSH}`, or with a broker's id in place of `default`",
+            f"warning: a dynamic config overrides {option}. Remove it with `{unset}`, "
+            "or with a broker's id in place of `default`",
         )
     return actual
 
