@@ -25,7 +25,8 @@ def take_all():
 
 async def main(path):
     files = OsFiles()
-    await files.sync_directory_later(path)  # Imports the threads.
+    await files.sync_directory_later(path)
+    await asyncio.to_thread(int)  # Imports the default executor, as the start of a node does.
     resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
     SPARE.hold()
     directory = PartitionDirectory(OpenFiles(files), path)
