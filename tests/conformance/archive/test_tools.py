@@ -19,6 +19,7 @@ from raftlog.client.session import Session
 from raftlog.core.archive.segments import RemoteSegment, SegmentState
 from raftlog.datadir.dump import Choice, dump
 from raftlog.doctor.archive import damages_of_archive
+from raftlog.doctor.checks.power import POWER_NOTE
 from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.errors import CorruptMessage
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
@@ -157,9 +158,8 @@ def findings_until(cluster: Cluster, *parts: str) -> str:
 
     def texts() -> str:
         found = admin.diagnose()
-        text = "\n".join(
-            [*found.notes, *(each.text for each in found if each.check == "archive"), "end"]
-        )
+        notes = (note for note in found.notes if not note.startswith(POWER_NOTE))
+        text = "\n".join([*notes, *(each.text for each in found if each.check == "archive"), "end"])
         return text if all(part in text for part in parts) else ""
 
     with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
