@@ -236,7 +236,10 @@ def _print_commit(
     sys.stdout.flush()
     _print_reasons(commit.reasons)
     if upserts and commit.errors:
-        print_error(f"warning: a key whose newest record is bad has no row in {place}")
+        print_error(
+            f"warning: a key whose newest record is bad has no row in {place}, "
+            "or a null for each value that does not fit"
+        )
     if commit.has_many_errors:
         share = (
             f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, "

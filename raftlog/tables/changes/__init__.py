@@ -9,6 +9,7 @@ encodings.py   the types and values of Debezium, Kafka Connect and Avro
 kinds.py       the names of types, and the common type of two types
 layout.py      the columns of a table, and how they grow
 arrow_rows.py  converts changes to Arrow, for Delta, Iceberg, `read` and SQL
+open_decimals.py  chooses the Arrow type of a `numeric` without a fixed scale
 latest.py      the table that results from a topic's changes, for `read` and SQL
 
 Terms
@@ -17,6 +18,7 @@ kind         The type of a field, by PostgreSQL's name for it.
 form         The kinds of the fields of a record. Similar records share one.
 placeholder  What an envelope has instead of a large value that an update has not changed.
 unavailable  A field that had the placeholder, and whose earlier value is not known yet.
+misfit       A field whose value its column can't hold. It is null, and its row is kept.
 horizon      The time and the partition of Debezium's last truncation, which affects all partitions.
 
 All values are JSON values of `exact_json`, or floats, as `raftlog capture` writes them: decimals

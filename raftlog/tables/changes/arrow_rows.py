@@ -1,6 +1,6 @@
 """Converts changes to Arrow, in types that Delta, Iceberg and DuckDB all have.
 
-No value is rounded. One that its type can't hold, such as an infinite date, is refused.
+No value is rounded. One that its type can't hold, such as an infinite date, is a misfit.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from ..formats.types import DECIMAL_DIGITS_MAX, Type
 from ..table import NO_TIME
 from . import kinds
 from .change import Change
-from .encodings import UNREADABLE, Convert, declared_conversion, text_of
+from .encodings import UNREADABLE, Convert, declared_conversion, list_in_text, text_of
 from .layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
+from .open_decimals import NUMERIC_TEXT, numeric_text, scale_of
 
-OPEN_SCALE: Final = 18  # The scale for a numeric that has none.
 MICROSECOND_CHARS: Final = len("2026-01-31T12:00:00.123456Z")
 OWN_COLUMNS: Final = pa.schema(
     {
@@ -57,13 +57,11 @@ SIMPLE: Final = {
 
 
 def arrow_type(kind: str) -> Type:
-    base, sizes, is_array = kinds.parts_of(kind)
+    base, _, is_array = kinds.parts_of(kind)
     if is_array:
         return pa.list_(arrow_type(kinds.item_of(kind)))
     if base == kinds.NUMERIC:
-        digits, scale = sizes or (DECIMAL_DIGITS_MAX, OPEN_SCALE)
-        is_wide = max(digits, scale) > DECIMAL_DIGITS_MAX
-        return pa.decimal128(DECIMAL_DIGITS_MAX, min(scale, OPEN_SCALE) if is_wide else scale)
+        return pa.decimal128(DECIMAL_DIGITS_MAX, scale_of(kind))
     return SIMPLE.get(base, pa.string())
 
 
@@ -85,6 +83,8 @@ def converter(kind: str) -> Convert:
         return partial(_timestamp_of, wanted)
     if types.is_floating(wanted):
         return _double_of
+    if kind == NUMERIC_TEXT:
+        return numeric_text
     if kinds.parts_of(kind).base == kinds.TIME:
         return lambda value: text_of(value).removesuffix("Z")
     return {
@@ -133,9 +133,10 @@ def _timestamp_of(kind: Type, value: Any) -> datetime:
 def convert_rows(changes: Sequence[Change], layout: ChangeLayout) -> list[tuple[Change, str]]:
     """Replace the values of the rows with those that Arrow takes.
 
-    Return the changes with a value that does not fit, and why. That value becomes null.
+    Return the changes with a value that does not fit, and why. That value becomes null, and its
+    field is added to the `misfits` of the change.
     """
-    converters = {column.field: (converter(column.kind), column) for column in layout.columns}
+    converters = {each.field: (converter(each.arrow_kind), each) for each in layout.columns}
     misfits = []
     for change in changes:
         row = change.row
@@ -147,7 +148,8 @@ def convert_rows(changes: Sequence[Change], layout: ChangeLayout) -> list[tuple[
                     row[field] = convert(value)
                 except UNREADABLE:
                     row[field] = None
-                    reason = reason or _reason(column, value)
+                    change.misfits += (field,)
+                    reason = "; ".join(filter(None, (reason, _reason(column, value))))
         if reason is not None:
             misfits.append((change, reason))
     return misfits
@@ -155,10 +157,11 @@ def convert_rows(changes: Sequence[Change], layout: ChangeLayout) -> list[tuple[
 
 def _reason(column: Column, value: Any) -> str:
     option = as_option(f"{text_of_place((column.field,))}=string")
-    return (
-        f"the column {column.name} ({arrow_type(column.kind)}) can't hold "
-        f"{text_of(value)[:60]!r}; {option} would keep it"
-    )
+    return misfit_reason(column, arrow_type(column.arrow_kind), value, f"{option} would keep it")
+
+
+def misfit_reason(column: Column, type_name: object, value: Any, detail: str) -> str:
+    return f"the column {column.name} ({type_name}) can't hold {text_of(value)[:60]!r}; {detail}"
 
 
 def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
@@ -166,15 +169,15 @@ def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
     rows = [change.row for change in changes]
     names = {column.field: column.name for column in layout.columns}
     columns = {
-        column.name: pa.array([row.get(column.field) for row in rows], arrow_type(column.kind))
-        for column in layout.columns
+        each.name: pa.array([row.get(each.field) for row in rows], arrow_type(each.arrow_kind))
+        for each in layout.columns
     }
     own: list[list[Any]] = [
         [each.partition for each in changes],
         [each.offset for each in changes],
         [None if each.timestamp_ms == NO_TIME else each.timestamp_ms * 1000 for each in changes],
         [each.key for each in changes],
-        [[names.get(field, field) for field in each.unavailable] or None for each in changes],
+        [[names.get(field, field) for field in each.lacking] or None for each in changes],
         [each.event_us for each in changes],
     ]
     for field, values in zip(OWN_COLUMNS, own, strict=True):
@@ -185,17 +188,28 @@ def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
 def retyped(values: pa.ChunkedArray, column: Column) -> pa.Array:
     """Convert the stored values of a column to its new kind. Raises ValueError."""
     declared = declared_conversion(column.kind, is_envelope=True) if column.is_declared else None
-    convert = converter(column.kind)
+    convert = converter(column.arrow_kind)
     is_count = types.is_integer(values.type) and not column.kind.startswith(kinds.NUMERIC)
     found = []
     for value in map(_as_json_value, values.to_pylist()):
         try:
-            if value is not None and declared is not None and is_count:
+            if column.arrow_kind.startswith(NUMERIC_TEXT):
+                value = _without_padding(value)
+            elif type(value) is str and column.is_declared and column.kind.endswith("[]"):
+                value = list_in_text(value)
+            elif value is not None and declared is not None and is_count:
                 value = declared(value)
             found.append(None if value is None else convert(value))
         except UNREADABLE:
             raise ValueError(f"a row in the table does not fit: {_reason(column, value)}") from None
-    return pa.array(found, arrow_type(column.kind))
+    return pa.array(found, arrow_type(column.arrow_kind))
+
+
+def _without_padding(value: Any) -> Any:
+    """Remove the zeros that the scale of a decimal type has added."""
+    if type(value) is list:
+        return list(map(_without_padding, value))
+    return value.rstrip("0").removesuffix(".") if type(value) is str and "." in value else value
 
 
 def _as_json_value(value: Any) -> Any:

@@ -44,6 +44,18 @@ class Change(msgspec.Struct, gc=False):
     unavailable: tuple[str, ...] = ()  # The fields that had the placeholder. They are null.
     event_us: int | None = None  # When the connector has made the envelope.
     error: str | None = None  # Why the record is bad.
+    # The fields whose columns can't hold their values. They are null, and the row is still written.
+    misfits: tuple[str, ...] = ()
+
+    @property
+    def lacking(self) -> tuple[str, ...]:
+        """The fields that are null in the table, but not in the source."""
+        return self.unavailable + self.misfits
+
+    @property
+    def is_unusable(self) -> bool:
+        """True for a bad record of which no row can be made."""
+        return self.error is not None and not self.misfits
 
     @property
     def record_id(self) -> tuple[int, int]:
@@ -53,6 +65,18 @@ class Change(msgspec.Struct, gc=False):
     def truncates_all(self) -> bool:
         """True for Debezium's own truncation, which is in only one of the partitions."""
         return self.op == TRUNCATE and self.key is None
+
+
+class Refusal(NamedTuple):
+    """Why a table has refused a row. If it takes the row without some fields, they are named."""
+
+    reason: str
+    misfits: tuple[str, ...] = ()
+
+    def mark(self, change: Change) -> None:
+        change.error = self.reason
+        change.misfits = self.misfits
+        change.row = change.row | dict.fromkeys(self.misfits)
 
 
 class Horizon(NamedTuple):
@@ -77,7 +101,8 @@ class NetChanges:
     2. Remove the `deleted` rows.
     3. Write the `rows`. An unavailable field takes the value of the row that it replaces.
 
-    A bad record deletes its key's row, which would otherwise look current.
+    A record that is bad only because of its misfits writes its row without them. Any other bad
+    record deletes its key's row, which would otherwise look current.
     """
 
     def __init__(self, changes: Iterable[Change] = (), *, horizon: Horizon = NO_HORIZON) -> None:
@@ -103,11 +128,12 @@ class NetChanges:
                 and change.partition != horizon_partition
                 and (change.event_us or horizon_us) < horizon_us
             )
-            if change.op in (DELETE, TOMBSTONE) or change.error is not None or is_outdated:
+            is_unusable = change.error is not None and change.is_unusable  # Avoids most calls.
+            if change.op in (DELETE, TOMBSTONE) or is_unusable or is_outdated:
                 rows.pop(row_id, None)
                 self.deleted.add(row_id)
             elif change.unavailable and row_id in rows:
-                rows[row_id] = completed(change, rows[row_id].row)
+                rows[row_id] = _completed_by(change, rows[row_id])
             else:
                 rows[row_id] = change
 
@@ -126,6 +152,19 @@ def completed(change: Change, earlier: Mapping[str, Any]) -> Change:
         change,
         row=change.row | {name: earlier[name] for name in known},
         unavailable=tuple(name for name in change.unavailable if name not in known),
+    )
+
+
+def _completed_by(change: Change, earlier: Change) -> Change:
+    """Like `completed`. A misfit stays one, so that no older value of the table takes its place."""
+    change = completed(change, earlier.row)
+    if not earlier.misfits:
+        return change
+    inherited = tuple(name for name in change.unavailable if name in earlier.misfits)
+    return msgspec.structs.replace(
+        change,
+        unavailable=tuple(name for name in change.unavailable if name not in inherited),
+        misfits=change.misfits + inherited,
     )
 
 

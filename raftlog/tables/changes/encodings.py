@@ -10,6 +10,7 @@ import hashlib
 import math
 import uuid
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -291,6 +292,14 @@ def declared_conversion(kind: str, *, is_envelope: bool) -> Convert | None:
     if base == NUMERIC and sizes:
         return partial(_declared_decimal_of, sizes[1])
     return _date_of if base == "date" else None
+
+
+def list_in_text(value: Any) -> Any:
+    """Convert a string that holds a JSON list, as pgvector's values do. Other values stay."""
+    if type(value) is str and value.startswith("[") and value.endswith("]"):
+        with suppress(ValueError):
+            return exact_json.loads(value)
+    return value
 
 
 def _declared_moment_of(digits: int, value: Any) -> Any:

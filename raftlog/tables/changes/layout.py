@@ -23,7 +23,7 @@ from ..declared import Wanted
 from ..usual_types import JSON_INTEGER, JSON_NUMBER
 from .change import Change, Form, Horizon
 from .encodings import text_of
-from .kinds import BIGINT, JSONB, NUMBER, TEXT, common_kind, declared_kind
+from .kinds import BIGINT, JSONB, NUMBER, NUMERIC, TEXT, common_kind, declared_kind
 
 UNAVAILABLE: Final = "_unavailable"
 EVENT_US: Final = "_event_us"
@@ -37,6 +37,12 @@ class Column(NamedTuple):
     name: str
     kind: str
     is_declared: bool = False
+    held_as: str = ""  # Another kind that its values have needed in Arrow. See open_decimals.py.
+
+    @property
+    def arrow_kind(self) -> str:
+        """The kind that decides its type in Delta, Iceberg, `read` and SQL."""
+        return self.held_as if self.held_as and self.kind.startswith(NUMERIC) else self.kind
 
 
 class Naming(NamedTuple):
@@ -114,7 +120,7 @@ class ChangeLayout(NamedTuple):
         """
         return [
             field
-            for field, _, kind, is_declared in self.columns[since:]
+            for field, _, kind, is_declared, _ in self.columns[since:]
             if kind in (BIGINT, NUMBER, "boolean") and not is_declared
             if all(field in each.form.guessed for each in changes if field in each.form.kinds)
             if not all(is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
@@ -166,7 +172,7 @@ class ChangeLayout(NamedTuple):
     def retyped_since(self, before: ChangeLayout) -> list[tuple[Column, Column]]:
         """Return the old and the new version of each column whose kind has changed."""
         pairs = zip(before.columns, self.columns, strict=False)  # New columns come last.
-        return [(old, new) for old, new in pairs if old.kind != new.kind]
+        return [(old, new) for old, new in pairs if (old.kind, old.held_as) != (new.kind, new.held_as)]
 
 
 def is_of_kind(value: Any, kind: str) -> bool:

@@ -42,6 +42,7 @@ from .encodings import (
     connect_schema,
     declared_conversion,
     encoding_of,
+    list_in_text,
     text_of,
 )
 from .kinds import JSONB, TEXT, known
@@ -338,6 +339,8 @@ class ChangeParser:
             # A whole number may be a count of days or milliseconds, whatever its schema says.
             is_untyped = name in guessed or kinds[name] in ("integer", "bigint")
             convert: Convert | None = text_of if kind == TEXT else None
+            if kind.endswith("[]") and kinds[name] == TEXT:
+                conversions.append((name, list_in_text))
             if is_untyped and kind != TEXT:
                 convert = declared_conversion(kind, is_envelope=is_envelope)
             if convert is not None:

@@ -1,7 +1,8 @@
 """A sink that reads records as changes. lake_upserts.py and postgres_sink.py complete it.
 
 It keeps the invariant of sink.py: each record is either applied to the main table, or is in the
-table of bad records. With upserts, a bad record also removes the row of its key.
+table of bad records. With upserts, a bad record also removes the row of its key. If only some of
+its values do not fit, it writes its row without them instead.
 
 A table with upserts must equal its topic. If the topic has replaced records that were applied, and
 the user accepts that loss, the sink empties the table and fills it again.
@@ -23,7 +24,7 @@ from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
 
 from ..changes.arrow_rows import arrow_type
-from ..changes.change import PLAIN, TOMBSTONE, Change
+from ..changes.change import PLAIN, TOMBSTONE, Change, Refusal
 from ..changes.kinds import BIGINT, NUMBER
 from ..changes.layout import ChangeLayout, Column, Naming, declared_kinds
 from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
@@ -84,7 +85,7 @@ class ChangeSink(Sink, ABC):
         super().__init__(client, topic, store, options, report=report, warn=warn)
         self._declared = declared_kinds(options.types)
         self._parser = ChangeParser(client, topic, options.registry)
-        self._current = Layout(changes=ChangeLayout(options.upserts))
+        self._current = Layout(may_widen=True, changes=ChangeLayout(options.upserts))
         self._warn_once = cache(warn)
         self._missed = MissedDeletes(client, topic, self._warn_once)
         self._is_upsert = options.upserts
@@ -94,7 +95,7 @@ class ChangeSink(Sink, ABC):
         self._has_met_compaction = False
         self._last_records: dict[int, LastRecord] = {}
         # Why the table has refused records of the last commit, by partition and offset.
-        self._refused: dict[RecordId, str] = {}
+        self._refused: dict[RecordId, Refusal] = {}
         # The end offsets of that commit. It is repeated only up to them, because newer records
         # could be refused in turn.
         self._repeated_ends: dict[int, int] | None = None
@@ -201,7 +202,8 @@ class ChangeSink(Sink, ABC):
         self._is_loaded = False
         for old, new in layout.retyped_since(before or layout):
             self._events.warn(
-                f"{self._store.place}: the column {new.name} changes from {old.kind} to {new.kind}"
+                f"{self._store.place}: the column {new.name} changes "
+                f"from {old.arrow_kind} to {new.arrow_kind}"
             )
         self._use(self._current._replace(changes=layout))
         self._commit_layout(before)
@@ -330,7 +332,8 @@ class ChangeSink(Sink, ABC):
         self._prepare(changes)
         if self._refused:
             for change in changes:
-                change.error = change.error or self._refused.get(change.record_id)
+                if change.error is None and change.record_id in self._refused:
+                    self._refused[change.record_id].mark(change)
         return changes
 
     def _add(self, raw: pa.RecordBatch) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -26,6 +27,7 @@ from ..changes.change import (
     unavailable_warning,
 )
 from ..changes.layout import EVENT_US, ChangeLayout, Column
+from ..changes.open_decimals import holds, is_open, widened
 from ..columns import KEY, PARTITION
 from .change_sink import ChangeSink
 from .store import DataFile, LakeStore, Replacement
@@ -57,15 +59,30 @@ class LakeUpsertSink(ChangeSink):
 
     def _prepare(self, changes: list[Change]) -> None:
         with_rows = [each for each in changes if each.error is None and each.op != DELETE]
+        if self._layout.may_widen:
+            self._widen_decimals(with_rows)
         for change, reason in convert_rows(with_rows, self._changes_layout):
             change.error = reason
+
+    def _widen_decimals(self, changes: list[Change]) -> None:
+        """Give each open decimal a type that holds these values and those of the table."""
+        for column in filter(is_open, self._changes_layout.columns):
+            values = [change.row.get(column.field) for change in changes]
+            if holds(column, values):
+                continue
+            self._commit()
+            parts = (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
+            wider = widened(column, chain(values, chain.from_iterable(parts)))
+            layout = self._changes_layout
+            columns = tuple(wider if each == column else each for each in layout.columns)
+            self._adopt(layout._replace(columns=columns))
 
     def _commit_layout(self, before: ChangeLayout | None) -> None:
         layout = self._changes_layout
         columns = [
             new
             for old, new in layout.retyped_since(before or layout)
-            if arrow_type(old.kind) != arrow_type(new.kind)
+            if arrow_type(old.arrow_kind) != arrow_type(new.arrow_kind)
         ]
         if columns:
             self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))

@@ -41,8 +41,8 @@ def rows_of_changes(
     rows = [change.row for change in changes]
     names = {column.field: column.name for column in layout.columns}
     unavailable = [
-        f"{{{','.join(quoted_item(names.get(field, field)) for field in each.unavailable)}}}"
-        if each.unavailable
+        f"{{{','.join(quoted_item(names.get(field, field)) for field in each.lacking)}}}"
+        if each.unavailable or each.misfits
         else None
         for each in changes
     ]
@@ -100,7 +100,7 @@ def _texts(
     values_of: Callable[[str], list[Any]], layout: ChangeLayout, types: Mapping[str, str]
 ) -> list[pa.Array]:
     columns = []
-    for field, name, kind, _ in layout.columns:
+    for field, name, kind, *_ in layout.columns:
         try:
             columns.append(texts_of(values_of(field), kind, types[name]))
         except Unfit as problem:

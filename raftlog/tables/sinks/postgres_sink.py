@@ -22,7 +22,7 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.postgres.connections import reason_of
 
-from ..changes.change import NO_HORIZON, Change, split_key_warning, unavailable_warning
+from ..changes.change import NO_HORIZON, Change, Refusal, split_key_warning, unavailable_warning
 from ..changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
 from ..changes.layout import ChangeLayout, Column
 from ..columns import KEY, PARTITION
@@ -104,7 +104,7 @@ class PostgresSink(ChangeSink):
             return super()._changes_of(part)
         changes = self._parser.parse(part.raw)
         # How deeply JSON may be nested depends on the stack, so a record can fail only now.
-        if reasons := {each.record_id: each.error for each in changes if each.error is not None}:
+        if reasons := {each.record_id: Refusal(each.error) for each in changes if each.error}:
             raise RowsRefused(reasons)
         return changes
 

@@ -19,11 +19,11 @@ from raftlog.text import exact_json
 
 from ..changes import kinds
 from ..changes.encodings import UNREADABLE, text_of
+from ..changes.open_decimals import SPECIAL_TEXTS, fraction_digits
 
 CSV: Final = pyarrow.csv.WriteOptions(include_header=False)
 MOMENTS: Final = ("date", kinds.TIMESTAMP, kinds.TIMESTAMPTZ)
 DECIMALS: Final = (kinds.NUMERIC, kinds.NUMBER)
-INFINITE: Final = {"POSITIVE_INFINITY": "Infinity", "NEGATIVE_INFINITY": "-Infinity"}
 ISO_YEAR: Final = re.compile(r"([+-][0-9]{4,9}|0000)(-.*)")
 # PostgreSQL would also take words such as `now`, and dates in other orders.
 MOMENT: Final = r"^([+-]?[0-9]{4,9}-[0-9]{2}-[0-9]{2}|-?infinity$)"
@@ -68,7 +68,7 @@ def texts_of(values: list[Any], kind: str, actual: str) -> pa.Array:
         if base in MOMENTS and pc.match_substring_regex(texts, "^([+-]|0000)").true_count:
             return _strings([each and _with_era(each) for each in texts.to_pylist()])
         if base in DECIMALS and pc.ends_with(texts, "_INFINITY").true_count:
-            return _strings([INFINITE.get(each, each) for each in texts.to_pylist()])
+            return _strings([SPECIAL_TEXTS.get(each, each) for each in texts.to_pylist()])
     except UNREADABLE as problem:
         raise Unfit(f"it is not of type {kind}: {problem}") from None
     return texts
@@ -136,7 +136,8 @@ def _check_exact(texts: pa.Array, actual: str) -> None:
     elif base == kinds.NUMERIC and sizes:
         suspects = r"[0-9]" if sizes[1] < 0 else rf"\.[0-9]{{{sizes[1] + 1}}}|[eE]"
         for text in texts.filter(pc.match_substring_regex(texts, suspects)).to_pylist():
-            if NUMBER_TEXT.fullmatch(text) and _scale_of(text) > sizes[1]:
+            number = Decimal(text) if NUMBER_TEXT.fullmatch(text) else None
+            if number and fraction_digits(number) > sizes[1]:
                 raise Unfit(f"{actual} would round it")
     elif base in kinds.FLOATS:
         whole = r"^-?[0-9]{8}" if base == "real" else r"^-?[0-9]{16}"
@@ -149,8 +150,3 @@ def _check_exact(texts: pa.Array, actual: str) -> None:
         raise Unfit(f"{actual} would lose a part of it")
 
 
-def _scale_of(text: str) -> float:
-    """Return the number of significant digits after the point."""
-    _, digits, exponent = Decimal(text).as_tuple()
-    significant = "".join(map(str, digits)).rstrip("0")
-    return len(significant) - len(digits) - int(exponent) if significant else float("-inf")

@@ -3,12 +3,15 @@
 It first tries the net effect of all changes at once. The database may refuse that because of one
 row, or because two rows have swapped a unique value. The changes are then split in halves
 recursively, and applied in order. A single change that is still refused is a bad record.
+With upserts, its row is written without the values that the types of their columns can't hold.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 import msgspec
 import psycopg
@@ -17,12 +20,13 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.postgres.connections import reason_of
 
-from ..changes.change import DELETE, TOMBSTONE, TRUNCATE, Change, NetChanges
-from ..changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout
+from ..changes.arrow_rows import misfit_reason
+from ..changes.change import DELETE, TOMBSTONE, TRUNCATE, Change, NetChanges, Refusal
+from ..changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from ..columns import KEY, PARTITION
 from .postgres_rows import newest_rows, rows_of_changes, wanted_columns
 from .postgres_store import PostgresStore, quote
-from .postgres_text import Unfit, as_csv
+from .postgres_text import Unfit, as_csv, texts_of
 
 # The classes of SQLSTATE that the values of a row cause: wrong data, constraints, check options,
 # limits such as the size of an index entry, and exceptions of triggers.
@@ -46,7 +50,7 @@ class Writer:
         self.types: Mapping[str, str] = store.base_types()
         self._names = [quote(name) for name in wanted_columns(layout)]
         self._listed = ", ".join(self._names)
-        self.refused: dict[tuple[int, int], str] = {}
+        self.refused: dict[tuple[int, int], Refusal] = {}
         self.has_unavailable = False
         self.looks_for_split_keys = False
         self.split_key: str | None = None
@@ -91,14 +95,40 @@ class Writer:
             self.apply_in_order(changes[half:])
             return
         (change,) = changes
-        if self._layout.is_upsert and (change.error or change.op in (DELETE, TOMBSTONE, TRUNCATE)):
+        removes = change.is_unusable or change.op in (DELETE, TOMBSTONE, TRUNCATE)
+        if self._layout.is_upsert and removes:
             # To skip this would leave a row that looks current.
             raise ClientError(
                 f"{self._place}: can't remove the row for partition {change.partition}, "
                 f"offset {change.offset}: {reason}"
             )
-        self.refused[change.record_id] = reason
-        self.apply_in_order([msgspec.structs.replace(change, error=reason)])
+        refusal = Refusal(reason)
+        if self._layout.is_upsert and not change.misfits:
+            refusal = self._misfits_of(change) or refusal
+        self.refused[change.record_id] = refusal
+        marked = msgspec.structs.replace(change)
+        refusal.mark(marked)
+        self.apply_in_order([marked])
+
+    def _misfits_of(self, change: Change) -> Refusal | None:
+        """Return the fields of a row whose values the types of their columns can't hold."""
+        reasons = {}
+        for column in self._layout.columns:
+            value = change.row.get(column.field)
+            if value is not None and (why := self._refusal_of(partial(self._cast, column, value))):
+                reasons[column.field] = misfit_reason(column, self.types[column.name], value, why)
+        return Refusal("; ".join(reasons.values()), tuple(reasons)) if reasons else None
+
+    def _cast(self, column: Column, value: Any) -> None:
+        """Raise Unfit if the type of the column can't hold the value."""
+        actual = self.types[column.name]
+        (text,) = texts_of([value], column.kind, actual).to_pylist()
+        if "\0" in text:
+            raise Unfit("it has a NUL")
+        try:
+            self._run(f"SELECT $1::text::{actual} IS NULL", text)
+        except (psycopg.DataError, psycopg.errors.SyntaxError) as error:
+            raise Unfit(reason_of(error)) from None
 
     def _refusal_of(self, write: Callable[[], None]) -> str | None:
         """Call `write`. If a row is refused, undo all that it has written, and return why."""
@@ -136,8 +166,11 @@ class Writer:
                 f"WHERE t.{KEY} = s.{KEY} AND t.{PARTITION} = s.number::int",
                 *(msgspec.json.encode(each).decode() for each in zip(*net.deleted, strict=True)),
             )
-        if net.rows:
-            newest = list(net.rows.values())
+        # `_complete` must not take a misfit for a placeholder, so such rows are written apart.
+        groups: defaultdict[tuple[str, ...], list[Change]] = defaultdict(list)
+        for change in net.rows.values():
+            groups[change.misfits].append(change)
+        for newest in groups.values():
             unavailable = {field for change in newest for field in change.unavailable}
             self._upsert(self._rows_of(newest), unavailable)
 

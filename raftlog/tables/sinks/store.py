@@ -26,6 +26,7 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
 
+from ..changes.change import Refusal
 from .layout import Layout, Place, leaves_of
 from .partitions import PartitionField
 
@@ -89,7 +90,7 @@ class RowsRefused(Overtaken):
     The sink must read the records again, and treat the refused ones as bad records.
     """
 
-    def __init__(self, reasons: Mapping[tuple[int, int], str]) -> None:
+    def __init__(self, reasons: Mapping[tuple[int, int], Refusal]) -> None:
         self.reasons = reasons  # By partition and offset.
 
 
