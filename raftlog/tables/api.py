@@ -104,6 +104,7 @@ def read(
         # Import these only after `_connect` has checked that the extra is installed.
         import pyarrow
 
+        from .changes.captured import checked_definition
         from .changes.latest import LatestRows
         from .declared import wanted_in_python
         from .frame_table import as_frame
@@ -121,6 +122,7 @@ def read(
             for place, usual in table.usual_types.items():
                 events.warn(f"{found.name}: {usual.warning_for_copy(place, wanted.option)}")
         else:
+            checked_definition(client, found, events.warn)
             table = client.open(
                 found,
                 events,

@@ -32,6 +32,7 @@ from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.declared_types import text_of_place
 
 from . import SAMPLE_DEFAULT, sql_text
+from .changes.captured import checked_definition
 from .changes.latest import LatestRows
 from .client import TableClient
 from .columns import UNDECODED, distinct
@@ -323,6 +324,7 @@ def _prepare(
                 client, topic, cut, scans, registry=request.registry, wanted=of_topic
             )
         else:
+            checked_definition(client, topic, scans.warn)
             table = client.open(
                 topic,
                 scans,

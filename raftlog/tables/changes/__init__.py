@@ -11,6 +11,7 @@ layout.py      the columns of a table, and how they grow
 arrow_rows.py  converts changes to Arrow, for Delta, Iceberg, `read` and SQL
 open_decimals.py  chooses the Arrow type of a `numeric` without a fixed scale
 latest.py      the table that results from a topic's changes, for `read` and SQL
+captured.py    what the definition of a captured table means for them
 
 Terms
 envelope     A value in Debezium's form, with `op`, `before`, `after` and `source`.

@@ -23,6 +23,7 @@ from ..scan import ROWS_MAX, Chunk, Scanner, Topic
 from ..table import Cut, TopicTable, within
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of
+from .captured import by_field, checked_definition, columns_of, has_whole_snapshot
 from .change import (
     NO_FORM,
     NO_HORIZON,
@@ -33,7 +34,8 @@ from .change import (
     split_key_warning,
     unavailable_warning,
 )
-from .layout import ChangeLayout, Naming, declared_kinds, is_of_kind
+from .layout import ChangeLayout, Column, Naming, declared_kinds, is_of_kind
+from .open_decimals import NUMERIC_TEXT, holds, is_open, widened
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 
 
@@ -41,7 +43,8 @@ class LatestRows(TopicTable):
     """The newest row of each key. It is held in memory, because any record can add a column.
 
     As in any other topic's table, a value that does not fit is null, and its row has the reason.
-    Guessed numbers with other values among them are JSON.
+    Guessed numbers with other values among them are JSON. A captured table has the columns of its
+    definition.
     """
 
     def __init__(
@@ -56,7 +59,9 @@ class LatestRows(TopicTable):
     ) -> None:
         """Read the selected records. Raises ClientError."""
         self.topic = topic
-        self._declared = declared_kinds(wanted)
+        self._definition = checked_definition(client, topic, events.warn)
+        self._is_current = cut.until_ms is None  # An earlier state may have had other columns.
+        self._declared = by_field(declared_kinds(wanted), self._definition)
         self._parser = ChangeParser(client, topic.name, registry)
         self._parser.use(self._declared, has_fields=False)
         self._net = NetChanges()
@@ -100,12 +105,12 @@ class LatestRows(TopicTable):
         changes = list(NetChanges(self._net.rows.values(), horizon=self._horizon).rows.values())
         changes.sort(key=lambda change: (change.partition, change.offset))
         newest = list(map(msgspec.structs.replace, self._newest))
-        layout = ChangeLayout(is_upsert=True).grown(changes or newest, Naming())
+        layout = self._layout_for(changes, newest)
         # Without a schema, a value that has replaced a placeholder is not in its row's form.
         fields = {name for row in changes for name, value in row.row.items() if value is not None}
         fields -= {column.field for column in layout.columns}
         kept = {name: kind for name, kind in self._kinds.items() if name in fields}
-        mixed = layout.mixed_fields(changes)
+        mixed = layout.mixed_fields(changes) if self._definition is None else []
         layout = layout.declaring(kept | self._declared, Naming())
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
@@ -115,7 +120,21 @@ class LatestRows(TopicTable):
                 change.row = {}
                 change.form = NO_FORM
         self._warn(changes, events)
-        return self._converted(changes, layout, mixed)
+        return self._converted(changes, _with_wide_decimals(layout, changes), mixed)
+
+    def _layout_for(self, changes: list[Change], newest: list[Change]) -> ChangeLayout:
+        """Return the columns. Remove the values of those that the source has dropped."""
+        layout = ChangeLayout(is_upsert=True)
+        if self._definition is None:
+            return layout.grown(changes or newest, Naming())
+        current = columns_of(self._definition)
+        if not self._is_current:
+            layout = layout.grown(changes or newest, Naming())
+            return _renamed(layout, current)
+        _keep_fields(changes, {column.field for column in current} | self._declared.keys())
+        # Rows from before a migration widen a type, until the capture has read them again.
+        layout = layout._replace(columns=current).grown(changes, Naming())
+        return layout._replace(columns=layout.columns[: len(current)])
 
     def _converted(self, changes: list[Change], layout: ChangeLayout, mixed: list[str]) -> pa.Table:
         """Return the rows, in which the `mixed` fields are JSON."""
@@ -142,10 +161,21 @@ class LatestRows(TopicTable):
         rows = table_of(changes, layout)
         all_errors = pa.array([change.error for change in changes], pa.string())
         self._narrow_rows = rows.append_column(ERROR, all_errors)
+        for column in layout.columns:
+            if column.arrow_kind == NUMERIC_TEXT:
+                self._compute_as_double(column.name)
         for name, values in as_json.items():
             self._usual_types[(name,)] = UsualType.of(rows[name].type, is_json=True, may_quote=True)
             rows = rows.set_column(rows.schema.get_field_index(name), name, values)
         return rows.append_column(ERROR, errors)
+
+    def _compute_as_double(self, name: str) -> None:
+        """Let a query sort and compute with numbers that only text can hold."""
+        texts = self._narrow_rows[name].to_pylist()
+        numbers = pa.array([None if each is None else float(each) for each in texts], pa.float64())
+        index = self._narrow_rows.schema.get_field_index(name)
+        self._narrow_rows = self._narrow_rows.set_column(index, name, numbers)
+        self._usual_types[(name,)] = UsualType("double")
 
     @property
     def usual_types(self) -> dict[Place, UsualType]:
@@ -165,7 +195,8 @@ class LatestRows(TopicTable):
 
     def _warn(self, changes: list[Change], events: Events) -> None:
         name = self.topic.name
-        warn_of_deleted_start(self.topic, events.warn)
+        if self._definition is None or not has_whole_snapshot(self._definition, self.topic):
+            warn_of_deleted_start(self.topic, events.warn)
         if self._keyless_count:
             events.warn(f"{name}: {self._keyless_count:,} records without a key are left out")
         if any(change.unavailable for change in changes):
@@ -176,10 +207,42 @@ class LatestRows(TopicTable):
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         rows = self._rows
+        for (name,), usual in self._usual_types.items():
+            if usual.is_computed and not usual.is_json:
+                events.warn(
+                    f"{self.topic.name}: no decimal type holds all values of {name}, "
+                    "so the query computes with doubles, which have 15 exact digits"
+                )
         if any(usual.is_computed for usual in self._usual_types.values()):
             rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
         for batch in rows.to_batches(ROWS_MAX):
             yield Chunk(batch, {})
+
+
+def _renamed(layout: ChangeLayout, current: tuple[Column, ...]) -> ChangeLayout:
+    """Give each column that the source still has its name there."""
+    names = {column.field: column.name for column in current}
+    columns: list[Column] = []
+    for column in layout.columns:
+        name = Naming().name_for(names.get(column.field, column.field), columns)
+        columns.append(column._replace(name=name))
+    return layout._replace(columns=tuple(columns))
+
+
+def _keep_fields(changes: list[Change], fields: set[str]) -> None:
+    for change in changes:
+        if not change.row.keys() <= fields:
+            change.row = {name: value for name, value in change.row.items() if name in fields}
+            change.unavailable = tuple(name for name in change.unavailable if name in fields)
+
+
+def _with_wide_decimals(layout: ChangeLayout, changes: list[Change]) -> ChangeLayout:
+    columns = list(layout.columns)
+    for index, column in enumerate(columns):
+        values = [change.row.get(column.field) for change in changes] if is_open(column) else []
+        if values and not holds(column, values):
+            columns[index] = widened(column, values)
+    return layout._replace(columns=tuple(columns))
 
 
 def _odd_value(row: dict[str, object], kinds: dict[str, str]) -> str | None:

@@ -1,0 +1,77 @@
+"""What the definition of a captured table means for `raftlog.read` and SQL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+
+from raftlog.client.errors import ClientError, Unreachable
+from raftlog.postgres.definitions import Definition
+
+from ..client import TableClient
+from ..scan import Topic
+from .kinds import known
+from .layout import Column, Naming
+
+
+def checked_definition(
+    client: TableClient, topic: Topic, warn: Callable[[str], None]
+) -> Definition | None:
+    """Return the definition of a topic's table, if any, and warn if the topic differs from it.
+
+    Raises Unreachable. The events can be read without a definition, so a bad one is a warning.
+    """
+    try:
+        definition = client.definitions().of(topic.name)
+    except Unreachable:
+        raise
+    except ClientError as error:
+        warn(str(error))
+        return None
+    if definition is None or _has_other_producer(definition, topic):
+        return None
+    for problem in _problems(definition, topic):
+        warn(f"{topic.name}: {problem}")
+    return definition
+
+
+def _has_other_producer(definition: Definition, topic: Topic) -> bool:
+    """True if the topic has got records since its capture was removed."""
+    ends = definition.final_offsets
+    return definition.status == "removed" and any(
+        kept.stop > ends.get(partition, 0) for partition, kept in topic.offsets.items()
+    )
+
+
+def _problems(definition: Definition, topic: Topic) -> Iterator[str]:
+    name = definition.name
+    if definition.difference:
+        yield f"it differs from the table {name}: {definition.difference}"
+    ends = definition.snapshot.end_offsets
+    if ends is None or any(kept.stop < ends.get(n, 0) for n, kept in topic.offsets.items()):
+        yield f"the snapshot of {name} is not complete, so rows may be missing or outdated"
+    if definition.status == "dropped":
+        yield f"the table {name} was dropped; the topic has its last rows"
+    elif definition.status == "renamed":
+        yield f"the table {name} is now {definition.renamed_to}; the topic has its earlier rows"
+    elif definition.status == "removed":
+        yield f"the capture {definition.capture} was removed, so later changes are missing"
+
+
+def has_whole_snapshot(definition: Definition, topic: Topic) -> bool:
+    """True if the topic still has the start of its latest snapshot, and needs no older record."""
+    starts = definition.snapshot.start_offsets
+    return all(kept.start <= starts.get(n, 0) for n, kept in topic.offsets.items())
+
+
+def columns_of(definition: Definition) -> tuple[Column, ...]:
+    """Return the columns of the source, with their names and types there."""
+    columns: list[Column] = []
+    for each in definition.columns:
+        columns.append(Column(each.field, Naming().name_for(each.name, columns), known(each.type)))
+    return tuple(columns)
+
+
+def by_field(declared: Mapping[str, str], definition: Definition | None) -> dict[str, str]:
+    """Return declared kinds by field. They may be declared by the name of a column or a field."""
+    fields = {each.name: each.field for each in definition.columns} if definition else {}
+    return {fields.get(name, name): kind for name, kind in declared.items()}
