@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.configs import Resource, describe_configs
@@ -32,6 +32,7 @@ from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, SCHEMAS_TOPIC, TopicPartition
+from raftlog.postgres.definition_reader import DefinitionReader
 from raftlog.records.admin import RecordAdmin, as_client_errors
 from raftlog.records.consuming import partitions_of
 from raftlog.records.reading.reader import Events
@@ -63,6 +64,11 @@ class TableClient(RecordAdmin):
 
     def session(self) -> Session:
         return self._brokers.live_session()
+
+    @cached_property
+    def definitions(self) -> DefinitionReader:
+        """The definitions of captured tables."""
+        return DefinitionReader(self._brokers)
 
     def topic_names(self) -> list[str]:
         return list(topics_of(self._brokers.retry(self._brokers.metadata), internal=True))

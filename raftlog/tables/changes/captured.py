@@ -21,7 +21,7 @@ def checked_definition(
     Raises Unreachable. The events can be read without a definition, so a bad one is a warning.
     """
     try:
-        definition = client.definitions().of(topic.name)
+        definition = client.definitions.of(topic.name)
     except Unreachable:
         raise
     except ClientError as error:
