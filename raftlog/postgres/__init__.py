@@ -37,6 +37,8 @@ The topics:
     encodings.py       Debezium's envelope, and JSON
     avro_encoding.py   Avro, and its schemas in the registry
     state.py           PURE: what a capture stores in its own topic
+    definitions.py     PURE: the definition of each table, which travels in a side topic
+    definition_reader.py  reads the definitions, for sinks and queries
     writer.py          commits events and state in one transaction
     topics.py          creates topics, and checks that they end with the committed records
 

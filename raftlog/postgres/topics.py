@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import bounds_of
@@ -14,7 +14,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachable
 from raftlog.client.wire import check
 from raftlog.codes import Code
-from raftlog.ids import TopicName, TopicPartition
+from raftlog.ids import NO_UUID, TopicName, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
@@ -37,6 +37,25 @@ KEYED_CONFIGS: Final = {
     "min.compaction.lag.ms": str(7 * 24 * 3600 * 1000),
 }
 LIMITS: Final = FetchLimits(256 * 1024, 256 * 1024, wait_ms=100)
+
+
+class TopicIdentity(NamedTuple):
+    """What tells a topic from an earlier one of its name, and from its copy in another cluster."""
+
+    cluster_id: str
+    topic_id: str
+
+
+def identity_of(brokers: Brokers, topic: TopicName) -> TopicIdentity | None:
+    """Return None if the topic does not exist."""
+    answer = brokers.retry(lambda: brokers.metadata([topic]))
+    (found,) = answer.topics
+    # A name that is too long for a topic is invalid.
+    if found.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):
+        return None
+    check(found.error_code, about=f"topic {topic}")
+    topic_id = getattr(found, "topic_id", None) or NO_UUID
+    return TopicIdentity(getattr(answer, "cluster_id", None) or "", str(topic_id))
 
 
 def partition_count_of(brokers: Brokers, topic: TopicName) -> int:

@@ -1,0 +1,113 @@
+"""Reads the definitions of captured tables, for sinks and queries. This needs no psycopg."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import NotAuthorized, NotFound
+from raftlog.ids import Offset, TopicName, TopicPartition
+
+from .definitions import Definition, decode_definition, places_of
+from .topics import TopicIdentity, identity_of, offsets_of, records_in
+
+# A commit reaches its partitions one by one. A killed capture leaves its transaction open.
+COMMIT_WAIT_S_MAX: Final = 2.0
+POLL_S: Final = 0.02
+
+
+class DefinitionReader:
+    """Follows the definitions of any number of topics. Each call reads only the new records."""
+
+    def __init__(self, brokers: Brokers) -> None:
+        self._brokers = brokers
+        self._logs: dict[TopicName, _Log] = {}
+        self._checked: dict[TopicName, tuple[bytes, Definition | None]] = {}
+
+    def of(self, topic: TopicName, *, age_s_max: float = 0.0) -> Definition | None:
+        """Return the definition of the table in a topic. Raises ClientError.
+
+        Return None if no capture describes the topic, or if the user may not read its definition.
+        It is at least as new as the events that were fetched before the call, except in a mirror's
+        copy. With `age_s_max`, it may be that much older, and many topics share one request.
+        """
+        for name, key in places_of(topic):
+            if name not in self._logs:
+                self._logs[name] = _Log(self._brokers, name)
+            log = self._logs[name]
+            if time.monotonic() - log.read_s >= age_s_max:
+                log.read()
+            if value := log.values.get(key):
+                return self._decoded(topic, value)
+        return None
+
+    def _decoded(self, topic: TopicName, value: bytes) -> Definition | None:
+        checked = self._checked.get(topic)
+        if checked is None or checked[0] != value:
+            definition = decode_definition(topic, value)
+            is_current = _describes(definition, identity_of(self._brokers, topic))
+            checked = self._checked[topic] = (value, definition if is_current else None)
+        return checked[1]
+
+
+def _describes(definition: Definition, topic: TopicIdentity | None) -> bool:
+    """False if the topic was created again since the definition was written."""
+    if topic is None or topic.cluster_id != definition.cluster_id:
+        return True
+    return topic.topic_id == definition.topic_id
+
+
+class _Log:
+    """The last committed value of each key in one topic of definitions."""
+
+    def __init__(self, brokers: Brokers, topic: TopicName) -> None:
+        self.values: dict[bytes, bytes | None] = {}
+        self.read_s = -math.inf
+        self._brokers = brokers
+        self._key = TopicPartition(topic, 0)
+        self._identity: TopicIdentity | None = None
+        self._offset: Offset = 0
+        self._awaited_end: Offset = 0
+
+    def read(self) -> None:
+        started_s = time.monotonic()
+        try:
+            self._read_new_records()
+        except (NotAuthorized, NotFound):
+            self._forget(None)
+        self.read_s = started_s
+
+    def _read_new_records(self) -> None:
+        identity = identity_of(self._brokers, self._key.topic)
+        if identity != self._identity:
+            self._forget(identity)
+        if identity is None:
+            return
+        end = offsets_of(self._brokers, self._key, is_committed=False).stop
+        if end == self._offset:
+            return
+        if end < self._offset:  # The cluster was restored.
+            self._forget(identity)
+        committed = self._committed_offsets(end)
+        unread = range(max(self._offset, committed.start), committed.stop)
+        for record in records_in(self._brokers, self._key, unread):
+            self.values[record.key or b""] = record.value
+        self._offset = committed.stop
+
+    def _committed_offsets(self, end: Offset) -> range:
+        """Wait for the transactions before `end`, but only once for each."""
+        wait_s = 0.0 if end == self._awaited_end else COMMIT_WAIT_S_MAX
+        self._awaited_end = end
+        deadline_s = time.monotonic() + wait_s
+        while True:
+            offsets = offsets_of(self._brokers, self._key, is_committed=True)
+            if offsets.stop >= end or time.monotonic() >= deadline_s:
+                return offsets
+            time.sleep(POLL_S)
+
+    def _forget(self, identity: TopicIdentity | None) -> None:
+        self.values = {}
+        self._identity = identity
+        self._offset = self._awaited_end = 0

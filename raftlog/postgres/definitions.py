@@ -1,0 +1,152 @@
+"""PURE: the definitions of captured tables, and their records in the topic `PREFIX._definitions`.
+
+Events can't describe an empty table, or say that a snapshot is complete. So a capture commits the
+definition of each table in the same transactions as its events. The topic is compacted, and has
+one partition. A key is a table's topic without `PREFIX.`, and a value is JSON. Later releases may
+add fields, and raise the version only if this one would misunderstand them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+from msgspec import Struct
+
+from raftlog.client.errors import ClientError
+from raftlog.ids import Offset, TopicName
+
+VERSION: Final = 1
+TOPIC_SUFFIX: Final = "._definitions"
+# The `t` that begins a snapshot has the snapshot's number in this header, as decimal digits. The
+# `t` of a TRUNCATE does not. A reader may get the `t` before the definition with that number.
+SNAPSHOT_HEADER: Final = "raftlog.snapshot"
+
+# followed: the topic gets the table's changes.
+# dropped, renamed: no table has this name any more. The topic keeps its last rows.
+# stopped: the table exists, but the topic gets no changes. `difference` says why.
+# removed: the capture was removed.
+Status: TypeAlias = Literal["followed", "dropped", "renamed", "stopped", "removed"]
+
+
+class ColumnDefinition(Struct, frozen=True):
+    name: str  # As in PostgreSQL.
+    field: str  # As in events. Avro does not allow every name.
+    type: str  # As in the header `raftlog.columns`: a built-in type, such as `numeric(8,2)[]`.
+    declared_type: str = ""  # As in the table. It may be a domain, an enum or an extension's type.
+    is_nullable: bool = True
+    number: int = 0  # Its `attnum`, which a rename keeps. A table that is created again has others.
+
+
+class Snapshot(Struct, frozen=True):
+    """The latest reading of all rows of a table. The offsets are by partition.
+
+    Once it is complete, the events from `start_offsets` on are enough to build the table, if they
+    are read at least up to `end_offsets`. Changes come between its rows, and compaction removes a
+    row that has changed since. So apply the events by key, and read to the end of the topic.
+    """
+
+    number: int  # It grows from one snapshot to the next, but not by one.
+    # True if it begins with a `t` in each partition. Otherwise it is the first snapshot, or a
+    # reread: the earlier events have the right keys, and each row comes again with its values.
+    truncates: bool = False
+    start_offsets: dict[int, Offset] = {}  # No event of the snapshot is before these.
+    end_offsets: dict[int, Offset] | None = None  # Exclusive. None until it is complete.
+
+    @property
+    def is_complete(self) -> bool:
+        return self.end_offsets is not None
+
+    def is_read_at(self, offsets: Mapping[int, Offset]) -> bool:
+        """True if a reader whose next offsets are these has got all of the snapshot."""
+        if self.end_offsets is None:
+            return False
+        return all(offsets.get(number, 0) >= end for number, end in self.end_offsets.items())
+
+
+class Definition(Struct, frozen=True, kw_only=True):
+    """A table as the capture saw it last.
+
+    The capture looks at the catalog every few seconds. So the newest events can have columns that
+    are not here yet, and older events have the columns of their time.
+    """
+
+    version: int = VERSION
+    capture: str  # The name of the capture.
+    system_id: str = ""  # Identifies the PostgreSQL server.
+    database: str = ""
+    schema: str
+    table: str
+    # The topic that this describes. A mirror's copy is in another cluster, and has another id.
+    cluster_id: str = ""
+    topic_id: str = ""
+    columns: tuple[ColumnDefinition, ...]  # Those that events have, in the table's order.
+    omitted: tuple[str, ...] = ()  # The names of the others: excluded or generated columns.
+    key: tuple[str, ...] = ()  # Names of columns, not of fields.
+    snapshot: Snapshot
+    status: Status = "followed"
+    renamed_to: str = ""  # SCHEMA.TABLE, if the status is "renamed".
+    # Why the newest rows of the topic are not those of the table, and what to do. It is empty if
+    # they are, and for a table that is gone. During a first snapshot it is empty, too.
+    difference: str = ""
+    is_repairing: bool = False  # True if the capture will end the difference without an operator.
+    # Where the capture has left the topic, if the status is "removed". Exclusive, by partition.
+    final_offsets: dict[int, Offset] = {}
+
+    @property
+    def name(self) -> str:
+        return f"{self.schema}.{self.table}"
+
+    @property
+    def key_fields(self) -> tuple[str, ...]:
+        fields = {column.name: column.field for column in self.columns}
+        return tuple(fields[name] for name in self.key)
+
+
+class _Version(Struct):
+    version: int
+
+
+def definitions_topic(prefix: str) -> TopicName:
+    """Return the topic with the definitions of a prefix. Rights to `PREFIX.*` include it."""
+    return prefix + TOPIC_SUFFIX
+
+
+def is_definitions_topic(topic: TopicName) -> bool:
+    return topic.endswith(TOPIC_SUFFIX)
+
+
+def places_of(topic: TopicName) -> list[tuple[TopicName, bytes]]:
+    """Return each topic and key that may have the definition of PREFIX.SCHEMA.TABLE.
+
+    There are several if one of the three names has a dot.
+    """
+    words = topic.split(".")
+    return [
+        (definitions_topic(".".join(words[:count])), ".".join(words[count:]).encode())
+        for count in range(1, len(words) - 1)
+    ]
+
+
+def encode_definition(definition: Definition) -> bytes:
+    return msgspec.json.encode(definition)
+
+
+def decode_definition(topic: TopicName, value: bytes) -> Definition:
+    """Return the definition of the table in `topic`. Raises ClientError."""
+    try:
+        version = msgspec.json.decode(value, type=_Version).version
+        if version != VERSION:
+            raise ClientError(
+                f"the definition of {topic} has version {version}, and needs a newer raftlog"
+            )
+        definition = msgspec.json.decode(value, type=Definition)
+    except (msgspec.DecodeError, RecursionError, UnicodeError):
+        definition = None
+    if definition is None or set(definition.key) - {each.name for each in definition.columns}:
+        raise ClientError(
+            f"the definition of {topic} was not written by a capture; "
+            "`raftlog jobs snapshot` makes the capture write it again"
+        )
+    return definition
