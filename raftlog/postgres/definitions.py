@@ -84,6 +84,10 @@ class Definition(Struct, frozen=True, kw_only=True):
     columns: tuple[ColumnDefinition, ...]  # Those that events have, in the table's order.
     omitted: tuple[str, ...] = ()  # The names of the others: excluded or generated columns.
     key: tuple[str, ...] = ()  # Names of columns, not of fields.
+    # Where the topic ended at a look at the catalog that found these columns. An event with other
+    # columns is older than this definition if it is before these offsets, and else newer. Sinks
+    # wait at a newer one, so the capture moves them on at its next look after any such event.
+    checked_offsets: dict[int, Offset] = {}
     snapshot: Snapshot
     status: Status = "followed"
     renamed_to: str = ""  # SCHEMA.TABLE, if the status is "renamed".
