@@ -27,14 +27,14 @@ def checked_definition(
     except ClientError as error:
         warn(str(error))
         return None
-    if definition is None or _has_other_producer(definition, topic):
+    if definition is None or has_other_producer(definition, topic):
         return None
     for problem in _problems(definition, topic):
         warn(f"{topic.name}: {problem}")
     return definition
 
 
-def _has_other_producer(definition: Definition, topic: Topic) -> bool:
+def has_other_producer(definition: Definition, topic: Topic) -> bool:
     """True if the topic has got records since its capture was removed."""
     ends = definition.final_offsets
     return definition.status == "removed" and any(
@@ -49,12 +49,18 @@ def _problems(definition: Definition, topic: Topic) -> Iterator[str]:
     ends = definition.snapshot.end_offsets
     if ends is None or any(kept.stop < ends.get(n, 0) for n, kept in topic.offsets.items()):
         yield f"the snapshot of {name} is not complete, so rows may be missing or outdated"
-    if definition.status == "dropped":
-        yield f"the table {name} was dropped; the topic has its last rows"
-    elif definition.status == "renamed":
-        yield f"the table {name} is now {definition.renamed_to}; the topic has its earlier rows"
-    elif definition.status == "removed":
-        yield f"the capture {definition.capture} was removed, so later changes are missing"
+    if gone := gone_warning(definition, holder="the topic"):
+        yield gone
+
+
+def gone_warning(definition: Definition, *, holder: str) -> str | None:
+    """Return why no further change of the table will come, or None."""
+    name = definition.name
+    return {
+        "dropped": f"the table {name} was dropped; {holder} has its last rows",
+        "renamed": f"the table {name} is now {definition.renamed_to}; {holder} has its earlier rows",
+        "removed": f"the capture {definition.capture} was removed, so later changes are missing",
+    }.get(definition.status)
 
 
 def has_whole_snapshot(definition: Definition, topic: Topic) -> bool:

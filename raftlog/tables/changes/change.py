@@ -102,7 +102,7 @@ class NetChanges:
     3. Write the `rows`. An unavailable field takes the value of the row that it replaces.
 
     A record that is bad only because of its misfits writes its row without them. Any other bad
-    record deletes its key's row, which would otherwise look current.
+    record leaves its key's row as it is, unless it is a delete.
     """
 
     def __init__(self, changes: Iterable[Change] = (), *, horizon: Horizon = NO_HORIZON) -> None:
@@ -128,10 +128,11 @@ class NetChanges:
                 and change.partition != horizon_partition
                 and (change.event_us or horizon_us) < horizon_us
             )
-            is_unusable = change.error is not None and change.is_unusable  # Avoids most calls.
-            if change.op in (DELETE, TOMBSTONE) or is_unusable or is_outdated:
+            if change.op in (DELETE, TOMBSTONE) or is_outdated:
                 rows.pop(row_id, None)
                 self.deleted.add(row_id)
+            elif change.error is not None and change.is_unusable:  # The first avoids most calls.
+                continue
             elif change.unavailable and row_id in rows:
                 rows[row_id] = _completed_by(change, rows[row_id])
             else:

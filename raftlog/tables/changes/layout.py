@@ -1,5 +1,6 @@
 """The columns of a table of changes, and how they grow.
 
+These rules are for topics without a definition; sinks/copy_sink.py has those for the others.
 A column is never dropped. If the source changes a type, the column takes a kind that holds the old
 and the new values. A kind that was guessed from a value changes a column in only one case: from
 whole numbers to fractions.
@@ -168,11 +169,6 @@ class ChangeLayout(NamedTuple):
             elif field not in form.guessed or (old.kind, kind) == (BIGINT, NUMBER):
                 columns[field] = old._replace(kind=common_kind(old.kind, kind))
         return self._replace(columns=tuple(columns.values()))
-
-    def retyped_since(self, before: ChangeLayout) -> list[tuple[Column, Column]]:
-        """Return the old and the new version of each column whose kind has changed."""
-        pairs = zip(before.columns, self.columns, strict=False)  # New columns come last.
-        return [(old, new) for old, new in pairs if (old.kind, old.held_as) != (new.kind, new.held_as)]
 
 
 def is_of_kind(value: Any, kind: str) -> bool:

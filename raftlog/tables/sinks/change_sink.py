@@ -1,8 +1,8 @@
 """A sink that reads records as changes. lake_upserts.py and postgres_sink.py complete it.
 
 It keeps the invariant of sink.py: each record is either applied to the main table, or is in the
-table of bad records. With upserts, a bad record also removes the row of its key. If only some of
-its values do not fit, it writes its row without them instead.
+table of bad records. With upserts, a bad record leaves the row of its key as it is. If only some of
+its values do not fit, it writes its row without them.
 
 A table with upserts must equal its topic. If the topic has replaced records that were applied, and
 the user accepts that loss, the sink empties the table and fills it again.
@@ -40,6 +40,7 @@ from ..table import undecoded
 from .bad_records import REASONS_MAX, bad_rows, reasons_of
 from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
+from .migrations import Migration, migration_between
 from .missed_deletes import MissedDeletes
 from .reading import several_types
 from .repair import Repair
@@ -101,7 +102,7 @@ class ChangeSink(Sink, ABC):
         self._repeated_ends: dict[int, int] | None = None
 
     @abstractmethod
-    def _commit_layout(self, before: ChangeLayout | None) -> None:
+    def _commit_layout(self, migration: Migration) -> None:
         """Create the table, or give it the columns of `_changes_layout`. Raises Overtaken."""
 
     @abstractmethod
@@ -194,20 +195,26 @@ class ChangeSink(Sink, ABC):
             )
 
     def _adopt(self, layout: ChangeLayout) -> None:
+        self._migrate(self._current._replace(changes=layout))
+
+    def _migrate(self, layout: Layout) -> None:
         """Commit a layout, unless the table has it already. Raises Overtaken."""
-        before = None if self._store.state is None else self._changes_layout
-        if layout == before:
+        if self._store.state is not None and layout == self._current:
             return
         self._commit()  # The changes in memory have the old layout.
         self._is_loaded = False
-        for old, new in layout.retyped_since(before or layout):
-            self._events.warn(
-                f"{self._store.place}: the column {new.name} changes "
-                f"from {old.arrow_kind} to {new.arrow_kind}"
-            )
-        self._use(self._current._replace(changes=layout))
-        self._commit_layout(before)
+        migration = migration_between(self._current if self._store.state else Layout(), layout)
+        self._use(layout)
+        self._commit_layout(migration)
         self._is_loaded = True
+        self._warn_of(migration)
+
+    def _warn_of(self, migration: Migration) -> None:
+        for warning in migration.warnings():
+            self._events.warn(f"{self._store.place}: {warning}")
+
+    def _grown(self, changes: list[Change]) -> ChangeLayout:
+        return self._changes_layout.grown_for_all(changes, self.NAMING, self._warn_of_mixed)
 
     # --- replaced records ---
 
@@ -317,7 +324,7 @@ class ChangeSink(Sink, ABC):
     def _fitted(self, raw: pa.RecordBatch) -> list[Change]:
         """Return the changes of records, after the table has got the columns that they need."""
         changes = self._parser.parse(raw)
-        layout = self._changes_layout.grown_for_all(changes, self.NAMING, self._warn_of_mixed)
+        layout = self._grown(changes)
         if self._is_upsert:
             horizon = horizon_after(layout.horizon, changes, self._topic, self._warn_once)
             layout = layout._replace(
@@ -349,7 +356,7 @@ class ChangeSink(Sink, ABC):
             for partition, offsets in self._bad_ahead.items()
             for offset in offsets.tolist()
         }
-        # The table of bad records has these already, but they must still remove their rows.
+        # The table of bad records has these already, so they must not be applied now.
         if ahead:
             for change in changes:
                 if change.record_id in ahead:

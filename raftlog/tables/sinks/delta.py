@@ -299,7 +299,7 @@ class DeltaStore(LakeStore):
                 )
         return rows
 
-    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
         """Replace the rows and the layout in one commit.
 
         If the layout is new, a second commit copies it to the table's property.
@@ -307,20 +307,19 @@ class DeltaStore(LakeStore):
         assert self.state is not None
         if self._maps_columns:
             raise ValueError("the sink can't rewrite a table with column mapping")
-        schema = convert(self._schema().empty_table()).schema
         has_new_layout = state.layout != self.state.layout
         if has_new_layout:
             marked = schema.field(OFFSET).with_metadata(
                 {LAYOUT_PROPERTY: LAYOUT_MARK + state.layout.text()}
             )
             schema = schema.set(schema.get_field_index(OFFSET), marked)
-        parts = self._tables(self._schema())
-        batches = (batch for rows in parts for batch in convert(rows).cast(schema).to_batches())
+        batches = (batch for rows in parts for batch in rows.cast(schema).to_batches())
         write_deltalake(
             self._table,
             pa.RecordBatchReader.from_batches(schema, batches),
             mode="overwrite",
             schema_mode="overwrite" if has_new_layout else None,
+            target_file_size=UPSERT_FILE_BYTES if state.layout.changes else None,
             writer_properties=WRITER,
             commit_properties=self._with_offsets(state, self._table.version() + 1),
         )

@@ -441,19 +441,18 @@ class IcebergStore(LakeStore):
         )
         return offsets
 
-    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
         old = self._schema()
         tasks = list(self._table.scan().plan_files())
-        parts = self._read(tasks, old)
-        # A table of bad records forgets its last row, because a repair may remove that row.
-        last_row = None if state.layout == Layout() else self._last_row
+        # A repair may remove the last row of bad records, and a snapshot that of a copy.
+        last_row = None if state.layout == Layout() or state.layout.origin else self._last_row
         with self._transaction() as transaction:
-            _replace_columns(transaction, old, convert(old.empty_table()).schema)
+            _replace_columns(transaction, old, schema)
             offsets = self._set_state(transaction, state, last_row)
             with transaction.update_snapshot(offsets).overwrite() as overwrite:
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
-                for rows in _batched(map(convert, parts)):
+                for rows in _batched(parts):
                     for file in _dataframe_to_data_files(
                         transaction.table_metadata, rows, self._table.io
                     ):
@@ -609,13 +608,9 @@ def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
 
     Iceberg can't change most types in place.
     """
-    pairs = zip(old, new, strict=False)  # Added columns come last.
-    changed = [
-        before.name
-        for before, after in pairs
-        if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))
-    ]
-    if not changed:
+    leaves = {field.name: leaves_of(pa.struct([field])) for field in new}
+    changed = [each.name for each in old if leaves_of(pa.struct([each])) != leaves.get(each.name)]
+    if not changed and old.names == new.names:
         return
     with transaction.update_schema() as update:
         for name in changed:

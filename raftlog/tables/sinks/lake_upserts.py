@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -26,10 +26,12 @@ from ..changes.change import (
     split_key_warning,
     unavailable_warning,
 )
-from ..changes.layout import EVENT_US, ChangeLayout, Column
+from ..changes.layout import EVENT_US, Column
 from ..changes.open_decimals import holds, is_open, widened
 from ..columns import KEY, PARTITION
-from .change_sink import ChangeSink
+from .copy_sink import CopySink
+from .lake_stage import LakeStage
+from .migrations import Migration
 from .store import DataFile, LakeStore, Replacement
 
 FILE_ROWS_MAX: Final = 100_000
@@ -49,7 +51,7 @@ def _ranks(keys: pa.Array) -> pa.Array:
     return pc.binary_join_element_wise(lengths, keys, "")
 
 
-class LakeUpsertSink(ChangeSink):
+class LakeUpsertSink(CopySink):
     _store: LakeStore
 
     @cached_property
@@ -71,33 +73,49 @@ class LakeUpsertSink(ChangeSink):
             if holds(column, values):
                 continue
             self._commit()
-            parts = (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
+            parts = self._values_of(column)
             wider = widened(column, chain(values, chain.from_iterable(parts)))
             layout = self._changes_layout
             columns = tuple(wider if each == column else each for each in layout.columns)
             self._adopt(layout._replace(columns=columns))
 
-    def _commit_layout(self, before: ChangeLayout | None) -> None:
-        layout = self._changes_layout
-        columns = [
-            new
-            for old, new in layout.retyped_since(before or layout)
-            if arrow_type(old.arrow_kind) != arrow_type(new.arrow_kind)
-        ]
-        if columns:
+    def _values_of(self, column: Column) -> Iterator[list[Any]]:
+        if isinstance(self._stage, LakeStage):
+            return (rows[column.name].to_pylist() for rows in self._stage.tables())
+        return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
+
+    def _new_stage(self, migration: Migration) -> LakeStage:
+        return LakeStage(self._store, lambda: self._changes_layout, migration)
+
+    def _commit_layout(self, migration: Migration) -> None:
+        has_new_types = any(
+            arrow_type(old.arrow_kind) != arrow_type(new.arrow_kind)
+            for old, new in migration.retyped
+        )
+        is_new = self._store.state is None
+        empty = table_of([], self._changes_layout)
+        if has_new_types or migration.dropped or migration.renamed:
             self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))
-            self._store.rewrite(self._state(), partial(self._retyped, columns))
+            self._store.rewrite(self._state(), partial(self._migrated, migration))
         else:
-            self._store.commit(self._state(), table_of([], layout))
+            self._store.commit(self._state(), empty)
+        if migration.added and self._layout.origin and not is_new:
+            # Delta adds columns only with the next commit, and the source may write no row.
+            self._store.commit(self._state(), empty)
 
     def _commit_empty(self) -> None:
         self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))
         self._store.rewrite(self._state(), lambda rows: rows[:0])
 
-    def _retyped(self, columns: Sequence[Column], rows: pa.Table) -> pa.Table:
-        for column in columns:
-            name = self._store.column_name(column.name)
-            if name in rows.schema.names:
+    def _migrated(self, migration: Migration, rows: pa.Table) -> pa.Table:
+        name_of = self._store.column_name
+        gone = [name_of(old.name) for old in migration.dropped]
+        names = {name_of(old.name): name_of(new.name) for old, new in migration.renamed}
+        rows = rows.select([name for name in rows.schema.names if name not in gone])
+        rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
+        for _, column in migration.retyped:
+            name = name_of(column.name)
+            if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 index = rows.schema.get_field_index(name)
                 rows = rows.set_column(index, name, retyped(rows[name], column))
         return rows

@@ -16,6 +16,7 @@ import re
 from collections import Counter
 from typing import Any, Final, NamedTuple
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
@@ -47,7 +48,7 @@ from ..sampling import Survey
 from .partitions import PartitionField
 
 # The format version of everything that a sink stores in a table.
-VERSION: Final = 3
+VERSION: Final = 4
 FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Version 1 stores only these.
 # These errors mean that a column can't hold a value.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
@@ -150,6 +151,15 @@ class Fields(NamedTuple):
 TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
+class Origin(NamedTuple):
+    """What a copy keeps of its source's definition. It names columns by their fields."""
+
+    snapshot: int | None = None  # The number of the snapshot that its rows come from.
+    numbers: dict[str, int] = {}  # The number of each column in the source.
+    key: tuple[str, ...] = ()
+    required: tuple[str, ...] = ()  # The columns that are NOT NULL in the source.
+
+
 class Layout(NamedTuple):
     """The fields of a table's keys and values, and its partitioning.
 
@@ -164,6 +174,7 @@ class Layout(NamedTuple):
     partition_by: tuple[PartitionField, ...] = ()
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
     changes: ChangeLayout | None = None  # A table of changes has this instead of keys and values.
+    origin: Origin | None = None  # Only a copy that has followed a definition has it.
 
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
@@ -209,6 +220,9 @@ class Layout(NamedTuple):
             keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
             return json.dumps({"version": 1, "keys": keys, "values": values})
         found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
+        if self.origin is None:
+            del found["origin"]
+            found["version"] = 3
         if self.changes is None:
             del found["changes"]
             found["version"] = 2
@@ -227,6 +241,7 @@ class Layout(NamedTuple):
             tuple(PartitionField(*field) for field in found.get("partition_by", ())),
             found.get("rewrite_count", 0),
             ChangeLayout.parse(found["changes"]) if "changes" in found else None,
+            msgspec.convert(found.get("origin"), Origin | None),
         )
 
 

@@ -16,21 +16,25 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-import psycopg
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
-from raftlog.postgres.connections import reason_of
+from raftlog.postgres.definitions import Definition
 
 from ..changes.change import NO_HORIZON, Change, Refusal, split_key_warning, unavailable_warning
-from ..changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
-from ..changes.layout import ChangeLayout, Column
 from ..columns import KEY, PARTITION
-from .change_sink import ChangeSink, size_as_changes
+from ..scan import Scanner
+from .change_sink import size_as_changes
+from .copy_sink import CopySink
+from .layout import Layout
+from .migrations import Migration
+from .postgres_columns import Columns, ensure_index
+from .postgres_constraints import refuse_foreign_keys, refuse_unfilled_columns
+from .postgres_stage import PostgresStage
 from .last_records import last_records_of
 from .postgres_rows import rows_of_chunk, wanted_columns
-from .postgres_store import NAMING, PostgresStore, quote
-from .postgres_text import Unfit, sql_type
+from .postgres_store import NAMING, PostgresStore
+from .postgres_text import Unfit
 from .postgres_writer import Writer
 from .store import RowsRefused, State
 
@@ -50,7 +54,7 @@ class _NeedsChanges(Exception):
     """The fast path has failed and written no row. The records must be parsed into changes."""
 
 
-class PostgresSink(ChangeSink):
+class PostgresSink(CopySink):
     NAMING = NAMING
     _store: PostgresStore
     # The types of the table's columns in the last transaction. The user may change them any time.
@@ -62,10 +66,10 @@ class PostgresSink(ChangeSink):
         super()._continue_from(state)
         self._types = self._store.base_types()
 
-    def _add(self, raw: pa.RecordBatch) -> bool:
+    def _take(self, raw: pa.RecordBatch) -> bool:
         converted = self._convert(raw) if self._may_take_fast_path(len(raw)) else None
         if converted is None:
-            return super()._add(raw)
+            return super()._take(raw)
         self._rows.append(converted)
         self._size_bytes += size_as_changes(raw, len(raw) * len(self._changes_layout.columns))
         self._size_bytes += raw["headers"].nbytes  # Unlike changes, the chunk keeps them.
@@ -118,59 +122,41 @@ class PostgresSink(ChangeSink):
 
     # --- columns ---
 
-    def _commit_layout(self, before: ChangeLayout | None) -> None:
-        self._store.write(self._state(), partial(self._alter, before))
+    def _new_stage(self, migration: Migration) -> PostgresStage:
+        return PostgresStage(self._store, self._changes_layout, migration, self._events.warn)
 
-    def _alter(self, before: ChangeLayout | None) -> None:
-        layout = self._changes_layout
-        run = self._store.database.run
-        table = self._store.sql_name
-        is_new = self._store.ensure_columns(wanted_columns(layout))
-        if before is None and layout.is_upsert:
-            if run("SELECT 1 FROM pg_partitioned_table WHERE partrelid = to_regclass($1)", table):
-                raise ClientError(
-                    f"{self._store.place} is partitioned, so it can't have the unique key that "
-                    "--upsert needs; choose an ordinary table"
-                )
-            constraint = "PRIMARY KEY" if is_new else "UNIQUE"
-            run(f"ALTER TABLE {table} ADD {constraint} ({KEY}, {PARTITION})")
-        actual = self._store.column_types()
-        for old, new in layout.retyped_since(before or layout):
-            # A type that the user has given the column stays, unless another one is declared.
-            is_ours = actual[old.name] == sql_type(old.kind)
-            if (is_ours or new.is_declared) and actual[old.name] != sql_type(new.kind):
-                self._retype(new, actual[old.name])
+    def _rebuild(self, scanner: Scanner, definition: Definition, layout: Layout) -> None:
+        super()._rebuild(scanner, definition, layout)
         self._types = self._store.base_types()
 
-    def _retype(self, column: Column, actual: str) -> None:
+    def _commit_layout(self, migration: Migration) -> None:
+        self._store.write(self._state(), partial(self._alter, migration))
+
+    def _alter(self, migration: Migration) -> None:
+        store = self._store
+        layout = self._changes_layout
+        wanted = wanted_columns(layout)
+        is_new = not store.column_types()
+        with Columns(store, migration, self._events.warn).migrated(wanted, keeps_values=True):
+            if store.state is None and layout.is_upsert:
+                self._add_key(is_primary=is_new)
+            ensure_index(store, migration.new_key)
+        if layout.is_upsert:
+            refuse_foreign_keys(store)
+        if self._layout.origin is not None:
+            refuse_unfilled_columns(store, wanted)
+        self._types = store.base_types()
+
+    def _add_key(self, *, is_primary: bool) -> None:
         run = self._store.database.run
         table = self._store.sql_name
-        name = quote(column.name)
-        wanted = sql_type(column.kind)
-        value = f"{name}::text::{wanted}"
-        base, sizes, _ = parts_of(column.kind)
-        if actual == BIGINT and base == TIMESTAMPTZ and sizes:
-            seconds = f"({name} * 1e-{sizes[0]}) || ' seconds'"
-            value = f"timestamptz 'epoch' + ({seconds})::interval"
-        elif actual == BIGINT and wanted == "date":
-            value = f"date 'epoch' + {name}::integer"
-        elif column.is_declared and wanted != "text":
-            exact = {"numeric": "numeric", "double precision": "numeric", "date": TIMESTAMPTZ}
-            plain = exact.get(base, base) + "[]" * wanted.endswith("[]")
-            differs = f"{value}::text::{plain} <> {name}::text::{plain}"
-            if run(f"SELECT 1 FROM {table} WHERE {differs} LIMIT 1"):
-                raise ClientError(
-                    f"{self._store.place}: the column {column.name} can't become {wanted}, which "
-                    "would change a value in the table; declare another type, or fill a new table"
-                )
-        try:
-            run(f"ALTER TABLE {table} ALTER {name} TYPE {wanted} USING {value}")
-        except psycopg.errors.FeatureNotSupported as error:
+        if run("SELECT 1 FROM pg_partitioned_table WHERE partrelid = to_regclass($1)", table):
             raise ClientError(
-                f"{self._store.place}: the column {column.name} must become {wanted}, but "
-                f"{error.diag.message_detail or reason_of(error)}; drop that, start the sink, and "
-                "create it again"
-            ) from None
+                f"{self._store.place} is partitioned, so it can't have the unique key that "
+                "--upsert needs; choose an ordinary table"
+            )
+        constraint = "PRIMARY KEY" if is_primary else "UNIQUE"
+        run(f"ALTER TABLE {table} ADD {constraint} ({KEY}, {PARTITION})")
 
     # --- rows ---
 
@@ -196,6 +182,8 @@ class PostgresSink(ChangeSink):
     def _new_writer(self) -> Writer:
         layout = self._changes_layout
         self._store.ensure_columns(wanted_columns(layout))  # Somebody may have dropped one.
+        if layout.is_upsert:
+            refuse_foreign_keys(self._store)
         writer = Writer(self._store, layout)
         writer.looks_for_split_keys = len(self._offsets) > 1 and not self._has_split_keys
         self._types = writer.types

@@ -227,7 +227,7 @@ class PostgresStore(Store):
             )
         )
 
-    def base_types(self) -> dict[str, str]:
+    def base_types(self, name: str | None = None) -> dict[str, str]:
         """Return `column_types`, with each domain replaced by the type that it is based on."""
         query = (
             "WITH RECURSIVE found (name, type, modifier, suffix, depth) AS ("
@@ -239,7 +239,7 @@ class PostgresStore(Store):
             "SELECT name, format_type(type, modifier) || suffix FROM found ORDER BY depth"
         )
         with self._errors():
-            return dict(self.database.run(query, self.sql_name))
+            return dict(self.database.run(query, name or self.sql_name))
 
     def _load(self, topic_id: str) -> State | None:
         self._refuse_unlogged()

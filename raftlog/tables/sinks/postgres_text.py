@@ -54,6 +54,17 @@ def as_csv(columns: Sequence[pa.Array]) -> memoryview:
     return memoryview(sink.getvalue()).cast("B")
 
 
+def as_array(column: pa.ChunkedArray) -> str:
+    """Return a column as the text of an array of strings."""
+    return f"{{{','.join(map(quoted_item, column.cast(pa.string()).to_pylist()))}}}"
+
+
+def unsized(actual: str) -> str:
+    """Return the type for a cast. One with a size would cut or pad a value without an error."""
+    base, _, is_array = kinds.parts_of(actual)
+    return {"character": "bpchar", "bit": "bit varying"}.get(base, base) + "[]" * is_array
+
+
 def texts_of(values: list[Any], kind: str, actual: str) -> pa.Array:
     """Return the texts for a column of the type `actual`. Raises Unfit."""
     base, _, is_array = kinds.parts_of(kind)

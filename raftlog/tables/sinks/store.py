@@ -415,6 +415,36 @@ class LakeStore(Store):
 
         self._attempt(state, write)
 
+    def overwrite(
+        self,
+        state: State,
+        schema: pa.Schema,
+        dropped: Sequence[str],
+        parts: Callable[[], Iterator[pa.Table]],
+    ) -> None:
+        """Replace all rows, the columns and the state in one step. Raises Overtaken.
+
+        `parts` yields the rows, which have `schema`. Other columns stay unless they are `dropped`.
+        """
+        names = [self.column_name(name) for name in schema.names]
+        own = schema.empty_table().rename_columns(names).schema
+        replaced = {*names, *map(self.column_name, dropped)}
+
+        def write(state: State) -> None:
+            whole = pa.schema([*own, *(f for f in self._schema() if f.name not in replaced)])
+            rows = (padded(part.rename_columns(names), whole) for part in parts())
+            self._overwrite(state, whole, rows)
+
+        self._attempt(state, write)
+
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        old = self._schema()
+        self._overwrite(state, convert(old.empty_table()).schema, map(convert, self._tables(old)))
+
+    @abstractmethod
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
+        """Raise one of CONFLICTS as `_commit` does."""
+
     @abstractmethod
     def _files(self) -> list[DataFile]: ...
 

@@ -1,0 +1,324 @@
+"""A sink with upserts that follows the migrations of a captured table.
+
+There is one rule. **A copy has the columns of one definition, and the rows of one snapshot with
+the changes since.** So:
+
+- At a record that is newer than the definition, the sink waits for the next definition.
+- If the definition has another snapshot, the sink waits until that is complete. It then builds the
+  table again from there, in a stage. Rows, columns and offsets change in one commit.
+- If it has only other columns, the capture vouches that no value has changed. The sink alters the
+  table in place.
+
+Readers have the old copy meanwhile. A stage is never stored, so a crash begins it again. Without a
+definition, this class adds nothing to change_sink.py.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Final, Protocol
+
+import pyarrow as pa
+
+from raftlog.postgres.definitions import Definition
+
+from ..changes.captured import by_field, gone_warning, has_other_producer, has_whole_snapshot
+from ..changes.change import Change, Refusal
+from ..changes.layout import ChangeLayout, declared_kinds
+from ..changes.parsing import warn_of_deleted_start
+from ..scan import Offsets, Scanner, count_of
+from .bad_records import ERRORS, REASONS_MAX, Reason, reasons_of
+from .change_sink import ChangeSink
+from .last_records import last_records_of
+from .layout import Layout, Origin
+from .migrations import Migration, defined_layout, migration_between
+from .newer_records import has_newer_records
+from .replaced_records import RecordId
+from .sink import Committed
+from .store import State, wall_ms
+
+# The sinks of one process share a look at the definitions for this long.
+DEFINITION_AGE_S_MAX: Final = 1.0
+AWAITS_DEFINITION: Final = "the source has changed, and the capture has not described that yet"
+AWAITS_SNAPSHOT: Final = "the snapshot of the source is not complete yet"
+IS_REBUILDING: Final = "it is being built again from a new snapshot"
+KEEPS_ROWS: Final = "until then, it keeps its earlier rows"
+
+
+class Stage(Protocol):
+    """The next version of a table, which no reader sees before `commit`."""
+
+    def add(self, changes: list[Change]) -> None: ...
+
+    def prepare(self) -> Mapping[RecordId, Refusal]:
+        """Do all that comes before the commit. Return the records that the table has refused."""
+
+    def commit(self, state: State) -> None:
+        """Replace the rows, the columns and the state of the table. Raises Overtaken."""
+
+    def close(self) -> None: ...
+
+
+class _NewerRecord(Exception):
+    """A stage has met a record that needs a later definition."""
+
+
+class CopySink(ChangeSink):
+    _definition: Definition | None = None
+    # The definition with which the sink has met a newer record. It is useless to read on with it.
+    _outdated: Definition | None = None
+    # The last definition, and the layout, that needed no change.
+    _followed: tuple[Definition, Layout] | None = None
+    _wait: str | None = None  # Why the sink does not read on.
+    _stage: Stage | None = None
+
+    @abstractmethod
+    def _new_stage(self, migration: Migration) -> Stage:
+        """Return an empty stage with the columns of `_changes_layout`."""
+
+    def _take(self, raw: pa.RecordBatch) -> bool:
+        """Buffer records that the definition describes."""
+        return super()._add(raw)
+
+    # --- the definition ---
+
+    def _look_up(self, *, age_s_max: float = DEFINITION_AGE_S_MAX) -> Definition | None:
+        if not self._is_upsert:
+            return None
+        found = self._client.definitions.of(self._topic.name, age_s_max=age_s_max)
+        if found is not None and has_other_producer(found, self._topic):
+            found = None
+        if found != self._definition:
+            self._definition = found
+            self._declared = by_field(declared_kinds(self._options.types), found)
+            for warning in self._warnings():
+                self._warn_once(warning)
+        return found
+
+    def _warnings(self) -> list[str]:
+        gone = self._definition and gone_warning(self._definition, holder="the copy")
+        return [f"{self._store.place}: {gone}"] if gone else []
+
+    def _reasons(self) -> list[str]:
+        reasons = super()._reasons()
+        definition = self._definition
+        if definition is None or self._warnings():  # A table that is gone has nothing to equal.
+            return reasons
+        own = self._wait or (None if definition.snapshot.is_complete else AWAITS_SNAPSHOT)
+        return [*filter(None, [definition.difference or own]), *reasons]
+
+    @property
+    def _is_waiting(self) -> bool:
+        return self._wait is not None
+
+    def _defined(self, definition: Definition) -> Layout:
+        return defined_layout(self._layout, definition, self._declared, self.NAMING)
+
+    def _starts_of(self, definition: Definition) -> dict[int, int]:
+        starts = definition.snapshot.start_offsets
+        return {
+            partition: max(kept.start, starts.get(partition, 0))
+            for partition, kept in self._topic.offsets.items()
+        }
+
+    # --- columns ---
+
+    def _create(self, scanner: Scanner) -> bool:
+        has_records = count_of(self._topic.offsets) > 0
+        definition = self._look_up(age_s_max=0 if has_records else DEFINITION_AGE_S_MAX)
+        if definition is None:
+            return super()._create(scanner)
+        if not has_whole_snapshot(definition, self._topic):
+            warn_of_deleted_start(self._topic, self._warn_once)
+        layout = self._defined(definition)
+        self._offsets = self._starts_of(definition)
+        # In a mirror's copy, the definition can be ahead of the events.
+        is_ahead = any(self._offsets[n] > kept.stop for n, kept in self._topic.offsets.items())
+        if definition.is_repairing or is_ahead:
+            layout = _without_snapshot(layout)
+            self._offsets = self._starts()
+        self._last_records = {}
+        self._missed.complete_ms = wall_ms()
+        self._migrate(layout)
+        return True
+
+    def _declare(self) -> None:
+        definition = self._look_up()
+        if definition is None:
+            super()._declare()
+        elif not self._is_declared:
+            for field in sorted(self._declared.keys() - {c.field for c in definition.columns}):
+                self._warn_once(
+                    f"{self._store.place}: a type is declared for {field}, "
+                    f"but {definition.name} has no such column"
+                )
+            layout = self._changes_layout
+            fields = {column.field for column in layout.columns}
+            declared = {field: kind for field, kind in self._declared.items() if field in fields}
+            self._adopt(layout.declaring(declared, self.NAMING))
+            self._is_declared = True
+
+    def _grown(self, changes: list[Change]) -> ChangeLayout:
+        """Keep the columns of the definition. Older records lose the fields that it lacks."""
+        if self._definition is None:
+            return super()._grown(changes)
+        layout = self._changes_layout
+        fields = {column.field for column in layout.columns}
+        older = {form for form in {each.form for each in changes} if form.kinds.keys() - fields}
+        for change in changes if older else ():
+            if change.form in older:
+                change.row = {name: change.row[name] for name in fields.intersection(change.row)}
+                change.unavailable = tuple(name for name in change.unavailable if name in fields)
+        return layout
+
+    def _migrate(self, layout: Layout) -> None:
+        if self._stage is None:
+            super()._migrate(layout)
+        else:
+            self._use(layout)
+
+    def _start_empty(self) -> None:
+        self._use(_without_snapshot(self._layout))
+        self._outdated = None
+        super()._start_empty()
+
+    # --- reading ---
+
+    def _scan(self, scanner: Scanner) -> bool:
+        definition = self._definition
+        self._wait = None if definition is None else self._follow(scanner, definition)
+        return self._wait is not None or super()._scan(scanner)
+
+    def _add(self, raw: pa.RecordBatch) -> bool:
+        if self._definition is not None and has_newer_records(raw, self._definition):
+            self._outdated = self._definition
+            return False
+        return self._take(raw)
+
+    def _follow(self, scanner: Scanner, definition: Definition) -> str | None:
+        """Bring the table to this definition, or return why it must wait. Raises Overtaken."""
+        if definition == self._outdated:
+            return f"{AWAITS_DEFINITION}; {KEEPS_ROWS}"
+        if self._followed == (definition, self._layout):
+            return None
+        layout = self._defined(definition)
+        migration = migration_between(self._layout, layout)
+        has_snapshot = (self._layout.origin or Origin()).snapshot == definition.snapshot.number
+        # The old values may not fit the new columns. Only a snapshot can end that.
+        if definition.difference and not migration.only_adds:
+            return definition.difference
+        if definition.is_repairing and (migration.added or not has_snapshot):
+            return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
+        ends = {partition: kept.stop for partition, kept in self._topic.offsets.items()}
+        if has_snapshot:
+            self._migrate(layout)
+        elif not definition.snapshot.is_read_at(ends):
+            return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
+        else:
+            try:
+                self._rebuild(scanner, definition, layout)
+            except _NewerRecord:
+                self._outdated = definition
+                self._load()
+                return f"{AWAITS_DEFINITION}; {KEEPS_ROWS}"
+        self._followed = definition, self._layout
+        return None
+
+    # --- building again ---
+
+    def _rebuild(self, scanner: Scanner, definition: Definition, layout: Layout) -> None:
+        """Replace the table with the snapshot and the changes since. Raises Overtaken."""
+        if not has_whole_snapshot(definition, self._topic):
+            self._report_loss(
+                f"{self._topic.name}: the start of its snapshot was deleted before it was in the "
+                "table, probably by retention; `raftlog jobs snapshot` makes a new one"
+            )
+        self._commit()
+        self._wait = IS_REBUILDING
+        self._is_loaded = False  # After any error, the sink continues from the old copy.
+        migration = migration_between(self._layout, layout)
+        self._use(layout._replace(rewrite_count=layout.rewrite_count + 1))
+        self._offsets = self._starts_of(definition)
+        self._truncations.begin(None)
+        self._last_records = {}
+        self._missed.complete_ms = self._found_ms
+        self._refused = {}
+        self._repeated_ends = None
+        self._bad_ahead = self._find_bad_ahead()
+
+        with self._store.transaction():
+            self._store.refresh(self._topic_id)
+            with closing(self._new_stage(migration)) as stage:
+                self._stage = stage
+                try:
+                    record_count, bad = self._fill(scanner, definition, stage)
+                finally:
+                    self._stage = None
+                bad |= {place: each.reason for place, each in stage.prepare().items()}
+                reasons = self._commit_bad_of(scanner, bad)
+                stage.commit(self._state())
+        self._is_loaded = True
+
+        self._warn_of(migration)
+        self._copied_count += record_count
+        self._publish_offsets()
+        self._report(Committed(record_count - len(bad), len(bad), dict(self._offsets), reasons))
+        self._store.tidy(self._events.warn)
+
+    def _fill(
+        self, scanner: Scanner, definition: Definition, stage: Stage
+    ) -> tuple[int, dict[RecordId, str]]:
+        """Read to the end of the topic. Return the number of records, and why some are bad."""
+        unread = {n: range(self._offsets[n], kept.stop) for n, kept in self._topic.offsets.items()}
+        record_count = 0
+        bad = {}
+        with closing(scanner.chunks(unread, bytes_max=self.CHUNK_BYTES_MAX)) as chunks:
+            for raw, covered in chunks:
+                if has_newer_records(raw, definition):
+                    raise _NewerRecord
+                changes = self._fitted(raw)
+                for change in [each for each in changes if each.error or each.key is None]:
+                    if (problem := self._obstacle(change)) is not None:
+                        raise self._stop_at(change, problem)
+                    if change.error is not None:
+                        bad[change.record_id] = change.error
+                stage.add(changes)
+                record_count += len(changes)
+                self._last_records |= last_records_of(raw)
+                self._offsets |= {partition: each.stop for partition, each in covered.items()}
+                self._truncations.follow(scanner, {each: self._offsets[each] for each in covered})
+        return record_count, bad
+
+    def _commit_bad_of(self, scanner: Scanner, bad: Mapping[RecordId, str]) -> list[Reason]:
+        """Read the bad records again, and commit those that their table lacks."""
+        known = {(n, offset) for n, found in self._bad_ahead.items() for offset in found.tolist()}
+        wanted = bad.keys() - known
+        reasons: list[Reason] = []
+        with closing(scanner.chunks(_ranges_of(wanted), bytes_max=self.CHUNK_BYTES_MAX)) as chunks:
+            for raw, _ in chunks:
+                places = zip(raw["partition"].to_pylist(), raw["offset"].to_pylist(), strict=True)
+                chosen = raw.filter(pa.array([each in wanted for each in places], pa.bool_()))
+                changes = self._parser.parse(chosen)
+                for change in changes:
+                    change.error = bad[change.record_id]
+                    if self._options.stops_at_bad:
+                        raise self._stop_at(change, f"it is a bad record: {change.error}")
+                if changes:
+                    rows = pa.Table.from_batches([self._bad_rows(chosen, changes)], ERRORS)
+                    self._commit_bad(rows)
+                    reasons = (reasons + reasons_of(rows))[:REASONS_MAX]
+        return reasons
+
+
+def _without_snapshot(layout: Layout) -> Layout:
+    """Return the layout of a table that must be built again before it gets any change."""
+    origin = layout.origin and layout.origin._replace(snapshot=None)
+    return layout._replace(origin=origin)
+
+
+def _ranges_of(records: set[RecordId]) -> Offsets:
+    firsts = dict(sorted(records, reverse=True))
+    lasts = dict(sorted(records))
+    return {partition: range(first, lasts[partition] + 1) for partition, first in firsts.items()}

@@ -1,0 +1,71 @@
+"""Builds a copy again in a temporary table, and then makes the real table equal to that.
+
+Both happen in one transaction. The real table keeps each row whose key still exists, so no
+trigger or foreign key sees a delete that the source has not made.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from ..changes.change import Change, Refusal
+from ..changes.layout import ChangeLayout
+from ..columns import KEY, PARTITION
+from .migrations import Migration
+from .postgres_columns import Columns, ensure_index
+from .postgres_constraints import refuse_foreign_keys
+from .postgres_rows import wanted_columns
+from .postgres_store import PostgresStore, quote
+from .postgres_writer import SAME_ROW, Writer
+from .replaced_records import RecordId
+from .store import State
+
+TABLE: Final = "pg_temp.raftlog_rebuilt"
+
+
+class PostgresStage:
+    """Use it within a transaction of the store."""
+
+    def __init__(
+        self,
+        store: PostgresStore,
+        layout: ChangeLayout,
+        migration: Migration,
+        warn: Callable[[str], None],
+    ) -> None:
+        self._store = store
+        self._layout = layout
+        self._migration = migration
+        self._wanted = wanted_columns(layout)
+        refuse_foreign_keys(store)
+        self._columns = Columns(store, migration, warn)
+        types = self._columns.types_after(self._wanted)
+        listed = ", ".join(f"{quote(name)} {kind}" for name, kind in types.items())
+        store.database.run(
+            f"CREATE TEMPORARY TABLE {TABLE} ({listed}, UNIQUE ({KEY}, {PARTITION})) ON COMMIT DROP"
+        )
+        self._writer = Writer(store, layout, TABLE)
+
+    def add(self, changes: list[Change]) -> None:
+        self._writer.apply_in_order(changes)
+
+    def prepare(self) -> Mapping[RecordId, Refusal]:
+        store = self._store
+        store.database.run(f"ANALYZE {TABLE} ({KEY}, {PARTITION})")
+        # These rows go first, because they may have a unique value that another row takes over.
+        store.database.run(
+            f"DELETE FROM {store.sql_name} t "
+            f"WHERE NOT EXISTS (SELECT FROM {TABLE} s WHERE {SAME_ROW})"
+        )
+        with self._columns.migrated(self._wanted, keeps_values=False):
+            writer = Writer(store, self._layout)
+            writer.merge(TABLE)
+            ensure_index(store, self._migration.new_key)
+        return self._writer.refused | writer.refused
+
+    def commit(self, state: State) -> None:
+        self._store.write(state, lambda: None)
+
+    def close(self) -> None:
+        """Do nothing, because the end of the transaction drops the temporary table."""
