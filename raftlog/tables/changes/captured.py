@@ -58,7 +58,7 @@ def gone_warning(definition: Definition, *, holder: str) -> str | None:
     name = definition.name
     return {
         "dropped": f"the table {name} was dropped; {holder} has its last rows",
-        "renamed": f"the table {name} is now {definition.renamed_to}; {holder} has its earlier rows",
+        "renamed": f"the table {name} is now {definition.renamed_to}; {holder} has its old rows",
         "removed": f"the capture {definition.capture} was removed, so later changes are missing",
     }.get(definition.status)
 

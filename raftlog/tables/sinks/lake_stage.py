@@ -67,7 +67,9 @@ class LakeStage:
         query = "SELECT part, position FROM newest WHERE partition = ? AND key = ?"
         for part, position in self._file.execute(query, row_id):
             (row,) = self._rows(part, [position]).to_pylist()
-            return completed(change, {each.field: row[each.name] for each in self._layout().columns})
+            return completed(
+                change, {each.field: row[each.name] for each in self._layout().columns}
+            )
         return change
 
     def tables(self) -> Iterator[pa.Table]:

@@ -155,7 +155,7 @@ class Origin(NamedTuple):
     """What a copy keeps of its source's definition. It names columns by their fields."""
 
     snapshot: int | None = None  # The number of the snapshot that its rows come from.
-    numbers: dict[str, int] = {}  # The number of each column in the source.
+    numbers: Mapping[str, int] = {}  # The number of each column in the source.
     key: tuple[str, ...] = ()
     required: tuple[str, ...] = ()  # The columns that are NOT NULL in the source.
 

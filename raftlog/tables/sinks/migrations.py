@@ -27,7 +27,11 @@ class Migration(NamedTuple):
 
     @property
     def retyped(self) -> list[tuple[Column, Column]]:
-        return [(old, new) for old, new in self.kept if (old.kind, old.held_as) != (new.kind, new.held_as)]
+        return [
+            (old, new)
+            for old, new in self.kept
+            if (old.kind, old.held_as) != (new.kind, new.held_as)
+        ]
 
     @property
     def only_adds(self) -> bool:

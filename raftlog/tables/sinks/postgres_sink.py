@@ -26,13 +26,13 @@ from ..columns import KEY, PARTITION
 from ..scan import Scanner
 from .change_sink import size_as_changes
 from .copy_sink import CopySink
+from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration
 from .postgres_columns import Columns, ensure_index
 from .postgres_constraints import refuse_foreign_keys, refuse_unfilled_columns
-from .postgres_stage import PostgresStage
-from .last_records import last_records_of
 from .postgres_rows import rows_of_chunk, wanted_columns
+from .postgres_stage import PostgresStage
 from .postgres_store import NAMING, PostgresStore
 from .postgres_text import Unfit
 from .postgres_writer import Writer

@@ -159,5 +159,3 @@ def _check_exact(texts: pa.Array, actual: str) -> None:
                 raise Unfit(str(problem)) from None
     if rounded is not None and pc.match_substring_regex(texts, rounded).true_count:
         raise Unfit(f"{actual} would lose a part of it")
-
-

@@ -216,7 +216,9 @@ class Writer:
         self._merge(self._completed(rows, unavailable) if unavailable else rows)
         self._is_parsing = False
         if unavailable and not self.has_unavailable:
-            self.has_unavailable = bool(self._find(rows, f"{SAME_ROW} AND t.{UNAVAILABLE} IS NOT NULL"))
+            self.has_unavailable = bool(
+                self._find(rows, f"{SAME_ROW} AND t.{UNAVAILABLE} IS NOT NULL")
+            )
         if self.looks_for_split_keys and self.split_key is None:
             found = self._find(rows, f"t.{KEY} = s.{KEY} AND t.{PARTITION} <> s.{PARTITION}")
             self.split_key = found[0][0] if found else None
@@ -281,8 +283,8 @@ class Writer:
         self._run(
             f"WITH s AS MATERIALIZED ({rows.query}), "
             f"gone AS (DELETE FROM {self._table} t USING s WHERE {SAME_ROW} RETURNING t.*) "
-            f"INSERT INTO {self._table} ({', '.join([*self._names, *own])}) OVERRIDING SYSTEM VALUE "
-            f"SELECT {', '.join(values)} FROM s JOIN gone t ON {SAME_ROW} "
+            f"INSERT INTO {self._table} ({', '.join([*self._names, *own])}) "
+            f"OVERRIDING SYSTEM VALUE SELECT {', '.join(values)} FROM s JOIN gone t ON {SAME_ROW} "
             "WHERE (SELECT count(*) FROM gone) > 0",
             *rows.parameters,
         )
