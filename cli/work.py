@@ -10,11 +10,12 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Any, Final, TypeAlias
 
-from raftlog.jobs.work import OnReport, Task, WorkReport
+from raftlog.jobs.work import Difference, OnReport, Task, WorkReport
 from raftlog.text.display import counted
 
 from .command import CommandSession
-from .terminal.output import print_text, print_warning, progress_bar
+from .exits import EXIT_FAILED, EXIT_OK
+from .terminal.output import print_error, print_text, print_warning, progress_bar
 from .terminal.signals import noting_signals
 
 BAR_AFTER_S: Final = 1.0
@@ -27,7 +28,8 @@ Action: TypeAlias = Callable[[], int]
 def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int]:
     """Return a command with the same options, which does the work once, without a standby.
 
-    If the work returns a number, that is the exit status.
+    If the work returns a number, that is the exit status. Work that has reached its end fails if
+    its last report has a table that differs.
     """
 
     @functools.wraps(prepare)
@@ -45,10 +47,29 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
 
                 job = Job(task.name, prepare.__name__, {})
                 report = stack.enter_context(reporting(job, task.session, warn=print_warning))
-            result = work(is_stopped, report)
-        return result if type(result) is int else 0
+            last = _LastDifferences(report)
+            result = work(is_stopped, last.note)
+            has_finished = not is_stopped()
+        status = result if type(result) is int else EXIT_OK
+        if status == EXIT_OK and has_finished and last.differences:
+            for difference in last.differences:
+                print_error(str(difference))
+            return EXIT_FAILED
+        return status
 
     return run
+
+
+class _LastDifferences:
+    """Keeps the differences of the last report, and passes each report on."""
+
+    def __init__(self, on_report: OnReport) -> None:
+        self.differences: tuple[Difference, ...] = ()
+        self._on_report = on_report
+
+    def note(self, report: WorkReport) -> None:
+        self.differences = report.differences
+        self._on_report(report)
 
 
 class CatchUpBar:

@@ -47,18 +47,24 @@ class Health:
 
     def note_failure(self, error: str, *, now_s: float) -> None:
         """An attempt has failed. The next one counts its records from zero."""
-        self._report = WorkReport(losses=self._report.losses, warnings=self._report.warnings)
+        self._report = self._lasting()
         self._reported_s = now_s
         self._last_error = error
         self._is_failing = True
 
     def note_loss(self, error: str) -> None:
         # The error may only sum up the losses that the work has reported.
-        self._report = WorkReport(losses=tuple(dict.fromkeys((error, *self._report.losses))))
+        losses = tuple(dict.fromkeys((error, *self._report.losses)))
+        self._report = WorkReport(losses=losses, differences=self._report.differences)
 
     def note_end(self) -> None:
-        self._report = WorkReport(losses=self._report.losses, warnings=self._report.warnings)
+        self._report = self._lasting()
         self._has_ended = True
+
+    def _lasting(self) -> WorkReport:
+        """Return the part of the last report that stays true after the work has ended."""
+        last = self._report
+        return WorkReport(losses=last.losses, warnings=last.warnings, differences=last.differences)
 
     def state(self, *, now_s: float) -> tuple[JobState, str | None]:
         """Return the state, and the last error."""
@@ -72,7 +78,7 @@ class Health:
             return "retrying", self._last_error
         if (stalled_s := now_s - self._progress_s) > STUCK_AFTER_S:
             return "stuck", f"no record was delivered for {duration_text(stalled_s)}"
-        return "running", self._last_error
+        return "differs" if self._report.differences else "running", self._last_error
 
     def report(self, *, now_s: float) -> WorkReport:
         """Return the last report, without the numbers if they are out of date."""

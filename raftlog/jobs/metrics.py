@@ -75,6 +75,16 @@ class JobMetrics(Collector):
                 states.add_metric((job.name, job.kind, state), job.state == state)
         yield states
 
+        tables = GaugeMetricFamily(
+            "raftlog_job_table_differs",
+            "1 for each table that differs from its source.",
+            labels=(*LABELS, "table"),
+        )
+        for job in self._jobs:
+            for table in dict.fromkeys(each.table for each in job.differences):
+                tables.add_metric((job.name, job.kind, table), 1)
+        yield tables
+
         for name, figure in FIGURES.items():
             family = GaugeMetricFamily(name, figure.meaning, labels=LABELS)
             for job in self._jobs:

@@ -56,4 +56,4 @@ def _is_running(brokers: Brokers, name: str) -> bool:
         group = describe_group(brokers, job_topic(name))
         if group is not None and group.members:
             return True
-    return read_status(brokers, name).state in ("running", "retrying", "stuck")
+    return read_status(brokers, name).state in ("running", "differs", "retrying", "stuck")

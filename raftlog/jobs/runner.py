@@ -10,7 +10,7 @@ import socket
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Final
 
@@ -25,7 +25,7 @@ from .job_file import Job
 from .redaction import Redaction
 from .standby import SESSION_S, Election
 from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter, has_job_topic
-from .work import OnReport, PossibleLoss, Task, WorkReport
+from .work import Difference, OnReport, PossibleLoss, Task, WorkReport
 
 POLL_S: Final = 0.2
 RETRY_MS_FIRST: Final = 1000
@@ -35,6 +35,9 @@ STOP_S_MAX: Final = 20.0  # Less than the time after which the parent kills the 
 CHANGE_INTERVAL_S: Final = 1.0  # A new state is reported early, but not more often than this.
 TEXT_CHARS_MAX: Final = 2000
 WARNINGS_MAX: Final = 20
+# A status must fit into a record, also if all tables of a large database differ.
+DIFFERENCES_MAX: Final = 500
+DIFFERENCES_CHARS_MAX: Final = 60_000
 
 
 def run_job(
@@ -218,6 +221,8 @@ class _Reporter:
 
     def _log_change(self, status: JobStatus) -> None:
         reason = None if status.state in ("running", "ended") else status.last_error
+        if status.state == "differs":
+            reason = ", ".join(_tables_of(status))
         # The reason for `stuck` has a duration, which changes all the time.
         news = (status.state, None if status.state == "stuck" else reason)
         if news != self._logged:
@@ -242,12 +247,25 @@ class _Reporter:
             last_error=None if error is None else self._public(error),
             warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),
             retained_wal_bytes=worker.health.retained_wal_bytes,
+            differences=self._public_differences(report.differences),
+        )
+
+    def _public_differences(self, differences: Sequence[Difference]) -> tuple[Difference, ...]:
+        kept = differences[:DIFFERENCES_MAX]
+        chars_max = DIFFERENCES_CHARS_MAX // max(len(kept), 1)
+        return tuple(
+            Difference(self._public(each.table), self._public(each.reason)[:chars_max])
+            for each in kept
         )
 
     def _public(self, text: str) -> str:
         return self._redact(text)[:TEXT_CHARS_MAX]
 
 
-def _gist(status: JobStatus) -> tuple[JobState, bool]:
-    """Return what is worth an early report: the state, and whether the lag is known."""
-    return status.state, status.lag_s is None
+def _tables_of(status: JobStatus) -> list[str]:
+    return list(dict.fromkeys(each.table for each in status.differences))
+
+
+def _gist(status: JobStatus) -> tuple[JobState, bool, list[str]]:
+    """Return what is worth an early report: the state, whether the lag is known, what differs."""
+    return status.state, status.lag_s is None, _tables_of(status)

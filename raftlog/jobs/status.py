@@ -3,7 +3,8 @@
 Each job has a compacted topic with one partition. Its status is the last record with the key
 `status`: a JSON object with a `version` and the fields of `JobStatus`, except the name and the
 time. Later releases may add fields, and records with other keys. They raise the version only if
-this reader would misunderstand the record.
+this reader would misunderstand the record. The state `differs` is stored as `retrying` with the
+field `differs`, because earlier releases skip a record with an unknown state.
 
 The time of a report is the record's. The broker sets it, so the job's own clock does not matter.
 """
@@ -27,7 +28,9 @@ from raftlog.errors import RaftlogError
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record, iterate_records
 
-JobState: TypeAlias = Literal["running", "retrying", "stuck", "stopped", "dead", "ended"]
+from .work import Difference
+
+JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
 
 VERSION: Final = 1
 KEY: Final = b"status"
@@ -51,7 +54,8 @@ class JobStatus:
 
     Only the state `running` is healthy. A job is `retrying` after an error, `stuck` if it lags and
     makes no progress, and `stopped` at a possible loss. It is `dead` if it has stopped reporting,
-    and `ended` if it has finished or was asked to stop.
+    and `ended` if it has finished or was asked to stop. It `differs` if it works, but a table is
+    not equal to its source. `differences` has those tables, in any state.
 
     A job without a readable report is `dead`, and its `reported_ms` is 0.
     """
@@ -68,6 +72,7 @@ class JobStatus:
     warnings: tuple[str, ...] = ()
     # What the slot of a capture kept on the database's disk when it last looked.
     retained_wal_bytes: int | None = None
+    differences: tuple[Difference, ...] = ()
 
 
 def job_topic(name: str) -> str:
@@ -157,6 +162,8 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
 def encode(status: JobStatus) -> bytes:
     fields = asdict(status)
     del fields["name"], fields["reported_ms"]
+    if status.state == "differs":
+        fields |= {"state": "retrying", "differs": True}
     return json.dumps({"version": VERSION, **fields}).encode()
 
 
@@ -176,7 +183,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
     return JobStatus(
         name=name,
         kind=_text(fields.get("kind")) or UNKNOWN,
-        state=fields["state"],
+        state="differs" if fields.get("differs") is True else fields["state"],
         host=_text(fields.get("host")) or UNKNOWN,
         reported_ms=record.timestamp_ms,
         lag_records=None if lag_records is None else int(lag_records),
@@ -185,6 +192,15 @@ def decode(name: str, record: Record) -> JobStatus | None:
         last_error=_text(fields.get("last_error")),
         warnings=tuple(filter(None, map(_text, warnings))) if isinstance(warnings, list) else (),
         retained_wal_bytes=None if wal_bytes is None else int(wal_bytes),
+        differences=_differences(fields.get("differences")),
+    )
+
+
+def _differences(value: Any) -> tuple[Difference, ...]:
+    return tuple(
+        Difference(_text(each.get("table")) or UNKNOWN, _text(each.get("reason")) or UNKNOWN)
+        for each in (value if isinstance(value, list) else ())
+        if isinstance(each, dict)
     )
 
 

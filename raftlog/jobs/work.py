@@ -15,6 +15,17 @@ class PossibleLoss(ClientError):
     """Continuing could lose or repeat records. The message has the reason, and what to do."""
 
 
+@dataclass(frozen=True)
+class Difference:
+    """A table that differs from its source even when its job has caught up, and the reason."""
+
+    table: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.table} differs from its source: {self.reason}"
+
+
 @dataclass(frozen=True, kw_only=True)
 class WorkReport:
     """How the work is doing. A value that is None is not known, which is not the same as zero."""
@@ -30,6 +41,8 @@ class WorkReport:
     error: str | None = None  # What is failing at the moment. It is retried.
     losses: tuple[str, ...] = ()  # Parts of the work that have stopped at a possible loss.
     warnings: tuple[str, ...] = ()
+    # Each report has all that hold now. The work finds them again after a restart.
+    differences: tuple[Difference, ...] = ()
 
 
 OnReport: TypeAlias = Callable[[WorkReport], object]

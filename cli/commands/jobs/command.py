@@ -62,6 +62,8 @@ def list_all(session: CommandSession) -> None:
             print_text(f"{job.name}: its slot retains {size_text(job.retained_wal_bytes)} of WAL")
         if job.last_error is not None:
             print_text(f"{job.name}: last error: {job.last_error}")
+        for difference in job.differences:
+            print_text(f"{job.name}: {difference}")
         for warning in job.warnings:
             print_text(f"{job.name}: warning: {warning}")
 

@@ -28,7 +28,8 @@ class Trouble(NamedTuple):
     fixes: tuple[Fix, ...]
 
 
-# The state `ended` is not reported: the job has finished, or was asked to stop.
+# The state `ended` is not reported: the job has finished, or was asked to stop. For the state
+# `differs`, each table is reported.
 TROUBLES: Final[Mapping[JobState, Trouble]] = {
     "dead": Trouble(
         Level.PROBLEM,
@@ -61,7 +62,7 @@ TROUBLES: Final[Mapping[JobState, Trouble]] = {
 
 
 def check_jobs(facts: Facts) -> Iterator[Finding]:
-    """Report jobs that are dead, stopped, stuck or retrying, or that will soon lose records."""
+    """Report jobs that are dead, stopped, stuck or retrying, differ, or will soon lose records."""
     for job in facts.jobs or ():
         subject = f"job {job.name}"
         trouble = TROUBLES.get(job.state)
@@ -69,9 +70,21 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
             meaning = f"{trouble.meaning} {_last_report(job)}"
             text = f"{subject} {trouble.text}"
             yield Finding(trouble.level, text, meaning, trouble.fixes, (subject,))
+        yield from _difference_findings(job, subject)
         yield from _retention_findings(job, subject)
         if job.kind == "capture":
             yield from _capture_findings(job, subject)
+
+
+def _difference_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+    for difference in job.differences:
+        yield Finding(
+            Level.PROBLEM,
+            printable(f"{subject}: {difference.table} differs from its source"),
+            printable(f"The reason: {difference.reason}."),
+            (Fix("raftlog docs copy-a-database", "says how to correct a copy"),),
+            (subject,),
+        )
 
 
 def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:

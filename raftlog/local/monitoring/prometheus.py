@@ -110,8 +110,8 @@ Run raftlog doctor."}
         expr: max by (name) (raftlog_job_state{state!="running",state!="ended",\
 state!="stopped"}) > 0
         for: 5m
-        annotations: {summary: "The job {{ $labels.name }} is dead, stuck or retrying. Run \
-raftlog doctor."}
+        annotations: {summary: "The job {{ $labels.name }} is dead, stuck or retrying, or has \
+a table that differs. Run raftlog doctor."}
       - alert: JobLosesRecordsSoon
         expr: raftlog_job_retention_left_seconds < 86400 unless raftlog_job_lag_seconds < \
 raftlog_job_retention_left_seconds

@@ -14,6 +14,7 @@ Changes (see ../changes)
 change_sink.py       the sink that reads records as changes, for upserts and for PostgreSQL
 missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
+unresolved.py        finds the bad records that make a table with upserts differ
 lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
 postgres_writer.py   runs the SQL that writes the rows of one commit

@@ -46,6 +46,7 @@ from .replaced_records import RecordId, are_newest
 from .sink import Committed, Options, Repaired, Sink
 from .store import LastRecord, RowsRefused, State, Store, wall_ms
 from .truncations import Truncation, retire_bad_records
+from .unresolved import UnresolvedRecords
 
 FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later ones can add more.
 # The memory of a buffered change, in addition to the bytes of its record.
@@ -87,6 +88,7 @@ class ChangeSink(Sink, ABC):
         self._current = Layout(changes=ChangeLayout(options.upserts))
         self._warn_once = cache(warn)
         self._missed = MissedDeletes(client, topic, self._warn_once)
+        self._unresolved = UnresolvedRecords(client, self._parser, self.errors)
         self._is_upsert = options.upserts
         self._is_repairing = False
         self._has_split_keys = False
@@ -421,6 +423,18 @@ class ChangeSink(Sink, ABC):
             self._repeated_ends = None if self._is_repairing else dict(self._offsets)
             raise
         return len([change for change in changes if change.error is None])
+
+    # --- differences ---
+
+    def _reasons(self) -> list[str]:
+        return list(filter(None, [self._unresolved.reason()]))
+
+    def _review(self, scanner: Scanner) -> None:
+        if self._is_upsert and self._store.state is not None:
+            self._unresolved.update(scanner, self._topic, dict(self._store.state.offsets))
+
+    def _note_committed(self, bad: pa.Table) -> None:
+        self._unresolved.note_committed(bad)
 
     # --- repairs ---
 

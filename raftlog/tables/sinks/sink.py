@@ -36,7 +36,7 @@ from raftlog.client.errors import (
     Unreachable,
 )
 from raftlog.ids import SINK_MARK, TopicId
-from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.work import Difference, OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
 
@@ -321,8 +321,22 @@ class Sink:
                 lag_s=None if self._delivered_s is None else now_s - self._delivered_s,
                 is_idle=self._is_idle,
                 error=self._error,
+                differences=tuple(Difference(self._store.place, each) for each in self._reasons()),
             )
         )
+
+    def _reasons(self) -> list[str]:
+        """Return why the table differs from its source, apart from its lag.
+
+        It is called for each report, so it only looks at what `_review` has found.
+        """
+        return []
+
+    def _review(self, scanner: Scanner) -> None:
+        """Find out whether the committed table differs. It is called before and after reading."""
+
+    def _note_committed(self, bad: pa.Table) -> None:
+        """Take note of a commit with these bad records."""
 
     def _lag_records(self) -> int | None:
         """Return the number of offsets that the table lacks, or None if that is not known."""
@@ -377,6 +391,7 @@ class Sink:
             return True
         self._declare()
         self._check_positions(scanner)
+        self._review(scanner)
 
         while not self._scan(scanner):
             pass
@@ -389,6 +404,7 @@ class Sink:
             self._publish_offsets()
         if self._options.repairs and self.errors.state is not None:
             self._repair()
+        self._review(scanner)
         return True
 
     def _refresh(self) -> None:
@@ -853,6 +869,7 @@ class Sink:
         self._delivered_s = self._read_s or self._delivered_s
 
         committed = Committed(row_count, len(bad), dict(self._offsets), reasons_of(bad))
+        self._note_committed(bad)
         del rows, bad  # Merging small files needs the memory.
         self._publish_offsets()
         self._report(committed)

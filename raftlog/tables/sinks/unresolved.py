@@ -1,0 +1,170 @@
+"""Finds the bad records that make a table with upserts differ from its topic.
+
+A bad record is unresolved while it is the newest record of its key. A later record of that key, a
+truncation or a repair resolves it. So does deleting it from the table of bad records.
+
+Nothing is stored for this. A sink that starts reads its bad records, and then the topic from the
+first one until all are resolved.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from contextlib import closing
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.client.errors import NotAuthorized
+from raftlog.text.display import counted
+
+from ..changes.change import TRUNCATE, Change
+from ..changes.parsing import ChangeParser
+from ..client import TableClient
+from ..columns import ERROR, OFFSET, PARTITION
+from ..scan import Scanner, Topic
+from .bad_records import records_of
+from .store import TOPIC_ID, Store
+
+RELOAD_S: Final = 60.0  # The sink notices this soon that the user has deleted bad records.
+REASON_CHARS_MAX: Final = 300
+
+
+class _Bad(NamedTuple):
+    offset: int
+    timestamp_ms: int
+    reason: str
+
+
+class _Partition:
+    """The unresolved records of one partition."""
+
+    def __init__(self) -> None:
+        self.records: dict[str | int, _Bad] = {}  # By key, or by offset if there is no key.
+        self.end = 0  # The topic was searched for later records up to this offset.
+
+    def add(self, key: str | None, bad: _Bad) -> None:
+        name = bad.offset if key is None else key
+        if name not in self.records or self.records[name].offset < bad.offset:
+            self.records[name] = bad
+
+    def keep(self, offsets: Iterable[int]) -> None:
+        kept = set(offsets)
+        self.records = {name: bad for name, bad in self.records.items() if bad.offset in kept}
+
+    def offsets(self) -> list[int]:
+        return [bad.offset for bad in self.records.values()]
+
+
+class UnresolvedRecords:
+    """The unresolved records of one sink. The methods raise ClientError."""
+
+    def __init__(self, client: TableClient, parser: ChangeParser, errors: Store) -> None:
+        self._client = client
+        self._parser = parser
+        self._errors = errors
+        self._partitions: dict[int, _Partition] = {}
+        # The topic id and the counts of the table of bad records that `_partitions` is for.
+        self._known: tuple[str, int, int] | None = None
+        self._reload_due_s = 0.0
+
+    def reason(self) -> str | None:
+        """Return why the table differs, or None."""
+        count = sum(len(each.records) for each in self._partitions.values())
+        for number, partition in self._partitions.items():
+            for bad in partition.records.values():
+                return (
+                    f"it lacks {counted(count, 'row')} whose newest record is bad, and is in "
+                    f"{self._errors.place}, as in partition {number}, offset {bad.offset}: "
+                    f"{bad.reason}"
+                )
+        return None
+
+    def note_committed(self, bad: pa.Table) -> None:
+        """Take the bad records of a commit, so that their table need not be read again."""
+        if self._known is not None and len(bad):
+            topic_id, bad_count, repaired_count = self._known
+            self._known = topic_id, bad_count + len(bad), repaired_count
+            self._add(bad)
+
+    def update(self, scanner: Scanner, topic: Topic, ends: dict[int, int]) -> None:
+        """Search the topic up to the main table's offsets, which are `ends`."""
+        state = self._errors.state
+        known = (str(topic.id), *((state.bad_count, state.repaired_count) if state else (0, 0)))
+        is_rewound = any(each.end > ends.get(n, 0) for n, each in self._partitions.items())
+        if known != self._known or is_rewound:
+            self._known = None
+            self._partitions = {}
+            for rows in self._rows(topic, None):
+                self._add(rows)
+            self._known = known
+            self._reload_due_s = time.monotonic() + RELOAD_S
+        elif self.reason() is not None and time.monotonic() >= self._reload_due_s:
+            self._forget_deleted(topic)
+            self._reload_due_s = time.monotonic() + RELOAD_S
+        for number, partition in self._partitions.items():
+            if partition.records and partition.end < ends.get(number, 0):
+                self._search(scanner, topic, number, ends[number])
+
+    def _rows(self, topic: Topic, columns: list[str] | None) -> Iterable[pa.Table]:
+        if self._errors.state is None:
+            return
+        for rows in self._errors.tables(columns):
+            own = rows.filter(pc.equal(rows[TOPIC_ID], str(topic.id)))
+            yield own.rename_columns({self._errors.column_name(PARTITION): PARTITION})
+
+    def _add(self, rows: pa.Table) -> None:
+        reasons = rows[ERROR].to_pylist()
+        # `records_of` leaves out the records with certain errors.
+        plain = rows.set_column(rows.column_names.index(ERROR), ERROR, pa.repeat("", len(rows)))
+        for change, reason in zip(self._parser.parse(records_of(plain)), reasons, strict=True):
+            bad = _Bad(change.offset, change.timestamp_ms, reason[:REASON_CHARS_MAX])
+            self._partitions.setdefault(change.partition, _Partition()).add(change.key, bad)
+
+    def _forget_deleted(self, topic: Topic) -> None:
+        offsets: dict[int, list[int]] = {number: [] for number in self._partitions}
+        for rows in self._rows(topic, [PARTITION, OFFSET, TOPIC_ID]):
+            for row in rows.to_pylist():
+                offsets.setdefault(row[PARTITION], []).append(row[OFFSET])
+        for number, partition in self._partitions.items():
+            partition.keep(offsets[number])
+
+    def _search(self, scanner: Scanner, topic: Topic, number: int, end: int) -> None:
+        partition = self._partitions[number]
+        start = max(partition.end, min(partition.offsets()))
+        first_kept = topic.offsets.get(number, range(0)).start
+        # Compaction removes a record only after a later one of its key, which may be gone too.
+        # Retention says nothing about later records, so its records stay unresolved.
+        if start < first_kept and not self._is_only_compacted(topic):
+            start = first_kept
+        unseen = {offset for offset in partition.offsets() if start <= offset < end}
+        with closing(scanner.chunks({number: range(max(start, first_kept), end)})) as chunks:
+            for raw, _ in chunks:
+                for change in self._parser.parse(raw):
+                    unseen.discard(change.offset)
+                    self._resolve(partition, change)
+                if not partition.records:
+                    break
+        if unseen:
+            partition.keep(set(partition.offsets()) - unseen)
+        partition.end = end
+
+    def _resolve(self, partition: _Partition, change: Change) -> None:
+        if change.op == TRUNCATE and change.error is None:
+            partition.keep(offset for offset in partition.offsets() if offset > change.offset)
+            if change.truncates_all:
+                for other in self._partitions.values():
+                    times_ms = {bad.offset: bad.timestamp_ms for bad in other.records.values()}
+                    other.keep(each for each in times_ms if times_ms[each] >= change.timestamp_ms)
+        elif change.key is not None:
+            bad = partition.records.get(change.key)
+            if bad is not None and bad.offset < change.offset:
+                del partition.records[change.key]
+
+    def _is_only_compacted(self, topic: Topic) -> bool:
+        try:
+            return self._client.topic_configs(topic.name).get("cleanup.policy") == "compact"
+        except NotAuthorized:
+            return False

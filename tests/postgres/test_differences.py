@@ -1,0 +1,47 @@
+"""A sink with upserts says that its table differs, for as long as a bad record costs a row."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.tables.envelopes import change, tombstone
+
+from .databases import Database
+from .targets import Target
+
+UPSERT = "--upsert"
+
+
+def test_a_bad_record_counts_until_a_later_one_has_its_key(
+    target: Target, database: Database
+) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int CHECK (n >= 0))")
+    assert "differs" not in target.sink(change("c", 1, n=1), options=UPSERT)
+    bad = [change("u", key, n=-1) for key in (1, 2, 3)]
+    notes = target.sink(*bad, change("u", 3, n=3), options=UPSERT, status=1)
+    assert "orders differs from its source: it lacks 2 rows" in notes
+    assert "violates check constraint" in notes.splitlines()[-1]
+    assert "it lacks 2 rows" in target.sink(options=UPSERT, status=1)
+    assert "it lacks 1 row " in target.sink(change("u", 1, n=5), options=UPSERT, status=1)
+    assert "differs" not in target.sink(change("d", 2), tombstone(2), options=UPSERT)
+    assert database.value("SELECT count(*) FROM orders_errors") == 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cure", ["truncation", "repair", "deletion"])
+def test_what_else_resolves_a_bad_record(target: Target, database: Database, cure: str) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int CONSTRAINT c CHECK (n >= 0))")
+    target.sink(change("c", 1, n=-1), options=UPSERT, status=1)
+    if cure == "truncation":
+        target.sink(change("t"), options=UPSERT)
+    elif cure == "repair":
+        database.run("ALTER TABLE orders DROP CONSTRAINT c")
+        target.sink(options="--upsert --repair")
+    else:
+        database.run("DELETE FROM orders_errors")
+    assert "differs" not in target.sink(options=UPSERT)
+
+
+@pytest.mark.long
+def test_the_bad_records_of_an_appending_sink_are_no_difference(target: Target) -> None:
+    assert "differs" not in target.sink('{"n": 1}', "{")
