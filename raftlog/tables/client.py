@@ -73,6 +73,10 @@ class TableClient(RecordAdmin):
     def topic_names(self) -> list[str]:
         return list(topics_of(self._brokers.retry(self._brokers.metadata), internal=True))
 
+    def has_topic(self, name: str) -> bool:
+        found = self._brokers.retry(lambda: self._brokers.metadata([name]))
+        return any(not topic.error_code for topic in found.topics)
+
     def find(self, name: str, partitions: int | Iterable[int] | None = None) -> Topic:
         """Return a topic as it is now. Each partition ends before its first open transaction."""
         if not PATTERN_CHARACTERS.isdisjoint(name):

@@ -272,16 +272,6 @@ def test_an_unfit_table_is_refused(
 
 
 @long
-def test_a_view_that_blocks_a_new_type_is_named(target: Target, database: Database) -> None:
-    target.sink('{"n": 1}')
-    database.run("CREATE VIEW report AS SELECT n FROM orders")
-    assert "view report" in target.sink('{"n": 1.5}', status=1)
-    database.run("DROP VIEW report")
-    target.sink()
-    assert database.value("SELECT sum(n) FROM orders") == Decimal("2.5")
-
-
-@long
 def test_it_waits_while_the_database_is_read_only(
     target: Target, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,9 +15,17 @@ change_sink.py       the sink that reads records as changes, for upserts and for
 missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
 unresolved.py        finds the bad records that make a table with upserts differ
+copy_sink.py         follows the migrations and snapshots of a captured table; start here for them
+migrations.py        the layout that a definition asks for, and the way from one to the next
+newer_records.py     finds the records that need a later definition
+lake_stage.py        builds a table of Delta or Iceberg again, and overwrites it
+postgres_stage.py    does the same for PostgreSQL
 lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
 postgres_writer.py   runs the SQL that writes the rows of one commit
+postgres_columns.py  alters the columns of a table
+postgres_views.py    creates its views again when a type changes
+postgres_constraints.py  refuses constraints that the sink could not honour
 postgres_rows.py     builds the rows that are sent to PostgreSQL
 postgres_text.py     converts values to PostgreSQL's text
 
@@ -47,6 +55,8 @@ state           The layout, the offsets and the counters that each commit stores
 young table     A table with fewer than 10,000 rows, which the sink may rewrite to change a type.
                 The manual calls it small.
 rewrite         One commit that replaces all rows of a table.
+origin          What a copy stores of its source's definition.
+stage           The next version of a copy, while it is built from a new snapshot.
 set back        Rolled back to an earlier version of the table by another program.
 whole values    Values that are text or bytes. They have no fields, and fill the column `value`.
 misfit          A field of one record that its column can't hold.

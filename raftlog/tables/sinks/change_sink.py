@@ -436,6 +436,10 @@ class ChangeSink(Sink, ABC):
 
     # --- differences ---
 
+    def _use_errors(self, errors: Store) -> None:
+        super()._use_errors(errors)
+        self._unresolved = UnresolvedRecords(self._client, self._parser, errors)
+
     def _reasons(self) -> list[str]:
         return list(filter(None, [self._unresolved.reason()]))
 

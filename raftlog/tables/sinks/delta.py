@@ -101,8 +101,8 @@ class DeltaStore(LakeStore):
         # The offsets of the other topics that the table has, by the hashes of their ids.
         self._other_topics: dict[int, Mapping[int, int]] = {}
 
-    def for_errors(self) -> Store:
-        return DeltaStore(self.place + ERRORS_SUFFIX)
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
+        return DeltaStore(self.place + suffix)
 
     def _load(self, topic_id: str) -> State | None:
         if "://" not in self.place and not os.path.exists(self.place):

@@ -184,8 +184,8 @@ class IcebergStore(LakeStore):
             with self._errors():
                 self._catalog = load_catalog(catalog)
 
-    def for_errors(self) -> Store:
-        return IcebergStore(self.place + ERRORS_SUFFIX, self._catalog_name)
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
+        return IcebergStore(self.place + suffix, self._catalog_name)
 
     def column_name(self, name: str) -> str:
         if name == PARTITION:

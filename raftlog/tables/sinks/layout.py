@@ -5,7 +5,7 @@ The layout is stored in the table, so that every sink decodes records in the sam
 Version 1 of the stored form lacks declared types, partitions, `may_widen`, `rewrite_count`, and the
 types MIXED and list of UNKNOWN. A layout is written as version 1 whenever that can hold it, so that
 earlier releases can still read it. Only a table of changes has version 3, so that the releases that
-would append to it refuse it.
+would append to it refuse it. Only a copy with an `origin` has version 4, for the same reason.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import base64
 import json
 import re
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec

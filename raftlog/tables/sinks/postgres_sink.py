@@ -11,6 +11,7 @@ path, all records are parsed again into changes.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -20,9 +21,10 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.postgres.definitions import Definition
+from raftlog.text.display import counted
 
 from ..changes.change import NO_HORIZON, Change, Refusal, split_key_warning, unavailable_warning
-from ..columns import KEY, PARTITION
+from ..columns import KEY, OFFSET, PARTITION
 from ..scan import Scanner
 from .change_sink import size_as_changes
 from .copy_sink import CopySink
@@ -35,11 +37,15 @@ from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
 from .postgres_store import NAMING, PostgresStore
 from .postgres_text import Unfit
-from .postgres_writer import Writer
+from .postgres_writer import CONFLICTING, Writer
+from .repair import Repair
+from .replaced_records import RecordId
 from .store import RowsRefused, State
 
 # For fewer records, the fast path costs more than it saves.
 BACKLOG_RECORDS_MIN: Final = 500
+RETRY_PAUSE_S_MIN: Final = 1.0
+RETRY_PAUSE_S_MAX: Final = 300.0
 
 
 class _Converted(NamedTuple):
@@ -59,6 +65,8 @@ class PostgresSink(CopySink):
     _store: PostgresStore
     # The types of the table's columns in the last transaction. The user may change them any time.
     _types: Mapping[str, str] = {}
+    _retry_due_s = 0.0  # See `_review`.
+    _retry_pause_s = RETRY_PAUSE_S_MIN
 
     # --- the fast path ---
 
@@ -195,3 +203,52 @@ class PostgresSink(CopySink):
         if writer.split_key is not None:
             self._has_split_keys = True
             self._events.warn(split_key_warning(self._store.place, writer.split_key))
+
+    # --- conflicts ---
+
+    def _review(self, scanner: Scanner) -> None:
+        """Also try the rows again that have conflicted with others, with exponential backoff.
+
+        A row can arrive before another partition has released its unique value.
+        """
+        super()._review(scanner)
+        conflicts = self._unresolved.with_reason(CONFLICTING)
+        if not conflicts:
+            self._retry_pause_s = RETRY_PAUSE_S_MIN
+            return
+        is_due = self._options.until_end or time.monotonic() >= self._retry_due_s
+        # A buffered record may be newer than a bad one.
+        if is_due and self._read_s is not None and not self._rows:
+            self._retry(conflicts)
+            super()._review(scanner)
+            self._retry_due_s = time.monotonic() + self._retry_pause_s
+            self._retry_pause_s = min(2 * self._retry_pause_s, RETRY_PAUSE_S_MAX)
+
+    def _retry(self, records: set[RecordId]) -> None:
+        """Move those of these bad records to the table that it takes now. Raises Overtaken."""
+        repair = Repair(self._store, self.errors, self._topic_id)
+        applied = []
+        self._is_loaded = False
+        with self._store.transaction():
+            self._store.refresh(self._topic_id)
+            repair.finish_earlier()
+            writer = self._new_writer()
+            for raw in repair.records():
+                changes = [each for each in self._parser.parse(raw) if each.record_id in records]
+                changes = [each for each in changes if each.error is None]
+                writer.apply_in_order(changes)
+                applied += [each for each in changes if each.record_id not in writer.refused]
+            if applied:
+                self._repaired_count += len(applied)
+                self._store.write(self._state(), lambda: None)
+                places = {
+                    PARTITION: [each.partition for each in applied],
+                    OFFSET: [each.offset for each in applied],
+                }
+                repair.remove([pa.table(places)])
+        self._is_loaded = True
+        if applied:
+            self._events.warn(
+                f"{self._store.place}: applied {counted(len(applied), 'bad record')}, "
+                "whose conflict with other rows has ended"
+            )

@@ -141,8 +141,8 @@ class PostgresStore(Store):
         self._main = main or self
         self._other_topics: dict[str, Any] = {}
 
-    def for_errors(self) -> Store:
-        name = NAMING.shortened(self.name + ERRORS_SUFFIX)
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
+        name = NAMING.shortened(self.name + suffix)
         return PostgresStore(self.database, self.place.removesuffix(self.name) + name, self)
 
     def close(self) -> None:

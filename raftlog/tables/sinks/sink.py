@@ -53,7 +53,16 @@ from .partitions import PartitionField, check_partitions
 from .reading import LayoutReader
 from .repair import Repair
 from .retyping import changes_between, retyped_rows
-from .store import BUFFER_BYTES, Overtaken, RowsRefused, State, Store, wall_ms
+from .store import (
+    BUFFER_BYTES,
+    ERRORS_SUFFIX,
+    OTHER_ERRORS_SUFFIX,
+    Overtaken,
+    RowsRefused,
+    State,
+    Store,
+    wall_ms,
+)
 from .truncations import (
     Position,
     Truncation,
@@ -321,6 +330,7 @@ class Sink:
                 lag_s=None if self._delivered_s is None else now_s - self._delivered_s,
                 is_idle=self._is_idle,
                 error=self._error,
+                warnings=tuple(self._warnings()),
                 differences=tuple(Difference(self._store.place, each) for each in self._reasons()),
             )
         )
@@ -331,6 +341,15 @@ class Sink:
         It is called for each report, so it only looks at what `_review` has found.
         """
         return []
+
+    def _warnings(self) -> list[str]:
+        """Return what the user should know about the table, although it is right."""
+        return []
+
+    @property
+    def _is_waiting(self) -> bool:
+        """True if the last scan has left records unread on purpose. They count as lag."""
+        return False
 
     def _review(self, scanner: Scanner) -> None:
         """Find out whether the committed table differs. It is called before and after reading."""
@@ -395,9 +414,10 @@ class Sink:
 
         while not self._scan(scanner):
             pass
-        self._read_s = started_s
-        if self._store.state is not None and self._store.state.offsets == self._offsets:
-            self._delivered_s = started_s
+        if not self._is_waiting:
+            self._read_s = started_s
+            if self._store.state is not None and self._store.state.offsets == self._offsets:
+                self._delivered_s = started_s
         if self._options.until_end or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
@@ -546,7 +566,7 @@ class Sink:
         self._size_bytes = 0
         # The table of bad records is created last, so it is loaded first. Otherwise, another sink
         # could create both in between, and its bad records would seem to lack their main table.
-        self.errors.load(self._topic_id)
+        self._load_errors()
         self._store.load(self._topic_id)
         state = self._store.state
         if state is not None and state.bad_count > self._bad_count:
@@ -559,6 +579,22 @@ class Sink:
             self._refuse_other_partitions(state.layout)
             self._continue_from(state)
         self._is_loaded = True
+
+    def _load_errors(self) -> None:
+        """Load the table of bad records. It makes way for a source table that has its name."""
+        self.errors.load(self._topic_id)
+        state = self.errors.state
+        if state is not None and state.layout == Layout():
+            return
+        other = self._store.for_errors(OTHER_ERRORS_SUFFIX)
+        other.on_loss = self.errors.on_loss
+        other.on_recovery = self.errors.on_recovery
+        other.load(self._topic_id)
+        if state or other.state or self._client.has_topic(self._topic.name + ERRORS_SUFFIX):
+            self._use_errors(other)
+
+    def _use_errors(self, errors: Store) -> None:
+        self.errors = errors
 
     def _refuse_other_tables(self) -> None:
         """Raise ClientError unless the loaded tables belong to each other and to this topic."""

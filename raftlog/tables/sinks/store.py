@@ -33,6 +33,7 @@ from .partitions import PartitionField
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
+OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a topic or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
 # The sink commits when its buffered rows reach this size.
 BUFFER_BYTES: Final = 64 * 2**20
@@ -355,7 +356,7 @@ class Store(ABC):
             ) from error
 
     @abstractmethod
-    def for_errors(self) -> Store:
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         """Return the table for bad records, which lies beside this one."""
 
     @abstractmethod

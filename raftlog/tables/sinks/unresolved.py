@@ -82,6 +82,15 @@ class UnresolvedRecords:
                 )
         return None
 
+    def with_reason(self, start: str) -> set[tuple[int, int]]:
+        """Return the partitions and offsets of the records whose reasons begin like this."""
+        return {
+            (number, bad.offset)
+            for number, partition in self._partitions.items()
+            for bad in partition.records.values()
+            if bad.reason.startswith(start)
+        }
+
     def note_committed(self, bad: pa.Table) -> None:
         """Take the bad records of a commit, so that their table need not be read again."""
         if self._known is not None and len(bad):

@@ -1,0 +1,283 @@
+"""A copy keeps its rows until a new snapshot is complete. These tests write the definitions."""
+
+from __future__ import annotations
+
+from datetime import date
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+import raftlog
+from raftlog import Record
+from raftlog.postgres.definitions import (
+    SNAPSHOT_HEADER,
+    ColumnDefinition,
+    Definition,
+    Snapshot,
+    encode_definition,
+    places_of,
+)
+from raftlog.tables.sinks.change_sink import ChangeSink
+from raftlog.tables.sinks.lake_stage import LakeStage
+from raftlog.tables.sinks.postgres_stage import PostgresStage
+from tests.tables.envelopes import COLUMNS, UNCHANGED, change
+
+from .databases import Database
+from .test_following import SINKS, Table, admin, table  # noqa: F401 - fixtures
+
+pytestmark = pytest.mark.long
+each_sink = pytest.mark.parametrize("table", SINKS, indirect=True)
+in_postgres = pytest.mark.parametrize("table", ["postgres"], indirect=True)
+RETYPED = COLUMNS | {"n": "date"}
+
+
+class Source:
+    """Writes what a capture would write about the table."""
+
+    def __init__(self, copy: Table) -> None:
+        self.copy = copy
+        self._snapshot = Snapshot(0)
+        self._numbers: dict[str, int] = {}
+
+    def _ends(self) -> dict[int, int]:
+        ends = {0: 0, 1: 0}
+        for record in self.copy.admin.consume(self.copy.topic):
+            ends[record.partition] = record.offset + 1
+        return ends
+
+    def begin(self, *, truncates: bool = False) -> None:
+        number = self._snapshot.number + 1
+        self._snapshot = Snapshot(number, truncates, self._ends())
+        if truncates:
+            headers = {SNAPSHOT_HEADER: str(number)}
+            value = change("t").value
+            self.copy.produce(*(Record(value, key="{}", headers=headers, partition=n) for n in (0, 1)))
+
+    def define(self, columns: dict[str, str] = COLUMNS, **more: Any) -> None:
+        for name in columns:
+            self._numbers.setdefault(name, len(self._numbers) + 1)
+        definition = Definition(
+            capture="shop",
+            schema="public",
+            table="orders",
+            columns=tuple(
+                ColumnDefinition(name, name, kind, number=self._numbers[name])
+                for name, kind in columns.items()
+            ),
+            key=("id",),
+            checked_offsets=self._ends(),
+            snapshot=self._snapshot,
+            **more,
+        )
+        ((topic, key),) = places_of(self.copy.topic)
+        self.copy.admin.produce(topic, [Record(encode_definition(definition), key=key)])
+
+    def complete(self, *records: Record, columns: dict[str, str] = COLUMNS) -> None:
+        if records:
+            self.copy.produce(*records)
+        self._snapshot = Snapshot(
+            self._snapshot.number,
+            self._snapshot.truncates,
+            self._snapshot.start_offsets,
+            self._ends(),
+        )
+        self.define(columns)
+
+
+@pytest.fixture
+def source(table: Table) -> Source:  # noqa: F811
+    """Its copy has the rows 1 and 2."""
+    found = Source(table)
+    found.begin()
+    found.complete(change("r", 1, n=1, big="a"), change("r", 2, n=2, big="b", partition=1))
+    table.follow()
+    return found
+
+
+def dated(op: str, key: int, **more: Any) -> Record:
+    return change(op, key, n=f"2026-02-0{key}Z", columns=RETYPED, **more)
+
+
+@each_sink
+def test_the_old_rows_stay_until_the_snapshot_is_complete(source: Source) -> None:
+    copy = source.copy
+    source.begin(truncates=True)
+    assert "not described that yet" in copy.follow(status=1).notes
+    source.define(RETYPED)
+    assert "not complete yet" in copy.follow(dated("r", 1, big="c"), status=1).notes
+    assert copy.values() == {1: 1, 2: 2}
+    source.complete(dated("r", 3, big="d", partition=1), columns=RETYPED)
+    assert "n changes from integer to date" in copy.follow().notes
+    assert copy.values() == {1: date(2026, 2, 1), 3: date(2026, 2, 3)}
+    assert copy.follow(change("t", columns=RETYPED)).values("big") == {3: "d"}
+
+
+@each_sink
+def test_a_new_type_waits_for_its_definition(source: Source) -> None:
+    copy = source.copy
+    assert copy.follow(dated("u", 1), status=1).values() == {1: 1, 2: 2}
+    source.define(RETYPED, difference="n has changed", is_repairing=True)
+    assert "n has changed" in copy.follow(status=1).notes
+    source.begin()
+    source.complete(dated("r", 1), columns=RETYPED)
+    assert copy.follow().values() == {1: date(2026, 2, 1)}
+
+
+@each_sink
+def test_a_migration_after_the_snapshot_keeps_the_old_copy(source: Source) -> None:
+    source.begin()
+    source.complete(change("r", 1, n=5))
+    assert source.copy.follow(dated("u", 1), status=1).values() == {1: 1, 2: 2}
+
+
+@each_sink
+def test_changes_between_the_rows_of_a_snapshot(
+    source: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ChangeSink, "CHUNK_BYTES_MAX", 1)
+    columns = COLUMNS | {"n": "numeric"}
+    source.begin()
+    for op, key, n, big in [
+        ("r", 9, "0", "gone"),
+        ("t", None, None, None),
+        ("r", 1, "1.5", "c"),
+        ("r", 3, "3", "d"),
+        ("u", 1, "2.5", UNCHANGED),
+        ("c", 4, "0.33333333333333333333", "e"),
+        ("d", 3, None, None),
+    ]:
+        source.copy.produce(change(op, key, n=n, big=big, columns=columns))
+    source.complete(columns=columns)
+    assert source.copy.follow().values() == {1: 2.5, 4: Decimal("0.33333333333333333333")}
+    assert source.copy.values("big") == {1: "c", 4: "e"}
+
+
+@each_sink
+def test_a_crash_begins_again(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    def crash(*_: object) -> None:
+        raise raftlog.ClientError("crashed")
+
+    source.begin(truncates=True)
+    source.complete(dated("r", 1), change("r", 3, n="never", columns=RETYPED), columns=RETYPED)
+    with monkeypatch.context() as patch:
+        for stage in (LakeStage, PostgresStage):
+            patch.setattr(stage, "commit", crash)
+        assert source.copy.follow(status=1).values() == {1: 1, 2: 2}
+    assert source.copy.follow(status=1).values() == {1: date(2026, 2, 1), 3: None}
+    assert len(source.copy.rows("_errors")) == 1
+    source.copy.follow(dated("u", 3))
+
+
+@each_sink
+def test_columns_change_in_place_without_a_snapshot(source: Source) -> None:
+    columns = {"id": "integer", "n": "bigint", "more": "text"}
+    source.copy.produce(change("u", 1, n=5, big=UNCHANGED))
+    source.define(columns)
+    assert "big is dropped" in source.copy.follow().notes
+    assert source.copy.values() == {1: 5, 2: 2}
+    assert source.copy.values("more") == {1: None, 2: None}
+    assert "big" not in source.copy.rows()[0]
+
+
+@each_sink
+def test_a_table_that_is_too_large_to_be_read_again_goes_on_and_differs(source: Source) -> None:
+    columns = COLUMNS | {"more": "text"}
+    source.define(columns, difference="ask for a snapshot")
+    copy = source.copy.follow(change("u", 1, more="x", columns=columns), status=1)
+    assert "ask for a snapshot" in copy.notes
+    assert copy.values("more") == {1: "x", 2: None}
+
+
+@each_sink
+def test_a_declared_type_stays(source: Source) -> None:
+    source.copy.follow(options="--types n=string")
+    source.begin()
+    source.complete(dated("r", 1), columns=RETYPED)
+    assert source.copy.follow().values()[1].startswith("2026-02-01")
+
+
+@each_sink
+def test_the_copy_of_a_dropped_table_stays(source: Source) -> None:
+    source.define(status="dropped")
+    assert "was dropped" in source.copy.follow().notes
+    assert source.copy.values() == {1: 1, 2: 2}
+
+
+@each_sink
+def test_a_copy_from_before_definitions_takes_the_sources_types(table: Table) -> None:  # noqa: F811
+    table.follow(change("r", 1, n=1, big="a"), dated("r", 2))
+    source = Source(table)
+    source.begin()
+    source.complete(dated("r", 1), dated("r", 2), columns=RETYPED)
+    assert table.follow().values() == {1: date(2026, 2, 1), 2: date(2026, 2, 2)}
+
+
+@in_postgres
+def test_a_snapshot_deletes_only_missing_rows_and_keeps_refused_ones(
+    source: Source, database: Database
+) -> None:
+    source.copy.follow(change("c", 3, n=3))
+    database.run(
+        "ALTER TABLE orders ADD UNIQUE (id), ADD UNIQUE (n), ADD CHECK (n > 0)",
+        "CREATE TABLE notes (id int REFERENCES orders (id) ON DELETE CASCADE)",
+        "INSERT INTO notes VALUES (1), (2), (3)",
+    )
+    source.begin(truncates=True)
+    source.complete(change("r", 1, n=3), change("r", 2, n=-1, partition=1))
+    assert source.copy.follow(status=1).values() == {1: 3, 2: 2}
+    assert database.run("SELECT id FROM notes ORDER BY 1") == [(1,), (2,)]
+
+
+@in_postgres
+def test_a_required_column_takes_a_type_that_no_old_value_fits(
+    source: Source, database: Database
+) -> None:
+    database.run("ALTER TABLE orders ALTER n SET NOT NULL, ALTER n SET DEFAULT 0")
+    source.begin()
+    source.complete(dated("r", 1), columns=RETYPED)
+    assert source.copy.follow().values() == {1: date(2026, 2, 1)}
+
+
+@in_postgres
+def test_a_dropped_column_that_a_view_uses_stays_without_values(
+    source: Source, database: Database
+) -> None:
+    database.run("ALTER TABLE orders ALTER big SET NOT NULL", "CREATE VIEW v AS TABLE orders")
+    columns = {"id": "integer", "n": "integer"}
+    source.define(columns)
+    assert "stays as _dropped_big" in source.copy.follow(change("c", 3, columns=columns)).notes
+    assert database.run("SELECT id, big FROM v ORDER BY 1") == [(1, None), (2, None), (3, None)]
+
+
+@in_postgres
+def test_a_required_column_that_the_topic_lacks_gets_the_sql_that_fixes_it(
+    table: Table,  # noqa: F811
+    database: Database,
+) -> None:
+    database.run("CREATE TABLE orders (id int, secret text NOT NULL)")
+    source = Source(table)
+    source.begin()
+    source.complete(change("r", 1, n=1))
+    notes = table.follow(status=1).notes
+    database.run(notes[notes.index("ALTER TABLE") :])
+    assert table.follow().values() == {1: 1}
+    assert database.run("SELECT 1 FROM pg_indexes WHERE indexdef LIKE '%orders USING btree (id)'")
+
+
+@each_sink
+@pytest.mark.parametrize("is_first", [False, True])
+def test_a_source_table_may_have_the_name_of_the_bad_records(
+    table: Table,  # noqa: F811
+    is_first: bool,
+) -> None:
+    place = table.place if isinstance(table.place, Database) else table.place.errors
+    other = Table(table.form, table.admin, place)
+    other.topic = f"{table.topic}_errors"
+    other.produce(change("c", 7, n=7))
+    if is_first:
+        other.follow()
+    table.follow(change("c", 1, n="many"), status=1)
+    other.follow()
+    assert table.follow(change("u", 1, n=1)).values() == {1: 1}
+    assert [row["id"] for row in table.rows("_errors")] == [7]
