@@ -31,6 +31,10 @@ URL_HELP: Final = (
 REGISTRY_HELP: Final = (
     "The schema registry for Avro. Default: that of the client properties, or the cluster's own."
 )
+FOLLOW_HELP: Final = (
+    "Let a capture of an earlier release do what new ones do: describe its tables, copy them "
+    "again after migrations, and keep large values. It stays on."
+)
 
 
 def register(app: typer.Typer) -> None:
@@ -80,6 +84,7 @@ def capture(
     accept_loss: Annotated[
         bool, option("--accept-loss", None, "After a loss, copy the affected tables again.")
     ] = False,
+    follow_migrations: Annotated[bool, option("--follow-migrations", None, FOLLOW_HELP)] = False,
 ) -> Task:
     """Copy all rows of PostgreSQL tables into topics, and then every change, exactly once.
 
@@ -112,6 +117,7 @@ def capture(
         topic_configs={key: value_of(key, text) for key, text in configs.items()},
         until_end=until_end,
         accepts_loss=accept_loss,
+        follows_migrations=follow_migrations,
     )
     work = partial(_copy, session, options)
     check = partial(_check, session, options)

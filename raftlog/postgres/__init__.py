@@ -11,6 +11,9 @@ Running:
     stream.py          reads the slot, commits, and confirms
     snapshot.py        copies the existing rows, in steps
     tables.py          keeps the state of each table in step with its definition
+    descriptions.py    keeps the columns and the snapshot in the definition of each table
+    rereads.py         when a table is read again after a migration
+    large_values.py    reads the large values that an UPDATE has not sent
     progress.py        reports the lag, errors and warnings
     requests.py        `raftlog jobs snapshot`
     removal.py         `raftlog jobs remove`
@@ -21,6 +24,7 @@ What can go wrong:
     requirements.py    PURE: the settings, rights and keys that are needed, with the SQL for each
     continuity.py      PURE: whether the slot and the WAL continue at the position
     silent_changes.py  PURE: what changes rows without events
+    verdicts.py        PURE: whether a topic differs from its table, and what to do
     losses.py          the error for a loss, and what --accept-loss does
 
 The database:
@@ -33,6 +37,7 @@ The database:
 
 The topics:
     events.py          PURE: the records for a row or a change
+    hidden_columns.py  PURE: which columns are left out of events
     values.py          PURE: converts the text of values
     encodings.py       Debezium's envelope, and JSON
     avro_encoding.py   Avro, and its schemas in the registry
@@ -47,6 +52,7 @@ Terms:
     position           How far the WAL has been delivered to the topics.
     survey             One read of the table definitions from the catalog.
     step               A part of a snapshot that is read in one database transaction.
+    reread             A repeated snapshot without a `t`, of a table whose keys are unchanged.
     followed table     A table whose changes are written to its topic.
     shape              The parts of a table's definition that can change rows without events.
     hidden column      A column that is left out of events, because it is or may be excluded.

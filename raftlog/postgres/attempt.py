@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.jobs.work import Difference
 
 from .catalog import Table
 from .checks import primary_of, requirements_of
@@ -19,7 +20,7 @@ from .encodings import Encodings
 from .options import CaptureOptions
 from .pgoutput import Lsn
 from .progress import Progress
-from .requirements import server_warnings
+from .requirements import partition_warnings, server_warnings
 from .snapshot import Step
 from .start import Starter
 from .state import Position
@@ -62,12 +63,14 @@ class Attempt:
         self._tables = FollowedTables(
             options,
             self._state,
+            brokers,
             database,
             requirements_of(options, database, server),
             encodings,
             self._writer.batch,
             progress.say,
         )
+        self._writer.repeat_definitions()
 
     def close(self) -> None:
         if self._stream is not None:
@@ -77,17 +80,23 @@ class Attempt:
         """Copy and stream until an error. With `until_end`, return once it has caught up."""
         while True:
             survey = self._database.survey()
-            self._follow_to(survey.lsn)
+            self._tables.note_survey(survey)
+            self._follow_to(survey.start_lsn)
+            self._tables.note_survey_start()
+            if survey.lsn != survey.start_lsn:
+                self._follow_to(survey.lsn)
             self._tables.take_requests(read_requests(self._brokers, self._options.name))
             pending = self._review(survey)
             if pending and time.monotonic() >= self._snapshot_due_s:
                 self._copy(pending)
             elif not self._state.position.lsn:
                 raise ClientError("; ".join(self._tables.problems.values()) or "there is no table")
-            elif self._options.until_end and not pending:
+            elif self._options.until_end and not self._progress.is_copying:
                 self._finish()
                 return
             else:
+                if self._stream is not None and self._stream.is_finish_due:
+                    self._finish_stream()
                 self._open_stream().follow_for(SURVEY_INTERVAL_S)
                 self._writer.check_ends()
 
@@ -110,6 +119,11 @@ class Attempt:
             )
         return self._stream
 
+    def _finish_stream(self) -> None:
+        if self._stream is not None:
+            self._stream.finish()
+            self._stream = None
+
     def _review(self, survey: Survey) -> list[Table]:
         """Compare the tables with a survey. Return those that need a snapshot."""
         options = self._options
@@ -131,15 +145,24 @@ class Attempt:
 
         # A pattern may also match tables that the user does not care about.
         problems = self._tables.problems.items()
+        differing = self._tables.differing
+        repairs = [name for name, verdict in differing.items() if verdict.is_repairing]
+        self._progress.differences = [
+            Difference(name, verdict.difference)
+            for name, verdict in differing.items()
+            if not verdict.is_repairing
+        ]
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
         self._progress.warnings = [
             *self._blocked,
-            *self._tables.warnings(),
+            *(f"{name}: {differing[name].difference}" for name in repairs),
             *server_warnings(self._database.server()),
-            *(text for name, text in problems if name not in options.tables),
+            *(text for name, text in problems if name not in (*options.tables, *differing)),
+            *partition_warnings(survey),
         ]
-        self._progress.is_copying = bool(pending)
-        self._progress.is_keeping_up &= not pending
+        is_copying = bool(pending or repairs)
+        self._progress.is_copying = is_copying
+        self._progress.is_keeping_up &= not is_copying
         self._progress.retained_wal_bytes = self._database.retained_wal_bytes()
         self._progress.report()
         return pending
@@ -166,18 +189,18 @@ class Attempt:
 
         with closing(session):
             self._follow_to(lsn)
+            self._tables.note_survey_start()
             if not self._state.position.lsn:
                 self._state.position = Position(lsn, first_lsn=lsn)
             pending = self._review(self._database.survey_of_snapshot(session, lsn))
             # An open stream that nobody reads would keep the database from shutting down.
-            if self._stream is not None:
-                self._stream.finish()
-                self._stream = None
+            self._finish_stream()
             step = Step(
                 self._options,
                 session,
                 lsn,
                 self._brokers,
+                self._database,
                 self._tables,
                 self._writer,
                 self._progress,

@@ -66,6 +66,9 @@ class AvroEncodings:
             truncations=self._writer(f"{self._prefix}-truncation-key", TRUNCATION_KEY),
         )
 
+    def fields_of(self, columns: Iterable[str]) -> Mapping[str, str]:
+        return _field_names(columns)
+
     def close(self) -> None:
         self._registry.close()
 

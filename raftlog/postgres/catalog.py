@@ -6,10 +6,11 @@ All functions raise psycopg.Error.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from psycopg import sql
 from psycopg.rows import namedtuple_row
 
 from .connections import Connection
@@ -59,16 +60,44 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
     pg_has_role(relowner, 'USAGE') AS is_owned,
     has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
     relrowsecurity AND row_security_active(c.oid) AS hides_rows,
-    member.oid AS membership_oid, prqual IS NOT NULL OR prattrs IS NOT NULL AS is_filtered
+    coalesce(member.oid, schema_member.oid) AS membership_oid,
+    prqual IS NOT NULL OR prattrs IS NOT NULL AS is_filtered,
+    CASE WHEN c.oid = root AND relispartition THEN (
+        SELECT min(relid::text) FROM pg_partition_ancestors(c.oid) JOIN pg_class a ON a.oid = relid
+        WHERE relid <> c.oid AND (
+            EXISTS (SELECT FROM pg_publication_rel WHERE (prpubid, prrelid) = (p.oid, a.oid))
+            OR EXISTS (
+                SELECT FROM pg_publication_namespace
+                WHERE (pnpubid, pnnspid) = (p.oid, a.relnamespace)
+            )
+        )
+    ) END AS published_ancestor,
+    CASE WHEN relkind = 'r' AND relhassubclass THEN ARRAY(
+        SELECT child_schema.nspname || '.' || child.relname
+        FROM pg_inherits JOIN pg_class child ON child.oid = inhrelid
+        JOIN pg_namespace child_schema ON child_schema.oid = child.relnamespace
+        WHERE inhparent = c.oid AND child.relpersistence <> 't' ORDER BY child.oid
+    ) END AS children,
+    CASE WHEN relkind = 'r' AND indexrelid IS NULL THEN (
+        SELECT quote_ident(x.relname) FROM pg_index u JOIN pg_class x ON x.oid = u.indexrelid
+        WHERE u.indrelid = c.oid AND u.indisunique AND u.indisvalid AND u.indimmediate
+            AND u.indpred IS NULL AND u.indexprs IS NULL AND NOT EXISTS (
+                SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attnotnull
+                    AND attnum = ANY((u.indkey::int2[])[0:u.indnkeyatts - 1])
+            )
+        ORDER BY u.indnkeyatts, x.oid LIMIT 1
+    ) END AS usable_index
 FROM tree JOIN pg_class c ON c.oid = tree.oid JOIN pg_namespace n ON n.oid = relnamespace
 LEFT JOIN pg_index ON indrelid = c.oid AND indisvalid AND indimmediate
     AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
-LEFT JOIN pg_publication_rel member ON prrelid = c.oid
-    AND prpubid = (SELECT oid FROM pg_publication WHERE pubname = %(publication)s)
+LEFT JOIN pg_publication p ON pubname = %(publication)s
+LEFT JOIN pg_publication_rel member ON prrelid = c.oid AND prpubid = p.oid
+LEFT JOIN pg_publication_namespace schema_member ON pnnspid = n.oid AND pnpubid = p.oid
 ORDER BY c.oid
 """
 COLUMNS_QUERY: Final = """
-SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::text,
+SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::text, attnotnull,
+    format_type(atttypid, atttypmod) AS declared_type,
     has_column_privilege(attrelid, attnum, 'SELECT') AS may_read,
     (
         SELECT json_object_agg(e.oid, enumlabel) FROM pg_enum e
@@ -106,6 +135,15 @@ class Part(NamedTuple):
     was_attached: bool  # True if this partition, or one above it, was a table of its own before.
 
 
+class Declaration(NamedTuple):
+    """A column as its table declares it."""
+
+    number: int
+    type: str
+    is_nullable: bool
+    has_enum: bool
+
+
 @dataclass(frozen=True, kw_only=True)
 class Table:
     """A table that the capture is asked to copy."""
@@ -117,6 +155,7 @@ class Table:
     part_oids: frozenset[int]  # Itself and its partitions on all levels.
     partitions: tuple[Part, ...]  # The leaf partitions, which store the rows.
     columns: tuple[Column, ...]  # Those that PostgreSQL streams.
+    declarations: dict[str, Declaration]
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
     unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
@@ -126,12 +165,35 @@ class Table:
     is_owned: bool
     may_use_schema: bool
     hides_rows: bool  # True if row security applies to the user.
-    membership_oid: int | None  # Its row in `pg_publication_rel`, or None if it is not published.
+    # The row that publishes it or its schema, in `pg_publication_rel` or
+    # `pg_publication_namespace`. None if it is not published.
+    membership_oid: int | None
+    published_ancestor: str | None  # The stream sends the changes of a partition as this table's.
+    children: tuple[str, ...]  # The tables that inherit from it, and are no partitions.
+    usable_index: str | None  # A unique index that could be its key, quoted.
     is_filtered: bool  # True if the publication has only some of its rows or columns.
 
     @property
     def name(self) -> str:
         return f"{self.schema}.{self.table}"
+
+    @property
+    def search_path(self) -> str:
+        """Keys need the operators of their index, which may belong to an extension."""
+        return ", ".join(("pg_catalog", *self.operator_schemas))
+
+    def select(self, columns: Iterable[sql.Composable]) -> sql.Composed:
+        # The children of an ordinary table are tables of their own, also in the stream.
+        only = sql.SQL("" if self.root.kind == "p" else "ONLY ")
+        name = sql.Identifier(self.schema, self.table)
+        return sql.SQL("SELECT {} FROM {}{}").format(sql.SQL(", ").join(columns), only, name)
+
+    def typed_key(self, values: Iterable[sql.Composable]) -> sql.Composed:
+        """Without the casts, a composite type or a domain over an enum has no operators."""
+        return sql.SQL(", ").join(
+            value + sql.SQL(f"::{self.base_types[name]}")
+            for name, value in zip(self.root.key, values, strict=True)
+        )
 
 
 def table_names(connection: Connection) -> dict[str, tuple[int, bool]]:
@@ -177,6 +239,12 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         part_oids=frozenset(part.oid for part in parts),
         partitions=tuple(_part_of(part) for part in with_rows if part is not root),
         columns=tuple(Column(each.attname, each.atttypid, each.atttypmod) for each in sent),
+        declarations={
+            each.attname: Declaration(
+                each.attnum, each.declared_type, not each.attnotnull, bool(each.labels)
+            )
+            for each in sent
+        },
         unpublished=tuple(each.attname for each in columns if each.attgenerated not in streamed),
         unreadable=tuple(each.attname for each in sent if not each.may_read),
         filled=frozenset(name for part in parts for name in part.filled),
@@ -187,6 +255,9 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         may_use_schema=root.may_use_schema,
         hides_rows=root.hides_rows,
         membership_oid=root.membership_oid,
+        published_ancestor=root.published_ancestor,
+        children=tuple(root.children or ()),
+        usable_index=root.usable_index,
         is_filtered=root.is_filtered,
     )
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 
+import psycopg
+
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, Unreachable
 from raftlog.client.lookups import TRANSACTION
@@ -15,10 +17,11 @@ from raftlog.jobs.rights import may_use_topic
 from .connections import database_errors
 from .continuity import check_slot, unknown_slot
 from .database import Database, Server, Survey
+from .definitions import definitions_topic
 from .options import CaptureOptions, is_pattern, matches
 from .requirements import VERSION_MIN, Requirements, server_problems
 from .state import State, state_partition
-from .topics import ensure_event_topic, ensure_state_topic, read_state
+from .topics import ensure_definitions_topic, ensure_event_topic, ensure_state_topic, read_state
 
 
 def check_capture(session: Session, options: CaptureOptions) -> list[str]:
@@ -69,6 +72,10 @@ def check_options(options: CaptureOptions, state: State) -> None:
         )
 
 
+def will_follow_migrations(options: CaptureOptions, state: State) -> bool:
+    return state.identity is None or state.follows_migrations or options.follows_migrations
+
+
 def primary_of(database: Database) -> Server:
     """Return the server, if it can have a capture at all. Raises ClientError, psycopg.Error."""
     if database.version < VERSION_MIN:
@@ -105,7 +112,7 @@ def problems_of(
     one table that was dropped must not stop the others.
     """
     slot = database.slot()
-    may_replicate = server.may_replicate or _can_replicate(database)
+    may_replicate = _can_replicate(database, server)
     problems = list(server_problems(server, has_slot=slot is not None, may_replicate=may_replicate))
     if slot is not None and (slot.database, slot.plugin) != (server.database, "pgoutput"):
         problems.append(f"the slot {options.slot} belongs to something else: use another --name")
@@ -126,16 +133,23 @@ def problems_of(
     problems += _unmatched(options, survey, requirements, state)
 
     new = [name for name in survey.tables if name not in table_problems and name not in known]
-    return problems + list(_cluster_problems(options, brokers, survey, new))
+    return problems + list(_cluster_problems(options, state, brokers, survey, new))
 
 
-def _can_replicate(database: Database) -> bool:
-    """Try a replication connection. Hosted databases grant this right through their own roles."""
+def _can_replicate(database: Database, server: Server) -> bool:
+    """Try a replication command. Hosted databases grant this right through their own roles."""
+    if server.may_replicate and server.wal_level == "minimal":  # It has no WAL senders.
+        return True
     try:
-        database.open_replication().close()
-    except Unreachable:
-        raise
-    except ClientError:
+        database.history()
+    except psycopg.errors.SyntaxError:
+        raise ClientError(
+            "the URL leads to a pooler, which passes on no replication commands; "
+            "give the address of PostgreSQL itself, such as Supabase's direct connection"
+        ) from None
+    except ClientError as error:
+        if server.may_replicate or isinstance(error, Unreachable):
+            raise
         return False
     return True
 
@@ -154,9 +168,13 @@ def _unmatched(
 
 
 def _cluster_problems(
-    options: CaptureOptions, brokers: Brokers, survey: Survey, tables: list[str]
+    options: CaptureOptions, state: State, brokers: Brokers, survey: Survey, tables: list[str]
 ) -> Iterator[str]:
-    for topic in (state_partition(options.name).topic, *map(options.topic_of, tables)):
+    has_definitions = will_follow_migrations(options, state)
+    topics = [state_partition(options.name).topic, *map(options.topic_of, tables)]
+    if has_definitions:
+        topics.append(definitions_topic(options.prefix))
+    for topic in topics:
         if not all(may_use_topic(brokers, topic, each) for each in ("READ", "WRITE")):
             yield f"it needs READ and WRITE on the topic {topic}"
             return
@@ -165,6 +183,8 @@ def _cluster_problems(
         for name in tables:
             has_key = bool(survey.tables[name].root.key)
             ensure_event_topic(brokers, options, name, has_key=has_key, validate_only=True)
+        if has_definitions:
+            ensure_definitions_topic(brokers, options.prefix, validate_only=True)
     except Unreachable:
         raise
     except ClientError as error:

@@ -40,6 +40,10 @@ TRANSACTION_TIMEOUT_VERSION: Final = 170000
 # Matches a URL with an unescaped `@` or `/` in its password. libpq would take the rest of the
 # password for the host or the database, and errors would show it.
 STRAY_AT: Final = re.compile(r"postgres(ql)?://([^@/]*@|[^@/?]*/)[^?]*@")
+# A line of psycopg's error if several hosts, or several addresses of one, have failed.
+HOST_FAILURE: Final = re.compile(
+    r"^- host: '?(.*?)'?, port: '?(.*?)'?, hostaddr: \S*: (.*)", re.MULTILINE
+)
 ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 # The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between
 # transactions, exhausted resources, objects in use, timeouts of transactions, shutdowns, and a
@@ -85,7 +89,7 @@ def connect(url: str, *, application: str, **parameters: str) -> Connection:
     try:
         connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
     except psycopg.Error as error:
-        reason = reason_of(error)
+        reason = _reasons_of_hosts(error) or reason_of(error)
         kind = ClientError if any(text in reason for text in REFUSALS) else Unreachable
         raise kind(f"can't connect to PostgreSQL: {reason}") from None
     try:
@@ -113,6 +117,15 @@ def is_temporary(error: psycopg.Error) -> bool:
     if error.sqlstate is None:
         return isinstance(error, psycopg.OperationalError)
     return error.sqlstate.startswith(TEMPORARY_STATES)
+
+
+def _reasons_of_hosts(error: psycopg.Error) -> str:
+    """Return why each host has failed, if there are several. The first line has only the last."""
+    reasons = []
+    for host, port, text in HOST_FAILURE.findall(str(error)):
+        reason = " ".join(text.removeprefix("connection failed: ").split())
+        reasons.append(reason if "connection to server" in reason else f"{host}:{port}: {reason}")
+    return "; ".join(reasons)
 
 
 def reason_of(error: psycopg.Error) -> str:

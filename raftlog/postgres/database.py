@@ -5,6 +5,7 @@ All methods raise psycopg.Error, and ClientError if they open a connection.
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -17,7 +18,7 @@ from .catalog import GENERATED_VERSION, Table, read_tables, table_names
 from .connections import Connection, connect
 from .copy_stream import CopyStream
 from .options import CaptureOptions, is_pattern, matches
-from .pgoutput import Lsn, parse_lsn
+from .pgoutput import Lsn, lsn_text, parse_lsn
 
 APPLICATION: Final = "raftlog capture"
 FAILOVER_VERSION: Final = 170000  # From this version on, a standby can keep a copy of a slot.
@@ -36,10 +37,25 @@ SELECT current_database() AS database, quote_ident(current_database()) AS quoted
     current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
     current_setting('max_replication_slots')::int AS slots_max,
     (SELECT count(*) FROM pg_replication_slots) AS slot_count,
-    EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical') AS has_standby,
+    EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical'
+        AND slot_name <> 'wal_proposer_slot') AS has_standby,  -- That one is Neon's storage.
     current_setting('synchronized_standby_slots', true) AS awaited_standbys,
     (SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user) AS may_replicate,
-    has_database_privilege(current_database(), 'CREATE') AS may_create
+    has_database_privilege(current_database(), 'CREATE') AS may_create,
+    CASE WHEN to_regrole('rds_replication') IS NOT NULL THEN 'rds'
+        WHEN to_regrole('neon_superuser') IS NOT NULL THEN 'neon' END AS service
+"""
+# The size of the rows, with their large values and without indexes.
+SIZE_QUERY: Final = """
+SELECT coalesce(sum(pg_table_size(oid)), 0)::int8,
+    coalesce(sum(pg_relation_size(nullif(reltoastrelid, 0))), 0)::int8
+FROM pg_class WHERE oid = ANY(%s::oid[])
+"""
+LOCKS_QUERY: Final = """
+SELECT EXISTS (
+    SELECT FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation = ANY(%s::oid[])
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+)
 """
 SLOT_QUERY: Final = """
 SELECT database, plugin, confirmed_flush_lsn::text, active_pid,
@@ -77,6 +93,7 @@ class Server(NamedTuple):
     awaited_standbys: str | None  # `synchronized_standby_slots`, or None before PostgreSQL 17.
     may_replicate: bool
     may_create: bool
+    service: str | None  # "rds" or "neon". These do not allow ALTER SYSTEM.
 
 
 class History(NamedTuple):
@@ -111,7 +128,7 @@ class Survey(NamedTuple):
     start_lsn: Lsn
     lsn: Lsn
     tables: dict[str, Table]
-    all_names: frozenset[str]
+    all_names: dict[str, int]  # The OID of each table and view.
     publication: Publication | None
 
 
@@ -183,7 +200,7 @@ class Database:
     def open_snapshot(self, on_wait: Callable[[str], object]) -> tuple[Connection, Lsn]:
         """Return an LSN, and a session that sees exactly the transactions that commit before it."""
         with closing(self.open_replication()) as exporter:
-            name = f"raftlog_snapshot_{exporter.info.backend_pid}"
+            name = f"raftlog_snapshot_{secrets.token_hex(8)}"
             definition = f"{name} TEMPORARY LOGICAL pgoutput (SNAPSHOT 'export')"
             _, lsn, snapshot, _ = self._create_slot(exporter, definition, on_wait)
             session = self.open_session()
@@ -202,7 +219,8 @@ class Database:
 
         `on_wait` gets a description of the transaction that blocks it.
         """
-        pid = connection.info.backend_pid
+        # A proxy, such as Neon's, tells the client a made-up process id.
+        ((pid,),) = connection.execute("SELECT pg_catalog.pg_backend_pid()").fetchall()
         connection.execute("SET lock_timeout = 0")
         try:
             command = f"CREATE_REPLICATION_SLOT {definition}"
@@ -237,17 +255,20 @@ class Database:
         )
 
     def publish(self, table: Table) -> None:
-        self.connection.execute(
-            f"ALTER PUBLICATION {self._options.slot} ADD TABLE ONLY {table.root.quoted}"
-        )
+        with suppress(psycopg.errors.UndefinedTable):  # A migration was faster.
+            self.connection.execute(
+                f"ALTER PUBLICATION {self._options.slot} ADD TABLE ONLY {table.root.quoted}"
+            )
 
-    def unpublish(self, oid: int) -> None:
-        """Remove a table from the publication, if it is there and the user may do that."""
+    def unpublish(self, oid: int) -> bool:
+        """Remove a table from the publication. Return False if that is not possible."""
         (quoted,) = self._row("SELECT %s::oid::regclass::text", oid)
         with suppress(psycopg.ProgrammingError):
             self.connection.execute(
                 f"ALTER PUBLICATION {self._options.slot} DROP TABLE ONLY {quoted}"
             )
+            return True
+        return False
 
     def survey(self) -> Survey:
         start_lsn = self.wal_lsn()
@@ -259,7 +280,7 @@ class Database:
     def survey_of_snapshot(self, session: Connection, lsn: Lsn) -> Survey:
         return Survey(lsn, lsn, *self._wanted_tables(session), self.publication())
 
-    def _wanted_tables(self, session: Connection) -> tuple[dict[str, Table], frozenset[str]]:
+    def _wanted_tables(self, session: Connection) -> tuple[dict[str, Table], dict[str, int]]:
         names = table_names(session)
         patterns = [each for each in self._options.tables if is_pattern(each)]
         oids = [
@@ -268,11 +289,38 @@ class Database:
             if name in self._options.tables
             or (is_plain and any(matches(name, pattern) for pattern in patterns))
         ]
-        return read_tables(session, oids, self._options.slot), frozenset(names)
+        all_names = {name: oid for name, (oid, _) in names.items()}
+        return read_tables(session, oids, self._options.slot), all_names
 
     def is_empty(self, oid: int) -> bool:
         """True if a table has never had a row, or has none after a VACUUM."""
         return bool(self._row("SELECT pg_relation_size(%s::oid) = 0", oid)[0])
+
+    def is_being_altered(self, table: Table) -> bool:
+        """True if a statement such as ALTER TABLE has locked the table, or waits for that."""
+        return bool(self._row(LOCKS_QUERY, list(table.part_oids))[0])
+
+    def size_of(self, table: Table) -> int | None:
+        """Return the bytes of a table's rows, or None if the query would wait for a lock."""
+        if self.is_being_altered(table):
+            return None
+        return int(self._row(SIZE_QUERY, list(table.part_oids))[0])
+
+    def has_large_values(self, table: Table) -> bool:
+        return bool(self._row(SIZE_QUERY, list(table.part_oids))[1])
+
+    def takes_any_standby(self) -> bool:
+        """True if any replication connection can become the synchronous standby."""
+        return "*" in self._row("SELECT current_setting('synchronous_standby_names')")[0]
+
+    def advance_slot(self, lsn: Lsn) -> None:
+        """Move the slot, which no connection may be reading, unless it is past the LSN."""
+        self.connection.execute(
+            "SELECT pg_replication_slot_advance(slot_name, %(lsn)s::pg_lsn) "
+            "FROM pg_replication_slots "
+            "WHERE slot_name = %(slot)s AND confirmed_flush_lsn < %(lsn)s::pg_lsn",
+            {"slot": self._options.slot, "lsn": lsn_text(lsn)},
+        )
 
     def _row(self, query: str, *parameters: object) -> Any:
         return self.connection.execute(query, parameters or None).fetchone()

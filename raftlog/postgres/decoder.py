@@ -126,7 +126,7 @@ class Decoder:
         lsn, oid = pgoutput.parse_head(data)
         events = self._events.get(oid) or self._events_of(oid)
         if events is not None:
-            events.add_change(pgoutput.parse_row_change(data, events.fields), self._moment, lsn)
+            events.add_change(data, self._moment, lsn)
 
     def _truncate(self, data: bytes, moment: Moment) -> None:
         lsn, oids = pgoutput.parse_truncate(data)

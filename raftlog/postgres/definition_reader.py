@@ -6,9 +6,10 @@ import math
 import time
 from typing import Final
 
+from raftlog.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized, NotFound
-from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.ids import MIRROR_SOURCE_CONFIG, Offset, TopicName, TopicPartition
 
 from .definitions import Definition, decode_definition, places_of
 from .topics import TopicIdentity, identity_of, offsets_of, records_in
@@ -47,16 +48,22 @@ class DefinitionReader:
         checked = self._checked.get(topic)
         if checked is None or checked[0] != value:
             definition = decode_definition(topic, value)
-            is_current = _describes(definition, identity_of(self._brokers, topic))
+            is_current = self._describes(definition, topic)
             checked = self._checked[topic] = (value, definition if is_current else None)
         return checked[1]
 
-
-def _describes(definition: Definition, topic: TopicIdentity | None) -> bool:
-    """False if the topic was created again since the definition was written."""
-    if topic is None or topic.cluster_id != definition.cluster_id:
-        return True
-    return topic.topic_id == definition.topic_id
+    def _describes(self, definition: Definition, topic: TopicName) -> bool:
+        """False if the topic was created again, or is a copy with other offsets."""
+        identity = identity_of(self._brokers, topic)
+        if identity is None:
+            return False
+        if identity.cluster_id == definition.cluster_id:
+            return identity.topic_id == definition.topic_id
+        try:
+            configs = config_values(self._brokers, Resource(TOPIC, topic), [MIRROR_SOURCE_CONFIG])
+        except NotAuthorized:
+            return False
+        return bool(configs.get(MIRROR_SOURCE_CONFIG))
 
 
 class _Log:

@@ -76,6 +76,7 @@ class Definition(Struct, frozen=True, kw_only=True):
     capture: str  # The name of the capture.
     system_id: str = ""  # Identifies the PostgreSQL server.
     database: str = ""
+    format: str = "json"  # Or "avro".
     schema: str
     table: str
     # The topic that this describes. A mirror's copy is in another cluster, and has another id.
@@ -119,6 +120,10 @@ def definitions_topic(prefix: str) -> TopicName:
 
 def is_definitions_topic(topic: TopicName) -> bool:
     return topic.endswith(TOPIC_SUFFIX)
+
+
+def key_of(prefix: str, topic: TopicName) -> bytes:
+    return topic.removeprefix(f"{prefix}.").encode()
 
 
 def places_of(topic: TopicName) -> list[tuple[TopicName, bytes]]:

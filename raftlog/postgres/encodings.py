@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 import msgspec
@@ -71,6 +71,9 @@ class Encodings(Protocol):
     def of(self, topic: str, columns: Mapping[str, ValueType], key: Sequence[str]) -> Encoding:
         """Return the encoding of a table. Raises ClientError."""
 
+    def fields_of(self, columns: Iterable[str]) -> Mapping[str, str]:
+        """Return the name that each column has in a row."""
+
     def close(self) -> None: ...
 
 
@@ -79,6 +82,9 @@ class JsonEncodings:
 
     def of(self, topic: str, columns: Mapping[str, ValueType], key: Sequence[str]) -> Encoding:
         return _JsonEncoding(columns, key)
+
+    def fields_of(self, columns: Iterable[str]) -> Mapping[str, str]:
+        return {name: name for name in columns}
 
     def close(self) -> None:
         pass

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from copy import copy
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -11,8 +12,9 @@ import msgspec
 from raftlog.records.sending.partitioners import java_partition
 from raftlog.version import VERSION
 
+from .definitions import SNAPSHOT_HEADER
 from .encodings import Encodings, Envelope, Source
-from .pgoutput import Fields, Lsn, Row, RowChange
+from .pgoutput import Fields, Lsn, Row, parse_row_change
 from .state import TableState
 from .values import COLUMNS_HEADER, Values, ValueType, converter_of
 
@@ -24,12 +26,25 @@ BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
 RECORD_OVERHEAD_BYTES: Final = 200
 
 
+class Gap(NamedTuple):
+    """An event in the batch that has placeholders. See large_values.py."""
+
+    events: TableEvents
+    xid: int
+    message: bytes  # The UPDATE, as the stream has sent it.
+    envelope: Envelope
+    is_new_key: bool
+    records: list[Record]
+    place: int  # Its index in `records`.
+
+
 class Batch:
     """The records of the next Kafka transaction, by topic and partition."""
 
     def __init__(self) -> None:
         self.records: defaultdict[tuple[str, int], list[Record]] = defaultdict(list)
         self.size_bytes = 0
+        self.gaps: list[Gap] = []
         # The time of capture that new events get, in the three units of an envelope.
         self.now_ms = self.now_us = self.now_ns = 0
 
@@ -60,6 +75,7 @@ class TableEvents:
 
     `columns` has all columns in their order, with None for those that are left out.
     `on_placeholder` is called for each event that lacks a value, with True if its key is new.
+    With `notes_gaps`, such an event first becomes a gap of the batch.
     """
 
     def __init__(
@@ -72,11 +88,15 @@ class TableEvents:
         encodings: Encodings,
         batch: Batch,
         on_placeholder: Callable[[bool], object],
+        notes_gaps: bool = False,
     ) -> None:
         shown = {name: each for name, each in columns.items() if each is not None}
         self._encoding = encodings.of(table.topic, shown, table.key)
         self.key_form = self._encoding.key_form
-        self._table = table
+        self.table = table
+        self.shown = tuple(shown)
+        self._notes_gaps = notes_gaps
+        self._text_fields: Fields = [(name if name in shown else None, None) for name in columns]
         self._prefix = prefix
         self._database = database
         self._batch = batch
@@ -105,8 +125,9 @@ class TableEvents:
                 row[field] = text if convert is None or text is None else convert(text)
         self._add(self._key_of(row), "r", None, row, source, self._headers)
 
-    def add_change(self, change: RowChange, moment: Moment, lsn: Lsn) -> None:
+    def add_change(self, message: bytes, moment: Moment, lsn: Lsn) -> None:
         """Add an INSERT, UPDATE or DELETE."""
+        change = parse_row_change(message, self.fields)
         if moment is self._moment:
             source = self._source
             source.lsn = lsn
@@ -124,24 +145,70 @@ class TableEvents:
         is_whole = not change.unchanged or self._fill(after, before, change.unchanged)
         key = self._key_of(after)
         old_key = key if before is None else self._key_of(before)
-        if not is_whole:
-            self._on_placeholder(old_key != key)
         if old_key == key:
             old_row = before if change.is_old_whole else None
             op = "c" if change.is_insert else "u"
-            self._add(key, op, old_row, after, source, self._headers)
+            records = self._add(key, op, old_row, after, source, self._headers)
+        else:
+            # The old key may be in another partition, so the row is deleted there and created here.
+            assert before is not None
+            self._delete(before, source, [("__debezium.newkey", key)])
+            old_row = None
+            op = "c"
+            headers = [*self._headers, ("__debezium.oldkey", old_key)]
+            records = self._add(key, op, old_row, after, source, headers)
+        if is_whole:
             return
+        if not self._notes_gaps or key is None:
+            self._on_placeholder(old_key != key)
+            return
+        batch = self._batch
+        times = (batch.now_ms, batch.now_us, batch.now_ns)
+        envelope = Envelope(old_row, after, copy(source), None, op, *times)
+        assert moment.xid is not None
+        gap = Gap(self, moment.xid, message, envelope, old_key != key, records, len(records) - 1)
+        batch.gaps.append(gap)
 
-        # The old key may be in another partition, so the row is deleted there and created here.
-        assert before is not None
-        self._delete(before, source, [("__debezium.newkey", key)])
-        self._add(key, "c", None, after, source, [*self._headers, ("__debezium.oldkey", old_key)])
+    def texts_of(self, gap: Gap) -> Row:
+        """Return PostgreSQL's text of each value that the event has, by column."""
+        change = parse_row_change(gap.message, self._text_fields)
+        texts = change.new
+        assert texts is not None
+        for column in change.unchanged:
+            texts[column] = None if change.old is None else change.old[column]
+            if texts[column] is None:
+                del texts[column]
+        return texts
 
-    def add_truncation(self, source: Source) -> None:
+    def fill_gap(self, gap: Gap, texts: Row) -> bool:
+        """Give an event the values that it lacks. Return False if one has another type now."""
+        after = gap.envelope.after
+        assert after is not None
+        for (column, _), (field, convert) in zip(self._text_fields, self.fields, strict=True):
+            if column is None or field is None or after[field] != self._types[field].placeholder:
+                continue
+            text = texts[column]
+            try:
+                after[field] = text if convert is None or text is None else convert(text)
+            except (ValueError, IndexError):
+                return False
+        key, old_value, headers = gap.records[gap.place]
+        value = self._encoding.value(gap.envelope)
+        gap.records[gap.place] = (key, value, headers)
+        self._batch.size_bytes += len(value) - len(old_value or b"")
+        return True
+
+    def leave_gap(self, gap: Gap) -> None:
+        self._on_placeholder(gap.is_new_key)
+
+    def add_truncation(self, source: Source, *, snapshot_number: int | None = None) -> None:
         """Add an event to each partition, so that it is in order with the events of every key."""
         key = self._encoding.truncation_key
+        headers = self._headers
+        if snapshot_number is not None:
+            headers = [*headers, (SNAPSHOT_HEADER, b"%d" % snapshot_number)]
         for partition in range(len(self._places)):
-            self._add(key, "t", None, None, source, self._headers, partition)
+            self._add(key, "t", None, None, source, headers, partition)
 
     def source(self, moment: Moment, lsn: Lsn) -> Source:
         time_us, xid, commit_lsn = moment
@@ -155,8 +222,8 @@ class TableEvents:
             f'["{commit_lsn}","{lsn}"]',
             time_us,
             time_us * 1000,
-            self._table.schema,
-            self._table.table,
+            self.table.schema,
+            self.table.table,
             xid,
             lsn,
         )

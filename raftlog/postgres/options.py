@@ -35,6 +35,7 @@ class CaptureOptions:
     topic_configs: Mapping[str, str] = field(default_factory=dict)
     until_end: bool = False
     accepts_loss: bool = False
+    follows_migrations: bool = False  # Only a capture from before that feature needs this.
 
     @property
     def slot(self) -> str:

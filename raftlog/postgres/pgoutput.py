@@ -81,9 +81,10 @@ def parse_keepalive(data: bytes) -> tuple[Lsn, bool]:
     return lsn, is_answer_wanted
 
 
-def encode_status(confirmed_lsn: Lsn) -> bytes:
-    """Return the message that lets the slot move on. It also asks for a keepalive."""
-    return struct.pack(">cQQQQ?", b"r", confirmed_lsn, confirmed_lsn, confirmed_lsn, 0, True)
+def encode_status(confirmed_lsn: Lsn, *, moves_slot: bool) -> bytes:
+    """Return the message that tells the server what has arrived. It also asks for a keepalive."""
+    flushed_lsn = confirmed_lsn if moves_slot else 0
+    return struct.pack(">cQQQQ?", b"r", confirmed_lsn, flushed_lsn, flushed_lsn, 0, True)
 
 
 def parse_begin(data: bytes) -> Transaction:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftlog.jobs.work import OnReport, WorkReport
+from raftlog.jobs.work import Difference, OnReport, WorkReport
 
 REPORT_INTERVAL_S: Final = 2.0
 PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.
@@ -35,6 +35,7 @@ class Progress:
         self.failure: str | None = None  # The error of the last attempt, or of a long wait.
         self.table_problems: Sequence[str] = ()
         self.warnings: Sequence[str] = ()
+        self.differences: Sequence[Difference] = ()
         self._report = report
         self._reported_s = 0.0
 
@@ -76,5 +77,6 @@ class Progress:
                 is_idle=is_moving,
                 error=self.failure or "; ".join(self.table_problems) or None,
                 warnings=tuple(self.warnings),
+                differences=tuple(self.differences),
             )
         )

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
+from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.extras import needed_for
+from raftlog.ids import TopicPartition
 from raftlog.jobs.job_file import NAME
 from raftlog.jobs.removal import delete_topic, has_job, refuse_if_running
 from raftlog.jobs.rights import may_use_topic
 from raftlog.jobs.status import job_topic, read_status
+from raftlog.jobs.work import PossibleLoss
+from raftlog.protocol.batches import Compression, Record
 
+from .definitions import definitions_topic, encode_definition, key_of
 from .options import slot_of
 from .state import Identity, state_partition
 from .topics import partition_count_of, read_state
@@ -59,10 +67,46 @@ def remove_capture(
         ]
     else:
         notes = _drop_slot(name, identity, url, confirm)
+    notes += _mark_definitions(brokers, name)
     # The slot goes first, so that a command that is interrupted can be repeated.
     for topic in topics:
         delete_topic(brokers, topic)
     return notes
+
+
+def _mark_definitions(brokers: Brokers, name: str) -> list[str]:
+    """Tell readers that the topics of the capture get no more changes. Return notes."""
+    try:
+        state = read_state(brokers, name)
+    except (PossibleLoss, NotAuthorized):  # --keep-slot also removes a state that can't be read.
+        return []
+    if state.identity is None:
+        return []
+    prefix = state.identity.prefix
+    now_ms = int(time.time() * 1000)
+    records: list[Record] = []
+    for table in state.tables.values():
+        definition = state.definition_of(table, capture=name)
+        if definition is None or not table.is_followed:
+            continue
+        removed = replace(
+            definition,
+            status="removed",
+            difference="its capture was removed, so the topic gets no more changes",
+            is_repairing=False,
+            final_offsets=state.end_offsets(table.topic),
+        )
+        key = key_of(prefix, table.topic)
+        records.append(Record(0, now_ms, key, encode_definition(removed)))
+    topic = definitions_topic(prefix)
+    try:
+        if records and partition_count_of(brokers, topic):
+            client = PartitionClient(brokers, TopicPartition(topic, 0))
+            for record in records:  # Together, they could exceed the size of a batch.
+                client.write([record], Compression.NONE)
+    except NotAuthorized:
+        return [f"readers are not told that the capture is gone: that needs WRITE on {topic}"]
+    return []
 
 
 def _drop_slot(

@@ -11,37 +11,82 @@ from .database import Server, Survey
 from .options import CaptureOptions, is_pattern, matches
 
 VERSION_MIN = 150000
+NEW_PARTITIONS = (
+    "it is partitioned and has no primary key, so while it is published, the UPDATEs and DELETEs "
+    "of each new partition fail until that has REPLICA IDENTITY FULL"
+)
+# How to switch on logical replication on the hosted services that allow no ALTER SYSTEM.
+WAL_LEVEL_ADVICE: dict[str | None, str] = {
+    "rds": "set rds.logical_replication to 1 in its parameter group, and reboot the instance",
+    "neon": "enable logical replication in the settings of the Neon project",
+}
 
 
 def server_problems(server: Server, *, has_slot: bool, may_replicate: bool) -> Iterator[str]:
     if server.wal_level != "logical":
-        yield (
-            f"wal_level is {server.wal_level}: run ALTER SYSTEM SET wal_level = logical; "
-            "and restart PostgreSQL"
-        )
+        usual = "run ALTER SYSTEM SET wal_level = logical; and restart PostgreSQL"
+        yield f"wal_level is {server.wal_level}: {WAL_LEVEL_ADVICE.get(server.service, usual)}"
     if not may_replicate:
-        yield f"the user may not read the WAL: run ALTER ROLE {server.quoted_user} REPLICATION;"
+        yield f"the user may not read the WAL: {_how_to_allow_replication(server)}"
     # A snapshot needs a second slot for a moment.
     if not has_slot and server.slot_count + 2 > server.slots_max:
+        advice = _how_to_set(server, "max_replication_slots", str(server.slot_count + 4))
         yield (
             f"a capture needs 2 free replication slots, but {server.slot_count} of "
-            f"{server.slots_max} are in use: run ALTER SYSTEM SET max_replication_slots = "
-            f"{server.slot_count + 4}; and restart PostgreSQL"
+            f"{server.slots_max} are in use: {advice} and restart PostgreSQL"
         )
+
+
+def _how_to_allow_replication(server: Server) -> str:
+    if server.service == "rds":
+        return f"run GRANT rds_replication TO {server.quoted_user};"
+    if server.service == "neon":
+        return "use a role that was created in Neon's console, CLI or API"
+    return f"run ALTER ROLE {server.quoted_user} REPLICATION;"
+
+
+def _how_to_set(server: Server, setting: str, value: str) -> str:
+    if server.service is None:
+        return f"run ALTER SYSTEM SET {setting} = {value};"
+    where = "its parameter group" if server.service == "rds" else "the service's settings"
+    return f"set {setting} to {value} in {where}"
 
 
 def server_warnings(server: Server) -> Iterator[str]:
-    if server.keeps_all_wal:
+    # Neon drops an inactive slot instead.
+    if server.keeps_all_wal and server.service != "neon":
+        if server.service is None:
+            advice = (
+                "run ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; SELECT pg_reload_conf();"
+            )
+        else:
+            advice = _how_to_set(server, "max_slot_wal_keep_size", "10240")  # In megabytes.
         yield (
             "nothing limits the WAL that the slot retains, so a capture that stays down fills the "
-            "database's disk: run ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; "
-            "SELECT pg_reload_conf();"
+            f"database's disk: {advice}"
         )
     if server.has_standby and server.awaited_standbys == "":
         yield (
             "the capture can get ahead of the database's standby, and then stops after a failover: "
             "name the standby's slot in the setting synchronized_standby_slots"
         )
+
+
+def partition_warnings(survey: Survey) -> Iterator[str]:
+    for name, table in survey.tables.items():
+        if table.membership_oid is not None and _has_unsafe_partitions(table):
+            yield f"{name}: {NEW_PARTITIONS}. Set it when you create one, or add a primary key"
+
+
+def lacks_identity(table: Table) -> list[Part]:
+    """Return the parts of a table whose UPDATEs and DELETEs fail while it is published."""
+    parts = (table.root, *table.partitions)
+    return [part for part in parts if not _identifies_rows(part, table.root.key)]
+
+
+def _has_unsafe_partitions(table: Table) -> bool:
+    """A new partition gets the primary key of its table, but no other replica identity."""
+    return table.root.kind == "p" and (not table.root.key or table.root.identity == "i")
 
 
 class Requirements:
@@ -103,6 +148,10 @@ class Requirements:
         for name, other in survey.tables.items():
             if other.partitions and table.root.oid in other.part_oids and other is not table:
                 yield f"it is a partition of {name}, whose topic gets its changes"
+                break
+        else:
+            if table.published_ancestor is not None:
+                yield f"the publication sends its changes as those of {table.published_ancestor}"
         yield from self._identity_problems(table)
         yield from self._reading_problems(table)
         yield from self._publishing_problems(table, survey)
@@ -114,10 +163,11 @@ class Requirements:
         """
         key = table.root.key
         parts = (table.root, *table.partitions)
-        lacking = [part for part in parts if not _identifies_rows(part, key)]
-        if lacking:
+        if lacking := lacks_identity(table):
+            # With an index, the events have a key. Without one, a sink can only append them.
+            identity = f"USING INDEX {table.usable_index}" if table.usable_index else "FULL"
             statements = " ".join(
-                f"ALTER TABLE {part.quoted} REPLICA IDENTITY FULL;" for part in lacking
+                f"ALTER TABLE {part.quoted} REPLICA IDENTITY {identity};" for part in lacking
             )
             yield (
                 "its UPDATEs and DELETEs fail while it is published, because it has no replica "
@@ -157,7 +207,14 @@ class Requirements:
                 f"ALTER PUBLICATION {name} DROP TABLE ONLY {table.root.quoted};"
             )
         may_change = self._server.may_create if publication is None else publication.is_owned
-        if table.membership_oid is None and not (may_change and table.is_owned):
+        if table.membership_oid is None and _has_unsafe_partitions(table):
+            create = f"CREATE PUBLICATION {name} WITH ({self._publication_options}); "
+            yield (
+                f"{NEW_PARTITIONS}: give it a primary key. Or, if you set that whenever you "
+                f"create a partition, run {create if publication is None else ''}"
+                f"ALTER PUBLICATION {name} ADD TABLE ONLY {table.root.quoted};"
+            )
+        elif table.membership_oid is None and not (may_change and table.is_owned):
             yield (
                 "the user may not publish it: as its owner, run "
                 f"ALTER PUBLICATION {name} ADD TABLE ONLY {table.root.quoted};"
@@ -173,7 +230,10 @@ class Requirements:
                     f"CREATE PUBLICATION {name} WITH ({self._publication_options});"
                 )
         elif publication.has_all_tables:
-            yield f"the publication {name} must list its tables: run DROP PUBLICATION {name};"
+            yield (
+                f"the publication {name} must list its tables or schemas: "
+                f"run DROP PUBLICATION {name};"
+            )
         elif not publication.has_all_changes:
             yield (
                 f"the publication {name} leaves out changes: run "

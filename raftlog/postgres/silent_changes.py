@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
+from typing import NamedTuple
 
 from .catalog import Table
 from .state import Shape
+
+
+class SilentChange(NamedTuple):
+    text: str
+    removes_keys: bool = False  # True if it may have removed rows, or changed their keys.
 
 
 def silent_changes(
@@ -15,7 +21,7 @@ def silent_changes(
     hidden: Collection[str],
     was_truncated: bool,
     is_empty: Callable[[int], bool],
-) -> Iterator[str]:
+) -> Iterator[SilentChange]:
     """Yield what has happened since a table had the shape `old`.
 
     `was_truncated` means that a TRUNCATE with an event explains new files. `is_empty` gets the OID
@@ -24,40 +30,48 @@ def silent_changes(
     new = table.shape
     # A new partition's `relfilenode` equals its OID until it is rewritten.
     rewritten = {oid for oid, file in new.files.items() if old.files.get(oid, oid) != file}
+    # A column may have been altered after the TRUNCATE, so that explains no change of a column.
+    yield from _column_changes(old, table, hidden, is_rewritten=bool(rewritten))
     if was_truncated:
         rewritten = set()
-    yield from _column_changes(old, table, hidden, is_rewritten=bool(rewritten))
 
+    has_enum_key = any(
+        table.declarations[name].has_enum for name in table.root.key if name in table.declarations
+    )
     for oid, label in old.labels.items():
         if new.labels.get(oid, label) != label:
-            yield f"the enum value {label} was renamed"
+            yield SilentChange(f"the enum value {label} was renamed", removes_keys=has_enum_key)
     is_attached_again = any(new.links.get(oid, xid) != xid for oid, xid in old.links.items())
     if is_attached_again or old.files.keys() - new.files.keys():
-        yield "a partition was detached or dropped"
+        yield SilentChange("a partition was detached or dropped", removes_keys=True)
     for part in table.partitions:
         if part.oid in rewritten:
             # The catalog does not tell TRUNCATE from VACUUM FULL.
-            yield f"the partition {part.quoted} was truncated or rewritten"
+            text = f"the partition {part.quoted} was truncated or rewritten"
+            yield SilentChange(text, removes_keys=True)
         elif part.oid not in old.files and part.was_attached and not is_empty(part.oid):
-            yield f"the partition {part.quoted} was attached and has rows"
+            yield SilentChange(f"the partition {part.quoted} was attached and has rows")
 
 
 def _column_changes(
     old: Shape, table: Table, hidden: Collection[str], *, is_rewritten: bool
-) -> Iterator[str]:
+) -> Iterator[SilentChange]:
     columns = table.shape.columns
+    key = table.root.key
     for number, before in old.columns.items():
         now = columns.get(number)
         if before.name in hidden:
             continue
         if now is None:
-            yield f"the column {before.name} was dropped"
+            yield SilentChange(f"the column {before.name} was dropped", before.name in key)
         elif now.name != before.name:
-            yield f"the column {before.name} was renamed to {now.name}"
+            text = f"the column {before.name} was renamed to {now.name}"
+            yield SilentChange(text, removes_keys=before.name in key)
         # With USING, a column can get new values and keep its type.
         elif now.type_oid != before.type_oid or (is_rewritten and now.xmin != before.xmin):
-            yield f"the type of the column {now.name} was changed"
+            text = f"the type of the column {now.name} was changed"
+            yield SilentChange(text, removes_keys=is_rewritten and now.name in key)
     for number, added in columns.items():
         is_new = number not in old.columns and added.name not in hidden
         if is_new and (is_rewritten or added.name in table.filled):
-            yield f"the column {added.name} was added with a value"
+            yield SilentChange(f"the column {added.name} was added with a value")

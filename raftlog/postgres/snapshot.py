@@ -8,7 +8,7 @@ and the last key is committed with them. The next step continues there, as of a 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from psycopg import errors, sql
@@ -23,6 +23,7 @@ from raftlog.text.shell import shell_command
 from .catalog import Table
 from .connections import Connection, reason_of
 from .copy_stream import WAIT_S, CopyStream
+from .database import Database
 from .events import Moment, TableEvents
 from .losses import Loss
 from .options import CaptureOptions
@@ -54,6 +55,7 @@ class Step:
         session: Connection,
         lsn: Lsn,
         brokers: Brokers,
+        database: Database,
         tables: FollowedTables,
         writer: Writer,
         progress: Progress,
@@ -62,6 +64,7 @@ class Step:
         self._session = session
         self._lsn = lsn
         self._brokers = brokers
+        self._database = database
         self._tables = tables
         self._writer = writer
         self._progress = progress
@@ -96,15 +99,21 @@ class Step:
             self._commit(table, last_key=last_key or None)
             self._progress.check_stop()
             # Without a key, there is no row to continue after.
-            if known.key and time.monotonic() >= self._deadline_s:
+            if known.key and self._must_pause(table):
                 self._progress.say(f"{table.name}: copied {counted(count, 'row')}; continuing")
                 return False
-        self._commit(table, last_key=None, snapshot="done")
+        self._tables.complete_snapshot(table.name)
+        self._writer.complete_snapshot(table.name)
+        self._commit(table)
         self._progress.say(f"{table.name}: copied {counted(count, 'row')}; following its changes")
         return True
 
+    def _must_pause(self, table: Table) -> bool:
+        # The application's queries would queue behind a migration that waits for this step.
+        return time.monotonic() >= self._deadline_s or self._database.is_being_altered(table)
+
     def _begin(self, table: Table) -> TableEvents:
-        """Begin the snapshot of a table. If its topic has events, the first new one truncates."""
+        """Begin a snapshot. If the topic may have other keys than the table, begin with a `t`."""
         topic = self._options.topic_of(table.name)
         has_key = bool(table.root.key)
         count = ensure_event_topic(self._brokers, self._options, table.name, has_key=has_key)
@@ -120,10 +129,10 @@ class Step:
         if not is_repeated and (problem := topic_problem(self._brokers, topic, {})):
             raise Loss(problem, {table.name: TableState(table.schema, table.table, topic)})
 
-        events = self._tables.begin_snapshot(table, partition_count=count)
-        if is_repeated:
+        events, truncates, number = self._tables.begin_snapshot(table, partition_count=count)
+        if truncates:
             self._writer.restart_topic(topic)
-            events.add_truncation(events.source(self._moment, self._lsn))
+            events.add_truncation(events.source(self._moment, self._lsn), snapshot_number=number)
         again = " again" if is_repeated else ""
         self._progress.say(f"{table.name}: copying its rows into {topic}{again}")
         for column in table.unpublished:
@@ -147,9 +156,9 @@ class Step:
             raise changed
 
     def _rows(self, table: Table, known: TableState) -> Iterator[Values]:
-        # `>` must be the operator of the key's index, which may belong to an extension.
-        schemas = ", ".join(("pg_catalog", *table.operator_schemas))
-        self._session.execute(f"SET LOCAL search_path = {schemas}; SET LOCAL enable_sort = off")
+        self._session.execute(
+            f"SET LOCAL search_path = {table.search_path}; SET LOCAL enable_sort = off"
+        )
         query = _select(table, known) + _after_last_key(table, known)
         copy = CopyStream(self._session)
         try:
@@ -175,14 +184,10 @@ class Step:
 
 
 def _select(table: Table, known: TableState) -> sql.Composed:
-    columns = [
+    return table.select(
         sql.NULL if column.name in known.hidden else sql.Identifier(column.name)
         for column in table.columns
-    ]
-    # The children of an ordinary table are tables of their own, also in the stream.
-    only = sql.SQL("" if table.root.kind == "p" else "ONLY ")
-    name = sql.Identifier(table.schema, table.table)
-    return sql.SQL("SELECT {} FROM {}{}").format(sql.SQL(", ").join(columns), only, name)
+    )
 
 
 def _after_last_key(table: Table, known: TableState) -> sql.Composable:
@@ -196,13 +201,5 @@ def _after_last_key(table: Table, known: TableState) -> sql.Composable:
     order = sql.SQL(" ORDER BY {}").format(sql.SQL(", ").join(columns))
     if known.last_key is None:
         return order
-
-    # Without the casts, there is no `>` for a composite type, or for a domain over an enum.
-    def typed(values: Iterable[sql.Composable]) -> sql.Composed:
-        return sql.SQL(", ").join(
-            value + sql.SQL(f"::{table.base_types[name]}")
-            for name, value in zip(known.key, values, strict=True)
-        )
-
-    last = typed(map(sql.Literal, known.last_key))
-    return sql.SQL(" WHERE ({}) > ({})").format(typed(columns), last) + order
+    last = table.typed_key(map(sql.Literal, known.last_key))
+    return sql.SQL(" WHERE ({}) > ({})").format(table.typed_key(columns), last) + order

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,15 +12,22 @@ from msgspec.structs import replace
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 
-from .checks import check_options, problems_of
+from .checks import check_options, problems_of, will_follow_migrations
 from .connections import address_of
 from .continuity import check_history, check_publication, check_slot, unknown_slot
 from .database import Database, Server
+from .definition_reader import DefinitionReader
 from .losses import Loss
 from .options import CaptureOptions
 from .progress import Progress
 from .state import VERSION, Identity, State, TableState
-from .topics import ensure_state_topic, read_state, topic_problem
+from .topics import (
+    ensure_definitions_topic,
+    ensure_state_topic,
+    has_records_after,
+    read_state,
+    topic_problem,
+)
 from .writer import Writer
 
 # A broker with stale metadata can make a topic look short or missing for a moment.
@@ -59,7 +66,10 @@ class Starter:
             loss.accept(state)
         self._check_database(state, database)
         self._check_topics(state, brokers, database)
-        self._claim(writer, database)
+        follows_migrations = will_follow_migrations(self._options, state)
+        if follows_migrations:
+            ensure_definitions_topic(brokers, self._options.prefix)
+        self._claim(writer, database, follows_migrations=follows_migrations)
         self._progress.has_begun = True
         if database.slot() is None:
             self._create_slot(state, database)
@@ -130,13 +140,37 @@ class Starter:
             return topic_problem(brokers, table.topic, state.last_records.get(table.topic, {}))
 
         suspects = {name: table for name, table in tables.items() if problem_of(table)}
+        for name in self._left_by_removed_capture(state, suspects, brokers, database):
+            self._progress.say(f"{name}: a removed capture has left its topic, which begins again")
+            state.tables[name] = suspects.pop(name)
         if suspects:
             time.sleep(SECOND_LOOK_AFTER_S)
         problems = {name: text for name, table in suspects.items() if (text := problem_of(table))}
         if problems:
             raise Loss(next(iter(problems.values())), {name: tables[name] for name in problems})
 
-    def _claim(self, writer: Writer, database: Database) -> None:
+    def _left_by_removed_capture(
+        self, state: State, tables: Mapping[str, TableState], brokers: Brokers, database: Database
+    ) -> list[str]:
+        """Return the new tables whose topics end as a removed capture of this database left them.
+
+        The user has agreed at the removal that changes get lost. So a snapshot may replace them.
+        """
+        new = {name: table for name, table in tables.items() if name not in state.tables}
+        if not new:
+            return []
+        source = (database.history().system_id, database.connection.info.dbname)
+        definitions = DefinitionReader(brokers)
+        return [
+            name
+            for name, table in new.items()
+            if (left := definitions.of(table.topic)) is not None
+            and (left.status, left.name, left.format) == ("removed", name, self._options.format)
+            and (left.system_id, left.database) == source
+            and not has_records_after(brokers, table.topic, left.final_offsets)
+        ]
+
+    def _claim(self, writer: Writer, database: Database, *, follows_migrations: bool) -> None:
         """Commit this process as the owner of the capture.
 
         The slot is created only afterwards, so a crash never leaves a slot without a state.
@@ -160,6 +194,8 @@ class Starter:
             publication_oid=publication.oid if publication else 0,
             publication_xmin=publication.xmin if publication else 0,
             publication_owner_oid=publication.owner_oid if publication else 0,
+            database=database.connection.info.dbname,
+            follows_migrations=follows_migrations,
         )
         writer.commit()
         self._claimed = state.identity

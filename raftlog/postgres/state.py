@@ -19,6 +19,7 @@ from msgspec import Struct
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 
+from .definitions import ColumnDefinition, Definition, Snapshot, Status
 from .options import Format
 from .pgoutput import Lsn, Transaction
 
@@ -41,6 +42,10 @@ class Identity(Struct, frozen=True):
     publication_oid: int = 0
     publication_xmin: int = 0
     publication_owner_oid: int = 0
+    database: str = ""
+    # False for a capture of an earlier release that has not opted in. It writes no definitions,
+    # reads no large values, and copies a table again only with a `t`.
+    follows_migrations: bool = False
 
 
 class Position(Struct, frozen=True):
@@ -69,6 +74,21 @@ class Shape(Struct, frozen=True):
     links: dict[int, int] = {}  # The transaction that attached each partition, by OID.
 
 
+class Description(Struct, frozen=True):
+    """What the definition of a table has beyond the rest of its state. See `Definition`."""
+
+    snapshot: Snapshot
+    cluster_id: str = ""
+    topic_id: str = ""
+    columns: tuple[ColumnDefinition, ...] = ()
+    omitted: tuple[str, ...] = ()
+    checked_offsets: dict[int, Offset] = {}
+    status: Status = "followed"
+    renamed_to: str = ""
+    difference: str = ""
+    is_repairing: bool = False
+
+
 class TableState(Struct, frozen=True):
     """A table that has a topic. If it is not followed, its topic needs a new snapshot."""
 
@@ -90,6 +110,15 @@ class TableState(Struct, frozen=True):
     truncated_lsn: Lsn = 0  # A TRUNCATE with an event that `shape.files` may not show yet.
     warnings: tuple[str, ...] = ()  # They hold until the next snapshot.
     request_id: str = ""  # The last request for a snapshot that was taken up.
+    # True if the topic may have keys that the table no longer has. Only a `t` removes those.
+    needs_truncation: bool = False
+    is_repair: bool = False  # True if the topic is wrong until the running snapshot is complete.
+    doubted: tuple[str, ...] = ()  # The hidden columns that only may be excluded ones.
+    description: Description | None = None  # None unless the capture follows migrations.
+
+    @property
+    def name(self) -> str:
+        return f"{self.schema}.{self.table}"
 
 
 class LastRecord(Struct, frozen=True):
@@ -122,6 +151,34 @@ class State:
 
     def change_table(self, name: str, **changes: Any) -> None:
         self.tables[name] = msgspec.structs.replace(self.tables[name], **changes)
+
+    @property
+    def follows_migrations(self) -> bool:
+        return self.identity is not None and self.identity.follows_migrations
+
+    def describe(self, name: str, **changes: Any) -> None:
+        """Change the description of a table, if it has one."""
+        old = self.tables[name].description
+        if old is not None and (new := msgspec.structs.replace(old, **changes)) != old:
+            self.change_table(name, description=new)
+
+    def end_offsets(self, topic: TopicName) -> dict[int, Offset]:
+        last_records = self.last_records.get(topic, {})
+        return {number: last.offset + 1 for number, last in last_records.items()}
+
+    def definition_of(self, table: TableState, *, capture: str) -> Definition | None:
+        if self.identity is None or table.description is None:
+            return None
+        return Definition(
+            capture=capture,
+            system_id=self.identity.system_id,
+            database=self.identity.database,
+            format=self.identity.format,
+            schema=table.schema,
+            table=table.table,
+            key=table.key,
+            **msgspec.structs.asdict(table.description),
+        )
 
     def warn(self, name: str, warning: str) -> None:
         warnings = self.tables[name].warnings

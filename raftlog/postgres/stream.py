@@ -1,4 +1,9 @@
-"""Reads the slot, and commits its changes. It confirms only LSNs that are committed in Kafka."""
+"""Reads the slot, and commits its changes. It confirms only LSNs that are committed in Kafka.
+
+With `synchronous_standby_names = '*'`, PostgreSQL takes any connection that confirms an LSN for its
+synchronous standby. Commits would then wait for the capture, and no real standby would have them.
+So on such a server the stream confirms nothing, and the slot is advanced between two streams.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +20,12 @@ from .connections import Connection, reason_of
 from .continuity import check_slot
 from .copy_stream import CopyStream
 from .database import Database, wait_until
-from .decoder import Decoder, Tables, start_lsn_of
+from .decoder import Decoder, start_lsn_of
+from .large_values import LargeValues
 from .losses import Loss
 from .pgoutput import Lsn, encode_status, lsn_text
 from .progress import Progress, Stopped
+from .tables import FollowedTables
 from .writer import Writer
 
 COMMIT_INTERVAL_S: Final = 0.1
@@ -30,6 +37,7 @@ GATHER_S: Final = 0.002
 GATHER_MESSAGES_MAX: Final = 50
 CONFIRM_S_MAX: Final = 2.0
 KEEPING_UP_S: Final = 1.0
+UNCONFIRMED_S_MAX: Final = 60.0  # How long a stream lasts that may not confirm.
 NO_END: Final = sys.maxsize
 
 
@@ -44,7 +52,12 @@ class Stream:
     """One replication connection. All methods raise Loss, ClientError and psycopg.Error."""
 
     def __init__(
-        self, slot: str, database: Database, tables: Tables, writer: Writer, progress: Progress
+        self,
+        slot: str,
+        database: Database,
+        tables: FollowedTables,
+        writer: Writer,
+        progress: Progress,
     ) -> None:
         self._database = database
         self._writer = writer
@@ -52,6 +65,9 @@ class Stream:
         self._unread: bytes | None = None  # The first message after the LSN that was asked for.
         self._probe: _Probe | None = None
         self._committed_s = self._status_s = self._probed_s = 0.0
+        self._opened_s = time.monotonic()
+        self._may_confirm = not database.takes_any_standby()
+        self._large_values = LargeValues(database.connection, tables, writer.batch)
         self._connection: Connection = database.open_replication()
         self._copy = CopyStream(self._connection)
         try:
@@ -89,9 +105,23 @@ class Stream:
             slot = self._database.slot()
             return slot is None or slot.confirmed_lsn >= self._confirmed_lsn
 
+        def is_released() -> bool:
+            slot = self._database.slot()
+            return slot is None or slot.active_pid is None
+
+        # After an error, the slot only retains more WAL until the next stream.
         with suppress(psycopg.Error):
-            wait_until(is_confirmed, CONFIRM_S_MAX)
+            if self._may_confirm:
+                wait_until(is_confirmed, CONFIRM_S_MAX)
+            else:
+                self.close()
+                wait_until(is_released, CONFIRM_S_MAX)
+                self._database.advance_slot(self._confirmed_lsn)
         self.close()
+
+    @property
+    def is_finish_due(self) -> bool:
+        return not self._may_confirm and time.monotonic() - self._opened_s >= UNCONFIRMED_S_MAX
 
     def forget_tables(self) -> None:
         self._decoder.forget_tables()
@@ -145,6 +175,7 @@ class Stream:
     def _read(self, end_lsn: Lsn) -> None:
         """Take the messages that have arrived, until the batch is full."""
         batch = self._writer.batch
+        gaps = batch.gaps
         handle = self._decoder.handle
         if self._unread is not None:
             batch.set_time(time.time_ns())
@@ -158,6 +189,8 @@ class Stream:
             if not handle(data, end_lsn=end_lsn):
                 self._unread = data
                 return
+            if gaps and len(gaps) >= self._large_values.gaps_max:
+                self._large_values.fill(self.keep_alive)
             if batch.is_full:
                 return
         if self._copy.has_ended:
@@ -179,6 +212,7 @@ class Stream:
 
     def _commit(self) -> None:
         self._committed_s = time.monotonic()
+        self._large_values.fill(self.keep_alive)
         self._writer.state.position = self._decoder.position
         self._progress.note_commit(self._writer.commit())
         # After a restart, the stored position can be ahead of `seen_lsn`. Do not confirm that WAL
@@ -189,12 +223,15 @@ class Stream:
 
     def _send_status(self) -> None:
         self._status_s = time.monotonic()
-        self._copy.send(encode_status(self._confirmed_lsn))
+        self._copy.send(encode_status(self._confirmed_lsn, moves_slot=self._may_confirm))
 
     def _measure_lag(self) -> None:
         now_s = time.monotonic()
         if now_s - self._probed_s >= STATUS_INTERVAL_S:
             self._probed_s = now_s
+            if self._may_confirm and self._database.takes_any_standby():
+                self._may_confirm = False
+                self._send_status()
             self._progress.retained_wal_bytes = self._database.retained_wal_bytes()
             self._probe = self._probe or _Probe(now_s, self._database.wal_lsn())
         probe = self._probe

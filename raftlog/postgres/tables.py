@@ -1,29 +1,41 @@
 """Keeps the state of each table in step with its definition in the database.
 
 There is one rule. If the stream can't continue a table, the table is no longer followed, and it
-gets a new snapshot as soon as it can be captured. Any other change without events only warns.
+gets a new snapshot as soon as it can be captured. After any other change without events,
+the table stays followed, and has a warning until it is read again (rereads.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
-from raftlog.text.shell import shell_command
+from raftlog.client.brokers import Brokers
 
 from .catalog import Table, Types
 from .database import Database, Survey
+from .descriptions import Descriptions
 from .encodings import Encodings
 from .events import Batch, TableEvents
+from .hidden_columns import hidden_among
 from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
-from .requirements import Requirements
+from .requirements import Requirements, lacks_identity
+from .rereads import Rereads
 from .silent_changes import silent_changes
 from .state import State, TableState
+from .verdicts import NEEDS_SNAPSHOT, OTHER_COLUMNS, Verdict, judge_followed, judge_unfollowed
 
 KEY_CHANGED = "its key has changed"
+
+
+class BegunSnapshot(NamedTuple):
+    events: TableEvents
+    truncates: bool  # True if it must begin with a `t`.
+    number: int | None  # None if the capture writes no definitions.
 
 
 class FollowedTables:
@@ -33,6 +45,7 @@ class FollowedTables:
         self,
         options: CaptureOptions,
         state: State,
+        brokers: Brokers,
         database: Database,
         requirements: Requirements,
         encodings: Encodings,
@@ -40,27 +53,47 @@ class FollowedTables:
         say: Callable[[str], object],
     ) -> None:
         self.problems: dict[str, str] = {}  # By table, as of the last review.
+        self.differing: dict[str, Verdict] = {}  # The wanted tables whose topics differ from them.
         self._options = options
         self._state = state
         self._database = database
         self._requirements = requirements
         self._types = Types(database.connection)
         self._say = say
+        self._descriptions = Descriptions(options, state, brokers, self._types, encodings)
         self._advised: set[str] = set()
+        self._rereads = Rereads(database, waits=not options.until_end)
+        self._surveyed: dict[str, Table] = {}
         self._new_events = partial(
             TableEvents,
             prefix=options.prefix,
             database=database.connection.info.dbname,
             encodings=encodings,
             batch=batch,
+            notes_gaps=state.follows_migrations,
         )
+
+    def note_survey(self, survey: Survey) -> None:
+        self._surveyed = survey.tables
+
+    def note_survey_start(self) -> None:
+        """Call this when the stream is at the LSN at which the survey began."""
+        self._descriptions.note_survey_start()
+
+    def surveyed(self, known: TableState) -> Table | None:
+        """Return the table as the last survey has found it, if it still has its name and key."""
+        table = self._surveyed.get(known.name)
+        is_same = table is not None and (table.root.oid, table.root.key) == (known.oid, known.key)
+        return table if is_same else None
 
     def review(self, survey: Survey) -> list[Table]:
         """Return the tables that need a snapshot. The stream must be at the survey's LSN."""
+        self.note_survey(survey)
         self.problems = self._requirements.problems(survey)
         for name, known in self._state.tables.items():
             if known.is_followed:
                 self._review_table(name, known, survey)
+        self._protect_application(survey)
         followed_topics = {
             known.topic: name for name, known in self._state.tables.items() if known.is_followed
         }
@@ -69,13 +102,33 @@ class FollowedTables:
             owner = followed_topics.get(self._options.topic_of(name), name)
             if owner != name:
                 self.problems.setdefault(name, f"{name}: {owner} has the same topic")
-            if name not in self.problems and self._needs_snapshot(name):
+            if name not in self.problems and self._needs_snapshot(table):
                 pending.append(table)
+        for name, known in self._state.tables.items():
+            if known.is_followed:
+                self._judge(name)
+            else:
+                problem = self._problem_of(name)
+                self._note_verdict(name, judge_unfollowed(known, survey, problem=problem))
         return pending
 
-    def _needs_snapshot(self, name: str) -> bool:
-        known = self._state.tables.get(name)
-        return known is None or not known.is_followed or known.snapshot != "done"
+    def _needs_snapshot(self, table: Table) -> bool:
+        known = self._state.tables.get(table.name)
+        if known is None or not known.is_followed or known.snapshot != "done":
+            return True
+        is_stale = bool(known.warnings) and self._state.follows_migrations
+        return is_stale and self._rereads.is_due(table)
+
+    def _protect_application(self, survey: Survey) -> None:
+        """Stop publishing the tables whose UPDATEs fail because they are published."""
+        if not self._state.follows_migrations:
+            return
+        for name, table in survey.tables.items():
+            if table.membership_oid is None or not lacks_identity(table):
+                continue
+            known = self._state.tables.get(name)
+            if known and self._database.unpublish(table.root.oid) and known.is_followed:
+                self._give_up(name, "it has lost its replica identity, and left the publication")
 
     def _review_table(self, name: str, known: TableState, survey: Survey) -> None:
         table = survey.tables.get(name)
@@ -85,13 +138,28 @@ class FollowedTables:
             self._give_up(name, "it was dropped or renamed" if is_wanted else "it is not named")
         elif table.membership_oid != known.membership_oid or table.is_filtered:
             self._give_up(name, "its entry in the publication was changed")
+        elif table.published_ancestor or not table.root.is_logged:
+            self._give_up(name, "the stream no longer has its changes")
         elif table.root.key != known.key or _may_have_new_order(known, table):
             self._give_up(name, KEY_CHANGED)
-        elif table.shape != known.shape or known.truncated_lsn:
-            self._compare(name, known, table, survey)
+        else:
+            if self._state.follows_migrations and known.description is None:
+                self._opt_in(known, table)
+            if table.shape != known.shape or known.truncated_lsn:
+                self._compare(name, known, table, survey)
+            self._descriptions.review(table, has_changed=table.shape != known.shape)
+
+    def _opt_in(self, known: TableState, table: Table) -> None:
+        """Note what an earlier release may have left wrong in the topic."""
+        # It did not record whether its warnings are about keys.
+        self._state.change_table(table.name, needs_truncation=bool(known.warnings))
+        has_whole_events = all(part.identity == "f" for part in (table.root, *table.partitions))
+        if not has_whole_events and self._database.has_large_values(table):
+            self._state.warn(table.name, "its earlier events may lack large values")
 
     def _compare(self, name: str, known: TableState, table: Table, survey: Survey) -> None:
-        hidden = {*known.hidden, *self._excluded(name, [each.name for each in table.columns])}
+        names = [each.name for each in table.columns]
+        hidden = {*known.hidden, *filter(partial(self._options.excludes, name), names)}
         for change in silent_changes(
             known.shape,
             table,
@@ -99,7 +167,10 @@ class FollowedTables:
             was_truncated=bool(known.truncated_lsn),
             is_empty=self._database.is_empty,
         ):
-            self._state.warn(name, f"{change}, which can change rows without events")
+            self._state.warn(name, f"{change.text}, which can change rows without events")
+            if change.removes_keys:
+                self._state.change_table(name, needs_truncation=True)
+        self._rereads.note_change(name)
         # Keep the TRUNCATE until a survey has begun after it, and so shows the new files.
         is_truncation_seen = known.truncated_lsn < survey.start_lsn
         truncated_lsn = 0 if is_truncation_seen else known.truncated_lsn
@@ -107,17 +178,39 @@ class FollowedTables:
 
     def _give_up(self, name: str, reason: str) -> None:
         self._state.change_table(name, is_followed=False)
-        self._say(f"{name}: {reason}, so its topic continues only with a new snapshot")
+        self._note_verdict(name, Verdict("stopped", NEEDS_SNAPSHOT, is_repairing=True))
+        self._say(f"{name}: {reason}, so {NEEDS_SNAPSHOT}")
 
-    def warnings(self) -> list[str]:
-        warnings = []
-        for name, known in self._state.tables.items():
-            if known.is_followed and known.warnings:
-                command = shell_command(
-                    "raftlog", "jobs", "snapshot", names=[self._options.name, name]
-                )
-                warnings.append(f"{name}: {'; '.join(known.warnings)}. To copy it again: {command}")
-        return warnings
+    def _judge(self, name: str) -> None:
+        verdict = judge_followed(
+            self._options,
+            self._state.tables[name],
+            self._surveyed.get(name),
+            problem=self._problem_of(name),
+            follows_migrations=self._state.follows_migrations,
+            is_too_large=name in self._rereads.too_large,
+        )
+        self._note_verdict(name, verdict)
+
+    def _problem_of(self, name: str) -> str | None:
+        return self.problems[name].removeprefix(f"{name}: ") if name in self.problems else None
+
+    def _note_verdict(self, name: str, verdict: Verdict) -> None:
+        self._state.describe(name, **verdict._asdict())
+        if verdict.difference and name in self._surveyed:
+            self.differing[name] = verdict
+        else:
+            self.differing.pop(name, None)
+
+    def _warn(self, name: str, warning: str) -> None:
+        """Note what the stream has found, so that it is committed with the events."""
+        if self._state.tables[name].is_followed:
+            self._state.warn(name, warning)
+            self._judge(name)
+
+    def note_other_columns(self, known: TableState) -> None:
+        if not self._state.tables[known.name].warnings:
+            self._warn(known.name, OTHER_COLUMNS)
 
     def take_requests(self, request_ids: Mapping[str, str]) -> None:
         for name, request_id in request_ids.items():
@@ -125,8 +218,8 @@ class FollowedTables:
             if known is not None and known.request_id != request_id:
                 self._state.change_table(name, snapshot="requested", request_id=request_id)
 
-    def begin_snapshot(self, table: Table, *, partition_count: int) -> TableEvents:
-        """Follow a table as it is now, and return the events for its rows."""
+    def begin_snapshot(self, table: Table, *, partition_count: int) -> BegunSnapshot:
+        """Follow a table as it is now."""
         known = self._state.tables.get(table.name)
         assert table.membership_oid is not None
         begun = TableState(
@@ -141,15 +234,29 @@ class FollowedTables:
             partition_count=partition_count,
             shape=table.shape,
             request_id="" if known is None else known.request_id,
+            description=None if known is None else known.description,
         )
         # A column that was left out comes back only with a snapshot that the user has asked for.
         if known is not None and known.snapshot != "requested":
             hidden = tuple(name for name in known.hidden if name not in begun.key)
-            begun = msgspec.structs.replace(begun, columns=known.columns, hidden=hidden)
+            begun = msgspec.structs.replace(
+                begun, columns=known.columns, hidden=hidden, doubted=known.doubted
+            )
         self._state.tables[table.name] = begun
         events = self._events(table.name, table.columns)
         self._state.change_table(table.name, key_form=events.key_form)
-        return events
+        self._rereads.forget(table.name)
+
+        truncates = known is not None and not _has_same_keys(known, events.key_form, table, begun)
+        was_wrong = known is not None and bool(known.is_repair or known.warnings or known.doubted)
+        self._state.change_table(table.name, is_repair=truncates or was_wrong)
+        number = self._descriptions.begin_snapshot(table, truncates=truncates)
+        self._judge(table.name)
+        return BegunSnapshot(events, truncates, number)
+
+    def complete_snapshot(self, name: str) -> None:
+        self._state.change_table(name, last_key=None, snapshot="done", is_repair=False)
+        self._judge(name)
 
     def continue_snapshot(self, table: Table) -> TableEvents | None:
         """Return the events for the next rows, or None if the snapshot must begin."""
@@ -170,9 +277,17 @@ class FollowedTables:
         if has_key and relation.identity.issuperset(known.key):
             events = self._events(name, relation.columns)
             if events.key_form == known.key_form:
+                self._check_columns(known, relation)
                 return events
         self._give_up(name, KEY_CHANGED)
         return None
+
+    def _check_columns(self, known: TableState, relation: Relation) -> None:
+        """A column that is renamed and gets its name back between two surveys shows only here."""
+        sent = {(each.name, each.type_oid) for each in relation.columns}
+        surveyed = [each for each in known.shape.columns.values() if each.name not in known.hidden]
+        if any((each.name, each.type_oid) not in sent for each in surveyed):
+            self.note_other_columns(known)
 
     def note_truncation(self, oid: int, lsn: Lsn) -> None:
         if (name := self._name_of(oid)) is not None:
@@ -189,38 +304,39 @@ class FollowedTables:
             each: None if each in known.hidden else self._types.of(oid, modifier)
             for each, oid, modifier in columns
         }
+        self._descriptions.note_events(known, types)
         return self._new_events(known, types, on_placeholder=partial(self._note_placeholder, name))
 
     def _note_columns(self, name: str, columns: tuple[str, ...]) -> None:
-        """Decide which columns are left out. One that was left out stays so under any name."""
-        known = self._state.tables[name]
-        hidden = {*known.hidden, *self._excluded(name, columns)}.difference(known.key)
-        # The stream identifies columns only by name. If a hidden column is no longer at its index,
-        # it may have been renamed, so each new name is hidden too.
-        has_moved = any(
-            column in hidden and columns[place : place + 1] != (column,)
-            for place, column in enumerate(known.columns)
+        hidden, doubted = hidden_among(self._options, self._state.tables[name], columns)
+        doubted = (*self._state.tables[name].doubted, *doubted)
+        self._state.change_table(
+            name, columns=columns, hidden=tuple(sorted(hidden)), doubted=doubted
         )
-        for column in columns:
-            if has_moved and column not in (*known.columns, *hidden, *known.key):
-                hidden.add(column)
-                self._state.warn(
-                    name, f"the column {column} is left out, because it may be an excluded one"
-                )
-        self._state.change_table(name, columns=columns, hidden=tuple(sorted(hidden)))
-
-    def _excluded(self, name: str, columns: Sequence[str]) -> list[str]:
-        return [column for column in columns if self._options.excludes(name, column)]
 
     def _note_placeholder(self, name: str, is_new_key: bool) -> None:
         if is_new_key:
-            self._state.warn(name, "a row got a new key, and its event lacks a large value")
-        if name not in self._advised:
+            self._warn(name, "a row got a new key, and its event lacks a large value")
+        if name not in self._advised and not self._state.follows_migrations:
             self._advised.add(name)
             self._say(
                 f"{name}: updates have a placeholder for large values that they do not change; "
-                "they have the values if it, and each partition, has REPLICA IDENTITY FULL"
+                "they have the values with --follow-migrations, or with REPLICA IDENTITY FULL"
             )
+
+
+def _has_same_keys(old: TableState, key_form: str, table: Table, new: TableState) -> bool:
+    """True if each key in the topic is still in the table, and stays in its partition."""
+    if not old.is_followed or not old.key or old.needs_truncation:
+        return False
+    snapshot = None if old.description is None else old.description.snapshot
+    # A capture that does not follow migrations has no description, and always truncates.
+    if snapshot is None or (snapshot.truncates and not snapshot.is_complete):
+        return False
+    # Surveys miss a partition that is created and dropped between two of them.
+    if old.snapshot == "requested" and table.root.kind == "p":
+        return False
+    return (old.key_form, old.partition_count) == (key_form, new.partition_count)
 
 
 def _may_have_new_order(known: TableState, table: Table) -> bool:

@@ -14,10 +14,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachable
 from raftlog.client.wire import check
 from raftlog.codes import Code
-from raftlog.ids import NO_UUID, TopicName, TopicPartition
+from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
+from .definitions import definitions_topic
 from .options import CaptureOptions
 from .state import LastRecord, State, decode_state, request_partition, state_partition
 
@@ -76,6 +77,10 @@ def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = Fal
             f"the topic {topic} needs {STATE_PARTITION_COUNT} partitions and compaction; "
             "delete it, so that the capture creates it"
         )
+
+
+def ensure_definitions_topic(brokers: Brokers, prefix: str, *, validate_only: bool = False) -> None:
+    _ensure(brokers, definitions_topic(prefix), 1, STATE_CONFIGS, validate_only=validate_only)
 
 
 def ensure_event_topic(
@@ -184,6 +189,16 @@ def partition_problem(brokers: Brokers, key: TopicPartition, last: LastRecord | 
             "another program or capture wrote it, or this one has lost its position"
         )
     return None
+
+
+def has_records_after(brokers: Brokers, topic: TopicName, ends: Mapping[int, Offset]) -> bool:
+    for number in range(partition_count_of(brokers, topic)):
+        key = TopicPartition(topic, number)
+        offsets = offsets_of(brokers, key, is_committed=True)
+        later = range(max(offsets.start, ends.get(number, 0)), offsets.stop)
+        if any(records_in(brokers, key, later)):
+            return True
+    return False
 
 
 def _still_has(brokers: Brokers, key: TopicPartition, last: LastRecord) -> bool:

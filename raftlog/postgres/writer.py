@@ -1,4 +1,4 @@
-"""Commits the events of a capture and its state in one Kafka transaction.
+"""Commits the events of a capture, its state and its definitions in one Kafka transaction.
 
 The state has the last record of each partition. So the writer notices if a partition has lost its
 end, as in a power failure, before it commits anything after the gap.
@@ -22,8 +22,9 @@ from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.sending.producers import QUEUE_KIB_MAX, has_topic
 from raftlog.records.sending.transaction_calls import STEP_S, finish, kafka_error_of
 
+from .definitions import Definition, definitions_topic, encode_definition, key_of
 from .events import BATCH_BYTES_MAX, Batch, Record
-from .state import LastRecord, state_partition
+from .state import LastRecord, TableState, state_partition
 from .topics import checksum_of, partition_problem, read_state
 
 if TYPE_CHECKING:
@@ -56,11 +57,14 @@ class Writer:
     def __init__(self, brokers: Brokers, name: str, on_wait: Callable[[float], object]) -> None:
         self.batch = Batch()
         self._brokers = brokers
+        self._name = name
         self._on_wait = on_wait
         self._state_topic = state_partition(name).topic
         self._refusals: list[tuple[TopicName, KafkaError]] = []
         self._known_topics: set[TopicName] = set()
         self._restarted: set[TopicName] = set()
+        self._completed: set[str] = set()
+        self._definitions: dict[TopicName, Definition] = {}  # Those that this writer has sent.
         self._producer = brokers.session.producer(
             **SETTINGS,
             **{"transactional.id": self._state_topic},
@@ -82,6 +86,16 @@ class Writer:
         self._known_topics.discard(topic)  # It may have more partitions.
         self.state.last_records[topic] = {}
 
+    def complete_snapshot(self, name: str) -> None:
+        """Let the snapshot of a table end with the batch."""
+        self._completed.add(name)
+
+    def repeat_definitions(self) -> None:
+        """Write the definitions of the followed tables again, in case their topic has lost them."""
+        for name, table in self.state.tables.items():
+            if table.is_followed and table.description is not None:
+                self._committed.pop(f"table/{name}", None)
+
     def commit(self) -> int:
         """Commit the batch and the state. Return the number of records that the batch had."""
         if not self.has_changes:
@@ -91,15 +105,38 @@ class Writer:
             self._producer.begin_transaction()
             for key, offset in self._send_batch(count).items():
                 self._note_end(key, offset)
+            self._end_snapshots()
             records = self.state.records()
             for name, value in records.items():
                 if value != self._committed.get(name):
                     self._producer.produce(self._state_topic, msgspec.json.encode(value), name, 0)
+                    if isinstance(value, TableState):
+                        self._send_definition(value)
             finish(self._producer.commit_transaction, TRANSACTION_S_MAX, self._on_wait)
         self._committed = records
         self._restarted.clear()
         self.batch.clear()
         return count
+
+    def _end_snapshots(self) -> None:
+        while self._completed:
+            name = self._completed.pop()
+            table = self.state.tables[name]
+            if table.description is not None:
+                ends = self.state.end_offsets(table.topic)
+                snapshot = msgspec.structs.replace(table.description.snapshot, end_offsets=ends)
+                self.state.describe(name, snapshot=snapshot)
+
+    def _send_definition(self, table: TableState) -> None:
+        definition = self.state.definition_of(table, capture=self._name)
+        if definition is None or definition == self._definitions.get(table.topic):
+            return
+        assert self.state.identity is not None
+        prefix = self.state.identity.prefix
+        topic = definitions_topic(prefix)
+        self._look_up(topic)
+        self._producer.produce(topic, encode_definition(definition), key_of(prefix, table.topic), 0)
+        self._definitions[table.topic] = definition
 
     def _send_batch(self, record_count: int) -> dict[TopicPartition, Offset]:
         """Return the offset of the last record in each partition."""
@@ -166,6 +203,8 @@ class Writer:
             if table.is_followed
             for number, last in self.state.last_records.get(table.topic, {}).items()
         }
+        if self._definitions and self.state.identity is not None:
+            last_offsets[TopicPartition(definitions_topic(self.state.identity.prefix), 0)] = 0
         ends = list_offsets(self._brokers, dict.fromkeys(last_offsets, LATEST), retry_s=0)
         for key, end in ends.items():
             is_short = isinstance(end, OffsetAt) and end.offset <= last_offsets[key]
