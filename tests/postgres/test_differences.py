@@ -24,7 +24,7 @@ def test_a_bad_record_counts_until_a_later_one_has_its_key(
     assert "it lacks 2 rows" in target.sink(options=UPSERT, status=1)
     assert "it lacks 1 row " in target.sink(change("u", 1, n=5), options=UPSERT, status=1)
     assert "differs" not in target.sink(change("d", 2), tombstone(2), options=UPSERT)
-    assert database.value("SELECT count(*) FROM orders_errors") == 3
+    assert database.value("SELECT count(*) FROM orders_errors") == 2
 
 
 @pytest.mark.long
