@@ -46,7 +46,9 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
                 from raftlog.jobs.runner import reporting
 
                 job = Job(task.name, prepare.__name__, {})
-                report = stack.enter_context(reporting(job, task.session, warn=print_warning))
+                report = stack.enter_context(
+                    reporting(job, task.session, warn=print_warning, destination=task.destination)
+                )
             last = _LastDifferences(report)
             result = work(is_stopped, last.note)
             has_finished = not is_stopped()

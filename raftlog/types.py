@@ -40,7 +40,7 @@ from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.jobs.status import JobState, JobStatus
-from raftlog.jobs.work import Difference
+from raftlog.jobs.work import Destination, Difference
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
 from raftlog.records.record import ConsumedRecord, Content, Record
@@ -62,6 +62,7 @@ __all__ = [
     "Content",
     "Credential",
     "Damage",
+    "Destination",
     "Diagnosis",
     "Difference",
     "Duration",

@@ -54,9 +54,14 @@ class Redaction:
     def __call__(self, text: str) -> str:
         if self._names:
             text = self._pattern.sub(lambda found: self._names[(found.lastindex or 1) - 1], text)
-        for pattern in IN_URLS:
-            text = pattern.sub(rf"\1{HIDDEN}", text)
-        return text
+        return without_passwords(text)
+
+
+def without_passwords(text: str) -> str:
+    """Hide the secrets of URLs."""
+    for pattern in IN_URLS:
+        text = pattern.sub(rf"\1{HIDDEN}", text)
+    return text
 
 
 def _group_of(secret: str) -> str:

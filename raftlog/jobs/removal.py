@@ -11,7 +11,7 @@ from raftlog.client.errors import ClientError, NotAuthorized, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
 
-from .status import job_topic, read_status
+from .status import LIVE_STATES, job_topic, read_status
 
 
 def has_job(brokers: Brokers, name: str) -> bool:
@@ -56,4 +56,4 @@ def _is_running(brokers: Brokers, name: str) -> bool:
         group = describe_group(brokers, job_topic(name))
         if group is not None and group.members:
             return True
-    return read_status(brokers, name).state in ("running", "differs", "retrying", "stuck")
+    return read_status(brokers, name).state in LIVE_STATES

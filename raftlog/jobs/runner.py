@@ -16,7 +16,7 @@ from typing import Final
 
 from raftlog.backoff import Backoff
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 
@@ -24,8 +24,17 @@ from .health import Health
 from .job_file import Job
 from .redaction import Redaction
 from .standby import SESSION_S, Election
-from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter, has_job_topic
-from .work import Difference, OnReport, PossibleLoss, Task, WorkReport
+from .status import (
+    LIVE_STATES,
+    REPORT_INTERVAL_S,
+    UNKNOWN,
+    JobState,
+    JobStatus,
+    StatusWriter,
+    has_job_topic,
+    read_status,
+)
+from .work import Destination, Difference, OnReport, PossibleLoss, Task, WorkReport
 
 POLL_S: Final = 0.2
 RETRY_MS_FIRST: Final = 1000
@@ -58,7 +67,7 @@ def run_job(
             if not election.is_active:
                 continue
             worker = _Worker(task, log, crash)
-            reporter = _Reporter(job, brokers, election, log)
+            reporter = _Reporter(job, brokers, election, log, task.destination)
             while election.is_active and not is_stopped():
                 election.poll(POLL_S)
                 reporter.tick(worker)
@@ -69,7 +78,13 @@ def run_job(
 
 
 @contextmanager
-def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Iterator[OnReport]:
+def reporting(
+    job: Job,
+    session: Session,
+    *,
+    warn: Callable[[str], None],
+    destination: Destination | None = None,
+) -> Iterator[OnReport]:
     """Write the status of work that runs as a plain command, from its first report to its end."""
     observed = _Observed()
     has_ended = threading.Event()
@@ -80,7 +95,9 @@ def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Ite
                 reporter.tick(observed)
 
     with Brokers(session) as brokers:
-        reporter = _Reporter(job, brokers, None, warn)
+        if destination is not None:
+            _refuse_other_job(brokers, job, destination)
+        reporter = _Reporter(job, brokers, None, warn, destination)
         thread = threading.Thread(target=keep_writing, args=(reporter,), daemon=True)
         thread.start()
         try:
@@ -97,6 +114,19 @@ def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Ite
             if observed.has_begun:
                 observed.health.note_end()
                 reporter.write(observed)
+
+
+def _refuse_other_job(brokers: Brokers, job: Job, destination: Destination) -> None:
+    """Raise InvalidArgument if a sink's reports would replace those of another job."""
+    if not has_job_topic(brokers, job.name):
+        return
+    status = read_status(brokers, job.name)
+    is_other_kind = status.kind not in (job.kind, UNKNOWN)
+    is_other_sink = status.state in LIVE_STATES and status.destination != destination
+    if is_other_kind or is_other_sink:
+        raise InvalidArgument(
+            f"another {status.kind} reports as the job {job.name}; choose a name with --name"
+        )
 
 
 class _Observed:
@@ -175,8 +205,14 @@ class _Reporter:
     """
 
     def __init__(
-        self, job: Job, brokers: Brokers, election: Election | None, log: Callable[[str], None]
+        self,
+        job: Job,
+        brokers: Brokers,
+        election: Election | None,
+        log: Callable[[str], None],
+        destination: Destination | None = None,
     ) -> None:
+        self._destination = destination
         self._job = job
         self._election = election
         self._log = log
@@ -248,6 +284,7 @@ class _Reporter:
             warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),
             retained_wal_bytes=worker.health.retained_wal_bytes,
             differences=self._public_differences(report.differences),
+            destination=self._destination,
         )
 
     def _public_differences(self, differences: Sequence[Difference]) -> tuple[Difference, ...]:

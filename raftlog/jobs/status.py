@@ -28,7 +28,7 @@ from raftlog.errors import RaftlogError
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record, iterate_records
 
-from .work import Difference
+from .work import Destination, Difference
 
 JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
 
@@ -38,6 +38,7 @@ REPORT_INTERVAL_S: Final = 10.0
 DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the topic changes.
 # A job keeps these states even if its last report is old. It does not become `dead`.
 FINAL_STATES: Final = ("stopped", "ended")
+LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
 BATCH_BYTES_MAX: Final = 1 << 20
 UNKNOWN: Final = "unknown"
@@ -73,6 +74,7 @@ class JobStatus:
     # What the slot of a capture kept on the database's disk when it last looked.
     retained_wal_bytes: int | None = None
     differences: tuple[Difference, ...] = ()
+    destination: Destination | None = None  # Only a sink has one.
 
 
 def job_topic(name: str) -> str:
@@ -193,7 +195,18 @@ def decode(name: str, record: Record) -> JobStatus | None:
         warnings=tuple(filter(None, map(_text, warnings))) if isinstance(warnings, list) else (),
         retained_wal_bytes=None if wal_bytes is None else int(wal_bytes),
         differences=_differences(fields.get("differences")),
+        destination=_destination(fields.get("destination")),
     )
+
+
+def _destination(value: Any) -> Destination | None:
+    if not isinstance(value, dict):
+        return None
+    topics, format, place = (_text(value.get(name)) for name in ("topics", "format", "place"))
+    if topics is None or format is None or place is None:
+        return None
+    catalog, table = _text(value.get("catalog")), _text(value.get("table"))
+    return Destination(topics=topics, format=format, place=place, catalog=catalog, table=table)
 
 
 def _differences(value: Any) -> tuple[Difference, ...]:

@@ -58,6 +58,17 @@ class Work(Protocol):
         """
 
 
+@dataclass(frozen=True, kw_only=True)
+class Destination:
+    """What a sink copies, and where to. In the status of a job, `place` has no password."""
+
+    topics: str  # A topic, or a pattern.
+    format: str  # delta, iceberg or postgres.
+    place: str  # The value of --delta, --iceberg or --postgres.
+    catalog: str | None = None
+    table: str | None = None
+
+
 @dataclass(frozen=True)
 class Task:
     """The work that a command's options describe. Creating a Task opens no connection."""
@@ -66,5 +77,7 @@ class Task:
     open: Callable[[], AbstractContextManager[Work]]  # Prepares one attempt.
     check: Callable[[], Sequence[str]]  # Returns what would keep it from working.
     # With a name, even a plain command reports as a job. A capture has one, because its slot
-    # retains WAL after the command has ended.
+    # retains WAL after the command has ended. So has the sink of a pattern, because it continues
+    # when a table fails.
     name: str | None = None
+    destination: Destination | None = None  # A sink has one, for its status.

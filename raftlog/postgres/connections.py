@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
@@ -75,28 +75,45 @@ def address_of(url: str) -> str:
     return make_conninfo(**{name: parameters[name] for name in ADDRESS_PARTS if name in parameters})
 
 
-def connect(url: str, *, application: str, **parameters: str) -> Connection:
+def open_connection(url: str, *, application: str, **parameters: str) -> Connection:
     """Return a connection that commits each statement. Raises Unreachable, ClientError.
 
-    `application` is its name in `pg_stat_activity`.
+    `application` is its name in `pg_stat_activity`. It lacks SETTINGS: see `local_settings`.
     """
     fixed = {"application_name": application, "client_encoding": "UTF8"}
     conninfo = make_conninfo(**(DEFAULTS | parse_url(url) | fixed | parameters))
     try:
-        connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
+        return psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
     except psycopg.Error as error:
         reason = reason_of(error)
         kind = ClientError if any(text in reason for text in REFUSALS) else Unreachable
         raise kind(f"can't connect to PostgreSQL: {reason}") from None
+
+
+def connect(url: str, *, application: str, **parameters: str) -> Connection:
+    """Return a connection like `open_connection`, whose session has SETTINGS."""
+    connection = open_connection(url, application=application, **parameters)
     try:
         with database_errors():
-            connection.execute("; ".join(f"SET {k} = '{v}'" for k, v in SETTINGS.items()))
-            if connection.info.server_version >= TRANSACTION_TIMEOUT_VERSION:
-                connection.execute("SET transaction_timeout = 0")
+            connection.execute(_set_all("SET", _settings_of(connection)))
     except BaseException:
         connection.close()
         raise
     return connection
+
+
+def local_settings(connection: Connection, more: Mapping[str, str]) -> str:
+    """Return the statements that give SETTINGS and `more` to the open transaction only."""
+    return _set_all("SET LOCAL", {**_settings_of(connection), **more})
+
+
+def _settings_of(connection: Connection) -> dict[str, str]:
+    has_timeout = connection.info.server_version >= TRANSACTION_TIMEOUT_VERSION
+    return SETTINGS | ({"transaction_timeout": "0"} if has_timeout else {})
+
+
+def _set_all(command: str, settings: Mapping[str, str]) -> str:
+    return "; ".join(f"{command} {name} = '{value}'" for name, value in settings.items())
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import threading
 import time
 from typing import Final
 
@@ -23,6 +24,7 @@ class DefinitionReader:
 
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
+        self._lock = threading.Lock()  # The sinks of a pattern share one reader.
         self._logs: dict[TopicName, _Log] = {}
         self._checked: dict[TopicName, tuple[bytes, Definition | None]] = {}
 
@@ -33,6 +35,10 @@ class DefinitionReader:
         It is at least as new as the events that were fetched before the call, except in a mirror's
         copy. With `age_s_max`, it may be that much older, and many topics share one request.
         """
+        with self._lock:
+            return self._find(topic, age_s_max)
+
+    def _find(self, topic: TopicName, age_s_max: float) -> Definition | None:
         for name, key in places_of(topic):
             if name not in self._logs:
                 self._logs[name] = _Log(self._brokers, name)

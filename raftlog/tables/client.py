@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.configs import Resource, describe_configs
@@ -15,10 +15,12 @@ from raftlog.admin.queries.offsets import (
     bounds_of,
     choose_offsets,
     epoch_ends,
+    known_offsets,
     require,
 )
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
 from raftlog.admin.queries.topics import ensure_topic
+from raftlog.client.brokers import NO_LEADER, Leaders
 from raftlog.client.errors import (
     ClientError,
     InvalidArgument,
@@ -27,11 +29,12 @@ from raftlog.client.errors import (
     Refused,
     Unreachable,
 )
-from raftlog.client.lookups import metadata_request
+from raftlog.client.lookups import LATEST, leaders_in, metadata_request
 from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import NO_UUID, SCHEMAS_TOPIC, TopicPartition
+from raftlog.ids import NO_NODE, NO_UUID, SCHEMAS_TOPIC, TopicId, TopicPartition
+from raftlog.postgres.definition_reader import DefinitionReader
 from raftlog.records.admin import RecordAdmin, as_client_errors
 from raftlog.records.consuming import partitions_of
 from raftlog.records.reading.reader import Events
@@ -64,8 +67,29 @@ class TableClient(RecordAdmin):
     def session(self) -> Session:
         return self._brokers.live_session()
 
+    @cached_property
+    def definitions(self) -> DefinitionReader:
+        """The definitions of captured tables."""
+        return DefinitionReader(self._brokers)
+
     def topic_names(self) -> list[str]:
         return list(topics_of(self._brokers.retry(self._brokers.metadata), internal=True))
+
+    def all_leaders(self) -> tuple[dict[str, TopicId], Leaders]:
+        """Return the id of each topic, and the leader of each partition."""
+        metadata = self._brokers.retry(self._brokers.metadata)
+        topics = topics_of(metadata, internal=False)
+        ids = {name: topic.topic_id or NO_UUID for name, topic in topics.items()}
+        return ids, {
+            key: NO_LEADER if node_id == NO_NODE else node_id
+            for key, node_id in leaders_in(metadata).items()
+        }
+
+    def committed_ends(self, leaders: Leaders) -> dict[TopicPartition, int]:
+        """Return where these partitions end, without those whose leader does not answer."""
+        return known_offsets(
+            self._brokers, list(leaders), LATEST, leaders=leaders, is_committed=True
+        )
 
     def find(self, name: str, partitions: int | Iterable[int] | None = None) -> Topic:
         """Return a topic as it is now. Each partition ends before its first open transaction."""

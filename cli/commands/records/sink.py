@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
@@ -13,10 +14,11 @@ import typer
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
-from raftlog.extras import needed_for, require
-from raftlog.jobs.work import OnReport, Task, Work
+from raftlog.jobs.job_file import NAME
+from raftlog.jobs.work import Destination, OnReport, Task, Work
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.tables.sinks import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
+from raftlog.tables.sinks.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.text.display import counted
 
 from ...command import CommandSession, command
@@ -27,14 +29,22 @@ from .sql import REGISTRY_HELP
 from .table_options import TypesOption
 
 if TYPE_CHECKING:
+    from raftlog.tables.client import TableClient
     from raftlog.tables.sinks.bad_records import Reason
     from raftlog.tables.sinks.sink import Committed, Options, Repaired, Sink
     from raftlog.tables.sinks.store import Store
 
 INTERVAL_S_MAX: Final = 86_400
+_PRINTING: Final = threading.Lock()  # The sinks of a pattern run on several threads.
+TOPIC_HELP: Final = "The topic to copy, or a pattern such as 'shop.public.*'."
+DELTA_HELP: Final = "The directory or URL of a Delta table. With a pattern: that of all tables."
+NAME_HELP: Final = (
+    "Report as a job with this name. Default with a pattern: the name of the directory or the "
+    "namespace, or DATABASE-copy."
+)
 ICEBERG_HELP: Final = (
     "The directory of an Iceberg table, with the SQLite catalog `catalog.db` beside it. "
-    "With --catalog: NAMESPACE.TABLE."
+    "With --catalog: NAMESPACE.TABLE. With a pattern: the directory or namespace of all tables."
 )
 GROUP_HELP: Final = (
     "The group that shows the lag. Default: sink-delta-NAME, sink-iceberg-NAME or "
@@ -71,6 +81,7 @@ def register(app: typer.Typer) -> None:
         "sink orders --iceberg warehouse/orders --until-end",
         "sink orders --iceberg shop.orders --catalog production",
         "sink shop.public.orders --delta lake/orders --upsert",
+        "sink 'shop.public.*' --delta lake --upsert",
         "sink totals --postgres postgresql://app@db/reports --upsert",
         "sink orders --delta lake/orders --partition-by day",
         "sink orders --delta lake/orders --types price=double --repair",
@@ -79,10 +90,10 @@ def register(app: typer.Typer) -> None:
 
 def sink(
     session: CommandSession,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="The topic to copy.")],
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help=TOPIC_HELP)],
     delta: Annotated[
         str | None,
-        typer.Option("--delta", metavar="PATH", help="The directory or URL of a Delta table."),
+        typer.Option("--delta", metavar="PATH", help=DELTA_HELP),
     ] = None,
     iceberg: Annotated[
         str | None, typer.Option("--iceberg", metavar="PATH", help=ICEBERG_HELP)
@@ -122,6 +133,7 @@ def sink(
         ),
     ] = False,
     repair: Annotated[bool, typer.Option("--repair", help=REPAIR_HELP)] = False,
+    name: Annotated[str | None, typer.Option("--name", metavar="NAME", help=NAME_HELP)] = None,
 ) -> Task:
     """Copy each committed record of a topic exactly once into Delta Lake, Iceberg or PostgreSQL.
 
@@ -129,6 +141,9 @@ def sink(
 
     It creates the table, and continues after the table's last commit. Records that do not fit the
     columns go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
+
+    With a pattern, each topic gets its own table, also a topic that appears later. With --upsert
+    or a pattern, --until-end has the exit status 1 if a table differs from its source.
     """
     if interval is None:
         interval = POSTGRES_INTERVAL_S_DEFAULT if postgres else INTERVAL_S_DEFAULT
@@ -137,17 +152,21 @@ def sink(
         raise InvalidArgument("--partition-by excludes --upsert and --postgres")
     if table is not None and postgres is None:
         raise InvalidArgument("--table needs --postgres")
-    open_store: Callable[[], Store]
-    if postgres and (delta, iceberg, catalog) == (None, None, None):
-        name = topic.rpartition(".")[2] if table is None else table
-        open_store = partial(_postgres_store, postgres, name)
-    else:
-        open_store = _store_opener(delta, iceberg, catalog, has_database=postgres is not None)
+    destination = _destination_of(
+        topic, delta=delta, iceberg=iceberg, catalog=catalog, postgres=postgres, table=table
+    )
+    pattern = topic if is_pattern(topic) else None
+    if name is not None and not NAME.fullmatch(name):
+        raise InvalidArgument(f"--name may have only letters, digits, `.`, `_` and `-`: {name!r}")
+    if pattern is not None:
+        _check_pattern_options(pattern, table=table, types=types or ())
+        name = name or job_name_of(destination)
 
     # This imports Arrow, which the process that only starts jobs should not load.
-    def make_options() -> Options:
+    def options_of(topic: str) -> Options:
         from raftlog.tables.declared import Wanted
         from raftlog.tables.sinks.partitions import parse_partitions
+        from raftlog.tables.sinks.pattern_sink import THREAD_COUNT
         from raftlog.tables.sinks.sink import Options
 
         return Options(
@@ -156,40 +175,112 @@ def sink(
             group=group,
             registry=registry,
             accepts_loss=accept_loss,
-            types=Wanted(parse_declaration(without_topic(types or (), topic))),
+            types=Wanted(parse_declaration(_types_of(topic, types or (), pattern=pattern))),
             partition_by=parse_partitions(partition_by or ()),
             stops_at_bad=stop_at_bad,
             repairs=repair,
             upserts=upsert,
+            buffer_count=1 if pattern is None else THREAD_COUNT,
         )
 
+    opened = _opened if pattern is None else _opened_pattern
     return Task(
         session,
-        open=lambda: _opened(session, topic, open_store(), make_options()),
-        check=lambda: _check(session, topic, open_store(), make_options()),
+        open=lambda: opened(session, destination, options_of),
+        check=lambda: _check(session, destination, options_of),
+        name=name,
+        destination=published(destination),
     )
 
 
 @contextmanager
-def _opened(session: CommandSession, topic: str, store: Store, options: Options) -> Iterator[Work]:
-    from raftlog.tables.client import TableClient
+def _opened(
+    session: CommandSession, destination: Destination, options_of: Callable[[str], Options]
+) -> Iterator[Work]:
+    topic = destination.topics
+    store = Tables(destination).store_of(topic)
+    options = options_of(topic)
 
-    def print_commit(commit: Committed) -> None:
-        places = (store.place, copier.errors.place)
-        _print_commit(commit, *places, upserts=options.upserts, as_json=session.as_json)
+    from raftlog.tables.client import TableClient
 
     def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
         is_complete = copier.run(is_stopped, report)
-        if is_complete and store.state is None:
-            print_error(f"{topic} has no committed records, so {store.place} was not created")
-        elif is_complete and options.repairs:
-            _print_repaired(copier.repaired, copier.errors.place)
+        if is_complete:
+            _print_end(topic, copier, repairs=options.repairs)
         return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
 
     with closing(store), connect(TableClient, session) as client:
-        kind = _sink_class(store, options)
-        copier = kind(client, topic, store, options, report=print_commit, warn=print_error)
+        copier = _new_sink(
+            client, topic, store, options, json_fields={} if session.as_json else None
+        )
         yield work
+
+
+@contextmanager
+def _opened_pattern(
+    session: CommandSession, destination: Destination, options_of: Callable[[str], Options]
+) -> Iterator[Work]:
+    tables = Tables(destination, on_recovery=_warn)
+    tables.check_place()
+    options = options_of(destination.topics)
+
+    from raftlog.tables.client import TableClient
+    from raftlog.tables.sinks.pattern_sink import PatternSink
+
+    def new_sink(topic: str, store: Store) -> Sink:
+        fields = {"topic": topic, "table": store.place} if session.as_json else None
+        return _new_sink(client, topic, store, options_of(topic), json_fields=fields)
+
+    def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
+        copier = PatternSink(
+            client,
+            destination.topics,
+            tables,
+            new_sink,
+            interval_s=options.interval_s,
+            until_end=options.until_end,
+            on_end=partial(_print_end, repairs=options.repairs),
+            warn=_warn,
+        )
+        is_complete = copier.run(is_stopped, report)
+        return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
+
+    with closing(tables), connect(TableClient, session) as client:
+        yield work
+
+
+def _new_sink(
+    client: TableClient,
+    topic: str,
+    store: Store,
+    options: Options,
+    *,
+    json_fields: Mapping[str, str] | None,
+) -> Sink:
+    """Return a sink that prints each commit: as JSON with `json_fields`, or else as text."""
+
+    def print_commit(commit: Committed) -> None:
+        places = (store.place, copier.errors.place)
+        with _PRINTING:
+            _print_commit(commit, *places, upserts=options.upserts, json_fields=json_fields)
+
+    copier = _sink_class(store, options)(
+        client, topic, store, options, report=print_commit, warn=_warn
+    )
+    return copier
+
+
+def _warn(text: str) -> None:
+    with _PRINTING:
+        print_error(text)
+
+
+def _print_end(topic: str, copier: Sink, *, repairs: bool) -> None:
+    with _PRINTING:
+        if not copier.has_table:
+            print_error(f"{topic} has no committed records, so {copier.place} was not created")
+        elif repairs:
+            _print_repaired(copier.repaired, copier.errors.place)
 
 
 def _sink_class(store: Store, options: Options) -> type[Sink]:
@@ -203,19 +294,29 @@ def _sink_class(store: Store, options: Options) -> type[Sink]:
     return LakeUpsertSink if options.upserts else Sink
 
 
-def _check(session: CommandSession, topic: str, store: Store, options: Options) -> list[str]:
-    from raftlog.tables.sinks.checks import check_sink
+def _check(
+    session: CommandSession, destination: Destination, options_of: Callable[[str], Options]
+) -> list[str]:
+    with closing(Tables(destination)) as tables:
+        tables.check_place()
 
-    with closing(store):
-        return check_sink(session, topic, store, registry=options.registry)
+        from raftlog.tables.sinks.checks import check_sink
+
+        return check_sink(session, tables, registry=options_of(destination.topics).registry)
 
 
 def _print_commit(
-    commit: Committed, place: str, errors_place: str, *, upserts: bool, as_json: bool
+    commit: Committed,
+    place: str,
+    errors_place: str,
+    *,
+    upserts: bool,
+    json_fields: Mapping[str, str] | None,
 ) -> None:
-    if as_json:
+    if json_fields is not None:
         print_json(
             {
+                **json_fields,
                 "rows": commit.rows,
                 "errors": commit.errors,
                 "offsets": {str(key): offset for key, offset in commit.offsets.items()},
@@ -259,35 +360,42 @@ def _print_repaired(repaired: Repaired, place: str) -> None:
     _print_reasons(repaired.reasons)
 
 
-def _store_opener(
-    delta: str | None, iceberg: str | None, catalog: str | None, *, has_database: bool
-) -> Callable[[], Store]:
-    """Return a function that opens the one table that the options name. Raises InvalidArgument."""
-    if delta and iceberg is None and catalog is None and not has_database:
-        return partial(_delta_store, delta)
-    if iceberg and delta is None and not has_database:
-        return partial(_iceberg_store, iceberg, catalog)
-    raise InvalidArgument(
-        "name one table: --delta PATH, --iceberg PATH, "
-        "--iceberg NAMESPACE.TABLE with --catalog NAME, or --postgres URL"
-    )
+def _destination_of(
+    topics: str,
+    *,
+    delta: str | None,
+    iceberg: str | None,
+    catalog: str | None,
+    postgres: str | None,
+    table: str | None,
+) -> Destination:
+    """Return the one destination that the options name. Raises InvalidArgument."""
+    places = {"delta": delta, "iceberg": iceberg, "postgres": postgres}
+    given = [(format, place) for format, place in places.items() if place is not None]
+    if len(given) != 1 or not given[0][1] or (catalog is not None and iceberg is None):
+        raise InvalidArgument(
+            "name one table: --delta PATH, --iceberg PATH, "
+            "--iceberg NAMESPACE.TABLE with --catalog NAME, or --postgres URL"
+        )
+    ((format, place),) = given
+    return Destination(topics=topics, format=format, place=place, catalog=catalog, table=table)
 
 
-def _postgres_store(url: str, table: str) -> Store:
-    for extra in ("postgres", "tables"):
-        require("--postgres", extra=extra)
-    with needed_for("--postgres", extra="tables"):
-        from raftlog.tables.sinks.postgres_store import Database, PostgresStore
-    return PostgresStore(Database(url), table)
+def _types_of(topic: str, texts: Sequence[str], *, pattern: str | None) -> list[str]:
+    """Return the values of --types for one topic. Under a pattern, each one names its topic."""
+    if pattern is not None:
+        texts = [text for text in texts if text.startswith(f"{topic}:")]
+    return without_topic(texts, topic)
 
 
-def _delta_store(place: str) -> Store:
-    with needed_for("--delta", extra="delta"):
-        from raftlog.tables.sinks.delta import DeltaStore
-    return DeltaStore(place)
-
-
-def _iceberg_store(place: str, catalog: str | None) -> Store:
-    with needed_for("--iceberg", extra="iceberg"):
-        from raftlog.tables.sinks.iceberg import IcebergStore
-    return IcebergStore(place, catalog)
+def _check_pattern_options(pattern: str, *, table: str | None, types: Sequence[str]) -> None:
+    if table is not None:
+        raise InvalidArgument(
+            "--table needs one topic; the tables of a pattern are named like theirs"
+        )
+    for text in types:
+        topic, colon, _ = text.partition(":")
+        if not colon or is_pattern(topic) or not matching(pattern, [topic]):
+            raise InvalidArgument(
+                f"with a pattern, --types needs its topic, as in TOPIC:price=double, not {text!r}"
+            )

@@ -4,6 +4,9 @@ Start with sink.py, which states the invariant, and then read store.py.
 
 Records
 sink.py           reads the topic, separates the bad records, and commits
+destinations.py   tells which topics a sink has, and the table of each one
+pattern_sink.py   runs a sink for each topic of a pattern
+topic_ends.py     finds the topics of a pattern, and where they end
 checks.py         finds what would keep a sink from working, for `raftlog jobs check`
 bad_records.py    the rows and reasons of bad records
 repair.py         moves bad records into the main table
@@ -34,6 +37,7 @@ written_back.py   restores the topic's columns when a table is written back to a
 Tables
 store.py          the base class of all formats, which commits rows with their offsets
 postgres_store.py PostgreSQL; it needs its own extra
+postgres_database.py  its connections and transactions
 delta.py          Delta Lake; it needs its own extra
 iceberg.py        Iceberg; it needs its own extra
 iceberg_recovery.py  sets a local table back to its last intact commit, after a power cut

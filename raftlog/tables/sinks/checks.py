@@ -4,21 +4,41 @@ from __future__ import annotations
 
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.jobs.rights import may_use_topic
 
 from ..client import TableClient
-from .store import Store
+from .destinations import ANY_TABLE, Tables
 
 
-def check_sink(session: Session, topic: str, store: Store, *, registry: str | None) -> list[str]:
+def check_sink(session: Session, tables: Tables, *, registry: str | None) -> list[str]:
     """Return the problems. Raises ClientError for one that ends the check."""
     with Brokers(session) as brokers, connect(TableClient, brokers) as client:
-        if not may_use_topic(brokers, topic, "READ"):
-            return [f"it needs READ on the topic {topic}"]
-        found = client.find(topic)
-        if registry is not None and (schemas := client.registry(registry)) is not None:
-            schemas.has_schema(topic)
+        topics = tables.topics(client)
+        if not tables.is_pattern:
+            return _problems_of(brokers, client, tables, topics[0], registry)
+        # Its topics may appear later, but the place for their tables can be checked now.
+        problems = [] if topics else tables.named(ANY_TABLE).problems()
+        for topic in topics:
+            try:
+                problems += _problems_of(brokers, client, tables, topic, registry)
+            except Unreachable:
+                raise
+            except ClientError as error:
+                problems.append(str(error))
+        return list(dict.fromkeys(problems))
+
+
+def _problems_of(
+    brokers: Brokers, client: TableClient, tables: Tables, topic: str, registry: str | None
+) -> list[str]:
+    store = tables.store_of(topic)
+    if not may_use_topic(brokers, topic, "READ"):
+        return [f"it needs READ on the topic {topic}"]
+    found = client.find(topic)
+    if registry is not None and (schemas := client.registry(registry)) is not None:
+        schemas.has_schema(topic)
     if problems := store.problems():
         return problems
     store.load(str(found.id))

@@ -147,11 +147,15 @@ class IcebergStore(LakeStore):
     FIRST_FILES = "metadata/00000-*.metadata.json"
     JOINS_NAMES = True
 
-    def __init__(self, place: str, catalog: str | None = None) -> None:
+    def __init__(
+        self, place: str, catalog: str | None = None, opened: dict[str, Any] | None = None
+    ) -> None:
         """With a `catalog` from pyiceberg's settings, `place` is NAMESPACE.TABLE.
 
-        Without one, `place` is a directory, and a SQLite catalog is kept next to it.
+        Without one, `place` is a directory, and a SQLite catalog is kept next to it. Tables with
+        the same `opened` share their catalogs, and so their connections.
         """
+        self._opened = {} if opened is None else opened
         self._catalog_name = catalog
         self._directory = Path(place).resolve()
         has_url_syntax = "://" in place or any(mark in str(self._directory) for mark in "#?")
@@ -182,10 +186,10 @@ class IcebergStore(LakeStore):
         if catalog is not None:
             # Load the catalog at once, so that an error in its settings names the main table.
             with self._errors():
-                self._catalog = load_catalog(catalog)
+                self._catalog = self._shared(catalog, partial(load_catalog, catalog))
 
     def for_errors(self) -> Store:
-        return IcebergStore(self.place + ERRORS_SUFFIX, self._catalog_name)
+        return IcebergStore(self.place + ERRORS_SUFFIX, self._catalog_name, self._opened)
 
     def column_name(self, name: str) -> str:
         if name == PARTITION:
@@ -198,9 +202,15 @@ class IcebergStore(LakeStore):
         make_directory(self._directory.parent)
         escaped_path = (self._directory.parent / CATALOG_FILE).as_posix().replace("%", "%25")
         uri = f"sqlite:///{escaped_path}?timeout=60"
+        open_catalog = partial(SqlCatalog, CATALOG_NAME, uri=uri)
         with suppress(OperationalError):  # Another sink may create the catalog at the same moment.
-            return SqlCatalog(CATALOG_NAME, uri=uri)
-        return SqlCatalog(CATALOG_NAME, uri=uri)
+            return self._shared(uri, open_catalog)
+        return self._shared(uri, open_catalog)
+
+    def _shared(self, name: str, open_catalog: Callable[[], Any]) -> Any:
+        if name not in self._opened:
+            self._opened[name] = open_catalog()
+        return self._opened[name]
 
     def _load(self, topic_id: str) -> State | None:
         if self._local is not None and not self._local.with_name(CATALOG_FILE).exists():

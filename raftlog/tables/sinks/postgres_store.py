@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import base64
 import json
+import tempfile
 import uuid
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,7 +24,7 @@ import pyarrow as pa
 from psycopg.sql import Identifier
 
 from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
-from raftlog.postgres.connections import Connection, connect, database_errors, parse_url
+from raftlog.postgres.connections import database_errors
 
 from ..changes.layout import Naming
 from ..columns import (
@@ -38,20 +39,13 @@ from ..columns import (
 )
 from .bad_records import ERRORS
 from .layout import Layout
+from .postgres_database import Database as Database
 from .store import ERRORS_SUFFIX, TOPIC_ID, LastRecord, State, Store
 
 VERSION: Final = 1
 STATES: Final = "raftlog_sinks"
 NAMING: Final = Naming(63, ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"))
 LOCK_CLASS: Final = 0x72616674  # It keeps the sinks' advisory locks apart from those of others.
-# The database ends the transaction of a frozen sink after this long, so that another can continue.
-FROZEN_TIMEOUT: Final = "120s"
-# No timeout ends a statement that waits for the sink, such as COPY. With these settings, the
-# database notices within a minute that the sink's host has vanished, and releases the lock.
-KEEPALIVES: Final = (
-    "SET tcp_keepalives_idle = 20; SET tcp_keepalives_interval = 5; "
-    "SET tcp_keepalives_count = 4; SET tcp_user_timeout = 60000"
-)
 PART_ROWS: Final = 2000
 ERROR_COLUMNS: Final = {
     PARTITION: "integer",
@@ -88,35 +82,6 @@ def quote(*names: str) -> str:
     return Identifier(*names).as_string()
 
 
-class Database:
-    """The connection of one sink. It is opened when it is needed, also after an outage."""
-
-    def __init__(self, url: str) -> None:
-        parse_url(url)
-        self._url = url
-        self._connection: Connection | None = None
-        self.is_in_transaction = False
-
-    @property
-    def connection(self) -> Connection:
-        if self._connection is None:
-            self._connection = connect(self._url, application="raftlog sink")
-            self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
-            self._connection.execute(KEEPALIVES)
-        return self._connection
-
-    def run(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
-        """Run a statement with the parameters $1, $2 …, so that a % in a name means nothing."""
-        with psycopg.RawCursor(self.connection) as cursor:
-            cursor.execute(statement, parameters or None)
-            return cursor.fetchall() if cursor.description else []
-
-    def close(self) -> None:
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
-
-
 class PostgresStore(Store):
     """The state of a table, and the rows of a table of bad records.
 
@@ -125,6 +90,7 @@ class PostgresStore(Store):
 
     FORMAT = "postgres"
     CONFLICTS = ()
+    creates_schema = False  # True for the tables of a pattern, whose schemas nobody has named.
 
     def __init__(self, database: Database, table: str, main: PostgresStore | None = None) -> None:
         """`table` is NAME or SCHEMA.NAME, without quotes. Raises InvalidArgument."""
@@ -188,17 +154,13 @@ class PostgresStore(Store):
         if self.database.is_in_transaction:
             yield
             return
-        with self._errors(), self.database.connection.transaction():
-            self.database.run(
-                f"SET LOCAL idle_in_transaction_session_timeout = '{FROZEN_TIMEOUT}'; "
-                "SET CONSTRAINTS ALL IMMEDIATE"
-            )
+        with self._errors(), self.database.transaction():
             self._lock(self._main.sql_name)
-            self.database.is_in_transaction = True
-            try:
-                yield
-            finally:
-                self.database.is_in_transaction = False
+            yield
+
+    def load(self, topic_id: str) -> None:
+        with self._errors(), self.database.transaction():
+            super().load(topic_id)
 
     def _lock(self, name: str) -> None:
         number = zlib.crc32(name.encode()) >> 1
@@ -333,10 +295,20 @@ class PostgresStore(Store):
                 )
         missing = [f"{quote(name)} {kind}" for name, kind in wanted.items() if name not in found]
         if not found:
+            self._ensure_schema()
             self.database.run(f"CREATE TABLE {self.sql_name} ({', '.join(missing)})")
         elif missing:
             self.database.run(f"ALTER TABLE {self.sql_name} ADD {', ADD '.join(missing)}")
         return not found
+
+    def _ensure_schema(self) -> None:
+        schema = quote(self.schema_name)
+        # Unlike `to_regnamespace`, a query sees what was committed during the wait for the lock.
+        query = "SELECT 1 FROM pg_namespace WHERE nspname = $1"
+        if self.creates_schema and not self.database.run(query, self.schema_name):
+            self._lock(self._states)
+            if not self.database.run(query, self.schema_name):
+                self.database.run(f"CREATE SCHEMA {schema}")
 
     def problems(self) -> list[str]:
         with self._errors():
@@ -351,6 +323,10 @@ class PostgresStore(Store):
         )
         user = quote(user)
         if not has_schema:
+            if self.creates_schema and not self._lacks(
+                "has_database_privilege", database, ["CREATE"]
+            ):
+                return []
             return [f"the schema is missing: CREATE SCHEMA {schema} AUTHORIZATION {user};"]
         fixes = [] if may_stage else [f"GRANT TEMPORARY ON DATABASE {quote(database)} TO {user}"]
         if self._lacks("has_schema_privilege", self.schema_name, ["USAGE", "CREATE"]):
@@ -407,7 +383,7 @@ class PostgresStore(Store):
                 copy.write_row([row[name] for name in ERROR_COLUMNS])
 
     def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
-        # The cursor of `_tables` sees the rows as they were when it was opened.
+        # `_tables` has read all rows before it yields the first.
         for index, rows in enumerate(self._tables(ERRORS)):
             if index == 0:
                 self.database.run(f"DELETE FROM {self.sql_name}")
@@ -415,8 +391,16 @@ class PostgresStore(Store):
         self._store_state(state)
 
     def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
-        # With `withhold`, the caller can commit while it reads.
-        with self.database.connection.cursor(uuid.uuid4().hex, withhold=True) as cursor:
+        # The caller may commit while it reads, and behind a pooler no cursor outlives that.
+        with tempfile.TemporaryFile() as file:
+            with self.database.transaction(), pa.ipc.new_stream(file, schema) as writer:
+                for rows in self._fetched(schema):
+                    writer.write_table(rows)
+            file.seek(0)
+            yield from map(pa.table, pa.ipc.open_stream(file))
+
+    def _fetched(self, schema: pa.Schema) -> Iterator[pa.Table]:
+        with self.database.connection.cursor(uuid.uuid4().hex) as cursor:
             cursor.execute(f"SELECT {', '.join(schema.names)} FROM {self.sql_name}")
             while found := cursor.fetchmany(PART_ROWS):
                 rows = [dict(zip(schema.names, each, strict=True)) for each in found]

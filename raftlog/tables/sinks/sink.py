@@ -96,6 +96,7 @@ class Options:
     stops_at_bad: bool = False
     repairs: bool = False
     upserts: bool = False  # This needs a ChangeSink.
+    buffer_count: int = 1  # This many sinks share the memory for buffered records.
 
 
 @dataclass(frozen=True)
@@ -127,6 +128,10 @@ class Repaired:
 
 class _Stopped(Exception):
     """The caller has asked the sink to stop."""
+
+
+class _TurnOver(_Stopped):
+    """The sink makes way for the other sinks of a pattern."""
 
 
 class _PossiblyStale(ClientError):
@@ -250,6 +255,8 @@ class Sink:
         # All that the topic had at these times is buffered or committed, and is committed.
         self._read_s: float | None = None
         self._delivered_s: float | None = None
+        self._failures = _Failures(waits_for_outages=not options.until_end)
+        self._turn_end_s: float | None = None  # It is None unless the sink takes turns.
 
     def run(
         self,
@@ -272,9 +279,34 @@ class Sink:
                 raise
             return False
 
+    def take_turn(
+        self, is_stopped: Callable[[], bool], report: OnReport, *, duration_s: float
+    ) -> bool:
+        """Run like `run`, but commit and return False where that would pause.
+
+        A turn also ends at the first commit after `duration_s`. The next one continues there.
+        """
+        self._turn_end_s = time.monotonic() + duration_s
+        is_at_end = self.run(is_stopped, report)
+        self._report_lag()
+        return is_at_end
+
+    @property
+    def pause_s(self) -> float:
+        """The time from the last commit to the next one."""
+        return self._options.interval_s
+
+    @property
+    def has_table(self) -> bool:
+        return self._store.state is not None
+
+    @property
+    def place(self) -> str:
+        return self._store.place
+
     def _run(self) -> bool:
         """Repeat `_step`, and retry after temporary errors."""
-        failures = _Failures(waits_for_outages=not self._options.until_end)
+        failures = self._failures
         while True:
             try:
                 with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
@@ -353,6 +385,8 @@ class Sink:
         return lag if lag or self._is_idle or self._read_s is not None else None
 
     def _pause(self) -> None:
+        if self._turn_end_s is not None:
+            raise _TurnOver
         self._events.polling()
         time.sleep(min(PAUSE_S, self._options.interval_s))
         self._events.polling()
@@ -398,7 +432,8 @@ class Sink:
         self._read_s = started_s
         if self._store.state is not None and self._store.state.offsets == self._offsets:
             self._delivered_s = started_s
-        if self._options.until_end or time.monotonic() >= self._due_s:
+        is_last_step = self._options.until_end or self._turn_end_s is not None
+        if is_last_step or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
             self._publish_offsets()
@@ -446,7 +481,13 @@ class Sink:
                         scanner, {partition: self._offsets[partition] for partition in covered}
                     )
                 self._commit_if_full()
+                self._end_turn_if_due()
         return True
+
+    def _end_turn_if_due(self) -> None:
+        is_due = self._turn_end_s is not None and time.monotonic() >= self._turn_end_s
+        if is_due and not self._rows:  # An early commit would write smaller files.
+            raise _TurnOver
 
     @property
     def _chunk_limits(self) -> tuple[int, int | None]:
@@ -521,7 +562,8 @@ class Sink:
         self._commit()
 
     def _commit_if_full(self) -> None:
-        if self._size_bytes >= BUFFER_BYTES or len(self._rows) >= BATCHES_MAX:
+        is_full = self._size_bytes >= BUFFER_BYTES // self._options.buffer_count
+        if is_full or len(self._rows) >= BATCHES_MAX:
             self._commit()
 
     @property
@@ -864,7 +906,7 @@ class Sink:
         # After an accepted loss, the count also rises without rows.
         self.repaired.added += min(row_count, self._repaired_count - before.repaired_count)
         self._is_loaded = True
-        self._due_s = time.monotonic() + self._options.interval_s
+        self._due_s = time.monotonic() + self.pause_s
         self._copied_count += row_count + len(bad)
         self._delivered_s = self._read_s or self._delivered_s
 

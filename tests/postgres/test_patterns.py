@@ -1,0 +1,226 @@
+"""One sink copies all topics of a pattern, into each kind of table."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftlog import Admin, Record
+from raftlog.jobs.job_file import read_jobs
+from raftlog.jobs.work import WorkReport
+from raftlog.tables.sinks import destinations, topic_ends
+from raftlog.tables.sinks.destinations import matching, table_name
+from raftlog.testing import Cluster
+from raftlog_cli.commands.jobs.tasks import KINDS, task_of
+from raftlog_cli.common_options import Given
+from tests.in_process import run_here
+from tests.tables.envelopes import change
+from tests.tables.lakes import Lake
+from tests.waiting import eventually
+
+from .databases import Database
+
+NUMBERS = itertools.count()
+long = pytest.mark.long
+only_postgres = pytest.mark.parametrize("copies", ["postgres"], indirect=True)
+
+
+class Copies:
+    """The topics of one prefix, and the place for their tables."""
+
+    def __init__(self, form: str, cluster: Cluster, place: Path | Database, file: Path) -> None:
+        self.form = form
+        self.cluster = cluster
+        self.place = place
+        self.prefix = f"store{next(NUMBERS)}"
+        self.where = place.url if isinstance(place, Database) else str(place)
+        self.file = file
+
+    def produce(self, table: str, *records: Record) -> None:
+        with Admin(self.cluster.bootstrap_servers) as admin:
+            admin.produce(f"{self.prefix}.{table}", records)
+
+    def add(self, table: str, *records: Record) -> None:
+        self.cluster.create_topic(f"{self.prefix}.{table}")
+        self.produce(table, *records)
+
+    def sink(self, tables: str = "*", *options: str, status: int = 0, at: str = "") -> str:
+        where = self.where if self.form == "postgres" or not at else f"{self.where}/{at}"
+        arguments = ("sink", f"{self.prefix}.{tables}", f"--{self.form}", where, *options)
+        return "".join(run_here(*arguments, "--upsert", "--until-end", status=status))
+
+    def numbers(self, table: str) -> list[Any]:
+        """Return the column `n` of a table, which is NAME or SCHEMA.NAME."""
+        if isinstance(self.place, Database):
+            return [n for (n,) in self.place.run(f"SELECT n FROM {table} ORDER BY id")]
+        return sorted(Lake(self.form, self.place.joinpath(*table.split("."))).column())
+
+    def write_job(self) -> None:
+        keys = {"sink": f"{self.prefix}.*", self.form: self.where, "upsert": True, "interval": 0.05}
+        lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
+        self.file.write_text("\n".join([f"[{self.prefix}]", *lines]))
+
+    @contextmanager
+    def running(self) -> Iterator[list[WorkReport]]:
+        """Run the work of a job in a thread, and collect its reports."""
+        self.write_job()
+        (job,) = read_jobs(self.file, KINDS)
+        reports = [WorkReport()]
+        must_stop = threading.Event()
+        with task_of(job, Given(self.cluster.bootstrap_servers)).open() as work:
+            thread = threading.Thread(target=work, args=(must_stop.is_set, reports.append))
+            thread.start()
+            try:
+                yield reports
+            finally:
+                must_stop.set()
+                thread.join()
+
+
+@pytest.fixture(params=[pytest.param("iceberg", marks=long), "delta", "postgres"])
+def copies(
+    request: pytest.FixtureRequest,
+    cluster: Cluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> Copies:
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+    monkeypatch.setattr(topic_ends, "LIST_INTERVAL_S", 0.05)
+    is_lake = request.param != "postgres"
+    place = tmp_path / "lake" if is_lake else request.getfixturevalue("database")
+    return Copies(request.param, cluster, place, tmp_path / "jobs.toml")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "topic", "name"),
+    [
+        ("shop.public.*", "shop.public.orders", ("", "orders")),
+        ("shop.*", "shop.public.orders", ("", "orders")),
+        ("shop.*", "shop.sales.orders", ("sales", "orders")),
+        ("shop.sales.o*", "shop.sales.orders", ("sales", "orders")),
+        ("shop?.public.*", "shop1.public.orders", ("shop1_public", "orders")),
+        ("logs.*", "logs.web", ("", "web")),
+        ("*.web", "logs.web", ("logs", "web")),
+        ("*", "...", ("_____", "_")),
+    ],
+)
+def test_the_name_of_a_table(pattern: str, topic: str, name: tuple[str, str]) -> None:
+    assert table_name(pattern, topic) == name
+
+
+def test_a_pattern_leaves_out_definitions_and_internal_topics() -> None:
+    assert matching("*", ["a.b.c", "a._definitions", "_jobs.a", "_schemas"]) == ["a.b.c"]
+
+
+def test_each_topic_gets_its_own_table(copies: Copies) -> None:
+    copies.add("public.orders", change("c", 1, n=1))
+    copies.add("sales.orders", change("c", 1, n=2))
+    copies.add("sales.items", change("c", 1, n=3))
+    copies.sink()
+    copies.produce("sales.orders", change("u", 1, n=4))
+    (commit,) = map(json.loads, copies.sink("*", "--json").splitlines())
+    assert commit["topic"] == f"{copies.prefix}.sales.orders"
+    found = [copies.numbers(table) for table in ("orders", "sales.orders", "sales.items")]
+    assert found == [[1], [4], [3]]
+
+    name = f"{copies.place.name}-copy" if copies.form == "postgres" else "lake"
+    (job,) = [job for job in json.loads(run_here("jobs", "--json")[0]) if job["name"] == name]
+    assert (job["state"], job["differences"], job["warnings"]) == ("ended", [], [])
+    assert job["destination"]["topics"] == f"{copies.prefix}.*"
+
+
+@long
+def test_the_table_of_one_topic_continues_and_keeps_its_name(copies: Copies) -> None:
+    copies.add("sales.orders", change("c", 1, n=1))
+    copies.sink("sales.orders", at="orders")
+    copies.produce("sales.orders", change("c", 2, n=2))
+    copies.add("public.orders", change("c", 1, n=3))
+    assert "applied 2 changes" not in copies.sink()
+    assert (copies.numbers("orders"), copies.numbers("orders_")) == ([1, 2], [3])
+
+
+@long
+def test_a_table_that_has_the_name_of_bad_records(copies: Copies) -> None:
+    repaired = [Record("{", key='{"id": 1}'), change("c", 1, n=1)]
+    copies.add("public.early", change("c", 1, n=0), *repaired)
+    copies.sink()
+    copies.add("public.early_errors", change("c", 1, n=2))
+    copies.add("public.late_errors", change("c", 1, n=3))
+    copies.add("public.late", change("c", 1, n=0), *repaired)
+    for _ in range(2):
+        copies.sink()
+    found = [copies.numbers(table) for table in ("early", "early_errors_", "late_errors", "late")]
+    assert found == [[1], [2], [3], [1]]
+
+
+@long
+def test_a_running_sink_follows_new_topics_and_says_which_table_differs(copies: Copies) -> None:
+    with copies.running() as reports:
+        eventually(lambda: "no topic" in "".join(reports[-1].warnings), "a warning")
+        copies.add("public.a", change("c", 1, n=1))
+        eventually(lambda: reports[-1].copied_count == 1, "the first table")
+        copies.add("public.b", change("c", 1, n=1), Record("{", key='{"id": 2}'))
+        (difference,) = eventually(lambda: reports[-1].differences, "a difference")
+        assert difference.table.endswith("b")
+        copies.produce("public.b", change("u", 2, n=2))
+        eventually(lambda: not reports[-1].differences, "the correction")
+        eventually(lambda: reports[-1].lag_records == 0, "no lag")
+        assert (reports[-1].error, reports[-1].warnings) == (None, ())
+    assert copies.numbers("b") == [1, 2]
+
+
+@long
+def test_a_failing_table_holds_up_no_other(copies: Copies) -> None:
+    for table in "abcde":
+        copies.add(f"public.{table}", change("c", 1, n=1))
+    if isinstance(copies.place, Database):
+        copies.place.run("CREATE TABLE a AS SELECT 1 AS mine")
+    else:
+        (copies.place / "a").mkdir(parents=True)
+        (copies.place / "a" / "mine.txt").touch()
+    assert "a differs from its source: it gets no changes" in copies.sink(status=1)
+    assert [copies.numbers(table) for table in "bcde"] == [[1]] * 4
+    copies.write_job()
+    (problem,) = run_here("jobs", "check", str(copies.file), status=1)[0].splitlines()
+    assert "a has " in problem
+
+
+@long
+@only_postgres
+def test_locked_tables_hold_up_no_other_and_use_few_connections(
+    copies: Copies, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(destinations, "LOCK_WAIT_MS_MAX", 100)
+    for table in "abcde":
+        copies.add(f"public.{table}", change("c", 1, n=1))
+    with copies.running() as reports:
+        eventually(lambda: reports[-1].copied_count == 5, "all tables")
+        with database.server.connect(database.name) as holder, holder.transaction():
+            holder.execute("LOCK a, b, c, d")
+            for table in "abcde":
+                copies.produce(f"public.{table}", change("u", 1, n=2))
+            eventually(lambda: copies.numbers("e") == [2], "the free table")
+            eventually(lambda: "lock timeout" in (reports[-1].error or ""), "the error")
+        eventually(lambda: reports[-1].lag_records == 0 and not reports[-1].error, "the rest")
+        query = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'raftlog sink'"
+        assert database.value(query) <= 4
+    assert copies.numbers("a") == [2]
+
+
+@long
+@only_postgres
+def test_options_under_a_pattern(copies: Copies) -> None:
+    assert "no topic that you may see matches" in copies.sink(status=1)
+    assert "--table needs one topic" in copies.sink("*", "--table", "t", status=2)
+    assert "--types needs its topic" in copies.sink("*", "--types", "n=string", status=2)
+    for table in "ab":
+        copies.add(f"public.{table}", change("c", 1, n=1))
+    copies.sink("*", "--types", f"{copies.prefix}.public.a:n=string")
+    assert (copies.numbers("a"), copies.numbers("b")) == (["1"], [1])
