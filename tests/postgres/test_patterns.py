@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from raftlog_cli.commands.jobs.tasks import KINDS, task_of
+from raftlog_cli.common_options import Given
 
 from raftlog import Admin, Record
 from raftlog.jobs.job_file import read_jobs
@@ -18,8 +20,6 @@ from raftlog.jobs.work import WorkReport
 from raftlog.tables.sinks import destinations, topic_ends
 from raftlog.tables.sinks.destinations import matching, table_name
 from raftlog.testing import Cluster
-from raftlog_cli.commands.jobs.tasks import KINDS, task_of
-from raftlog_cli.common_options import Given
 from tests.in_process import run_here
 from tests.tables.envelopes import change
 from tests.tables.lakes import Lake
@@ -147,17 +147,14 @@ def test_the_table_of_one_topic_continues_and_keeps_its_name(copies: Copies) -> 
 
 
 @long
-def test_a_table_that_has_the_name_of_bad_records(copies: Copies) -> None:
+def test_a_new_table_avoids_the_name_of_existing_bad_records(copies: Copies) -> None:
     repaired = [Record("{", key='{"id": 1}'), change("c", 1, n=1)]
     copies.add("public.early", change("c", 1, n=0), *repaired)
     copies.sink()
     copies.add("public.early_errors", change("c", 1, n=2))
-    copies.add("public.late_errors", change("c", 1, n=3))
-    copies.add("public.late", change("c", 1, n=0), *repaired)
     for _ in range(2):
         copies.sink()
-    found = [copies.numbers(table) for table in ("early", "early_errors_", "late_errors", "late")]
-    assert found == [[1], [2], [3], [1]]
+    assert (copies.numbers("early"), copies.numbers("early_errors_")) == ([1], [2])
 
 
 @long

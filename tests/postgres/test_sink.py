@@ -13,7 +13,7 @@ import pytest
 
 from raftlog import Record
 from raftlog.tables.client import TableClient
-from raftlog.tables.sinks import postgres_store, postgres_writer
+from raftlog.tables.sinks import postgres_database, postgres_writer
 from raftlog.tables.sinks.postgres_sink import PostgresSink
 from raftlog.tables.sinks.postgres_store import Database as Connection
 from raftlog.tables.sinks.postgres_store import PostgresStore
@@ -77,6 +77,7 @@ def test_names_and_values_stay_data(target: Target, database: Database, options:
         Record({"n": "\0"}, key="3", headers={"h": b"\0"}),
         change("c", 4, columns=lying),
         options=f'{options} --table public.a"%b',
+        status=1 if options else 0,
     )
     first, _ = database.run('SELECT * FROM "a""%b" ORDER BY _offset')
     assert first[: len(names)] == tuple(row.values())
@@ -90,7 +91,8 @@ def test_a_table_of_the_user_keeps_its_constraints_and_rounds_nothing(
     database.run("CREATE TABLE orders (id int PRIMARY KEY, n numeric(4, 1) UNIQUE CHECK (n >= 0))")
     target.sink(change("c", 1, n=1), change("c", 2, n=2), options="--upsert")
     swap = [change("u", 1, n=0), change("u", 2, n=1), change("u", 1, n=2)]
-    notes = target.sink(*swap, change("c", 3, n=-1), change("c", 4, n=4.25), options="--upsert")
+    bad = [change("c", 3, n=-1), change("c", 4, n=4.25)]
+    notes = target.sink(*swap, *bad, options="--upsert", status=1)
     assert "violates check constraint" in notes
     assert "would round it" in notes
     assert database.run("SELECT id, n FROM orders ORDER BY 1") == [(1, 2), (2, 1)]
@@ -209,7 +211,7 @@ def test_a_frozen_sink_loses_its_lock_and_continues_later(
             lock_counts.append(database.value("SELECT count(*) FROM pg_locks WHERE objsubid = 2"))
         return as_csv(columns)
 
-    monkeypatch.setattr(postgres_store, "FROZEN_TIMEOUT", "1s")
+    monkeypatch.setitem(postgres_database.SETTINGS, "idle_in_transaction_session_timeout", "1s")
     monkeypatch.setattr(postgres_writer, "as_csv", frozen)
     target.sink('{"n": 1}')
     assert lock_counts == [0]

@@ -77,7 +77,8 @@ def test_only_the_refused_row_is_a_bad_record(
     target: Target, database: Database, fast_commits: list[bool], options: str
 ) -> None:
     database.run("CREATE TABLE orders (n int CHECK (n >= 0))")
-    target.sink(*backlog(), change("c", 7, n=-1, big=None), options=options)
+    refused = change("c", 7, n=-1, big=None)
+    target.sink(*backlog(), refused, options=options, status=1 if options else 0)
     assert fast_commits == [False]
     assert database.run("SELECT _offset FROM orders_errors") == [(BACKLOG_RECORDS_MIN,)]
     assert database.value("SELECT count(*) FROM orders") == (3 if options else BACKLOG_RECORDS_MIN)
