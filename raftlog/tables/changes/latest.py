@@ -35,7 +35,7 @@ from .change import (
     unavailable_warning,
 )
 from .layout import ChangeLayout, Column, Naming, declared_kinds, is_of_kind
-from .open_decimals import NUMERIC_TEXT, holds, is_open, widened
+from .open_decimals import NUMERIC_TEXT, too_narrow, widened
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 
 
@@ -110,7 +110,7 @@ class LatestRows(TopicTable):
         fields = {name for row in changes for name, value in row.row.items() if value is not None}
         fields -= {column.field for column in layout.columns}
         kept = {name: kind for name, kind in self._kinds.items() if name in fields}
-        mixed = layout.mixed_fields(changes) if self._definition is None else []
+        mixed = layout.mixed_fields(changes)
         layout = layout.declaring(kept | self._declared, Naming())
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
@@ -120,7 +120,9 @@ class LatestRows(TopicTable):
                 change.row = {}
                 change.form = NO_FORM
         self._warn(changes, events)
-        return self._converted(changes, _with_wide_decimals(layout, changes), mixed)
+        narrow = too_narrow(layout, changes)
+        layout = layout.replacing({each: widened(each, values) for each, values in narrow.items()})
+        return self._converted(changes, layout, mixed)
 
     def _layout_for(self, changes: list[Change], newest: list[Change]) -> ChangeLayout:
         """Return the columns. Remove the values of those that the source has dropped."""
@@ -131,10 +133,16 @@ class LatestRows(TopicTable):
         if not self._is_current:
             layout = layout.grown(changes or newest, Naming())
             return _renamed(layout, current)
-        _keep_fields(changes, {column.field for column in current} | self._declared.keys())
+        fields = {column.field for column in current} | self._declared.keys()
+        checked = self._definition.checked_offsets
+        # The newest events may have a column that the capture has not described yet.
+        newer = {each.form for each in changes if each.offset >= checked.get(each.partition, 0)}
+        fields.update(*(form.kinds for form in newer))
+        _keep_fields(changes, fields)
         # Rows from before a migration widen a type, until the capture has read them again.
         layout = layout._replace(columns=current).grown(changes, Naming())
-        return layout._replace(columns=layout.columns[: len(current)])
+        kept = (column for column in layout.columns if column.field in fields)
+        return layout._replace(columns=tuple(kept))
 
     def _converted(self, changes: list[Change], layout: ChangeLayout, mixed: list[str]) -> pa.Table:
         """Return the rows, in which the `mixed` fields are JSON."""
@@ -234,15 +242,6 @@ def _keep_fields(changes: list[Change], fields: set[str]) -> None:
         if not change.row.keys() <= fields:
             change.row = {name: value for name, value in change.row.items() if name in fields}
             change.unavailable = tuple(name for name in change.unavailable if name in fields)
-
-
-def _with_wide_decimals(layout: ChangeLayout, changes: list[Change]) -> ChangeLayout:
-    columns = list(layout.columns)
-    for index, column in enumerate(columns):
-        values = [change.row.get(column.field) for change in changes] if is_open(column) else []
-        if values and not holds(column, values):
-            columns[index] = widened(column, values)
-    return layout._replace(columns=tuple(columns))
 
 
 def _odd_value(row: dict[str, object], kinds: dict[str, str]) -> str | None:

@@ -100,6 +100,9 @@ class ChangeLayout(NamedTuple):
             columns[field] = Column(field, name, kind, is_declared=True)
         return self._replace(columns=tuple(columns.values()))
 
+    def replacing(self, columns: Mapping[Column, Column]) -> ChangeLayout:
+        return self._replace(columns=tuple(columns.get(each, each) for each in self.columns))
+
     def grown(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
         """Return the layout that these changes need. Set the error of those that can't fit."""
         layout = self

@@ -8,16 +8,17 @@ neither limit: `1 / 3.0` has 20 digits after the point. Such an open column begi
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
 from raftlog.postgres.values import SPECIAL_DECIMALS
 
 from ..formats.types import DECIMAL_DIGITS_MAX
+from .change import Change
 from .encodings import text_of
 from .kinds import NUMERIC, parts_of
-from .layout import Column
+from .layout import ChangeLayout, Column
 
 OPEN_SCALE: Final = 18
 NUMERIC_TEXT: Final = "numeric text"  # The kind of a number that is held as PostgreSQL's text.
@@ -30,7 +31,16 @@ def scale_of(kind: str) -> int:
     return min(scale, OPEN_SCALE) if max(digits, scale) > DECIMAL_DIGITS_MAX else scale
 
 
-def is_open(column: Column) -> bool:
+def too_narrow(layout: ChangeLayout, changes: Sequence[Change]) -> dict[Column, list[Any]]:
+    """Return the open columns that can't hold the values of these changes, with those values."""
+    values = {
+        column: [change.row.get(column.field) for change in changes]
+        for column in filter(_is_open, layout.columns)
+    }
+    return {column: each for column, each in values.items() if not _holds(column, each)}
+
+
+def _is_open(column: Column) -> bool:
     """True if the column is a decimal that may have to take another scale, or become text."""
     base, sizes, _ = parts_of(column.kind)
     if base != NUMERIC or column.is_declared or column.held_as.startswith(NUMERIC_TEXT):
@@ -38,7 +48,7 @@ def is_open(column: Column) -> bool:
     return not sizes or max(sizes) > DECIMAL_DIGITS_MAX
 
 
-def holds(column: Column, values: Iterable[Any]) -> bool:
+def _holds(column: Column, values: Iterable[Any]) -> bool:
     """True if an open column holds these values as it is."""
     scale = scale_of(column.arrow_kind)
     plain = re.compile(rf"-?[0-9]{{0,{DECIMAL_DIGITS_MAX - scale}}}(\.[0-9]{{0,{scale}}})?")

@@ -27,7 +27,7 @@ from ..changes.change import (
     unavailable_warning,
 )
 from ..changes.layout import EVENT_US, Column
-from ..changes.open_decimals import holds, is_open, widened
+from ..changes.open_decimals import too_narrow, widened
 from ..columns import KEY, PARTITION
 from .copy_sink import CopySink
 from .lake_stage import LakeStage
@@ -68,16 +68,16 @@ class LakeUpsertSink(CopySink):
 
     def _widen_decimals(self, changes: list[Change]) -> None:
         """Give each open decimal a type that holds these values and those of the table."""
-        for column in filter(is_open, self._changes_layout.columns):
-            values = [change.row.get(column.field) for change in changes]
-            if holds(column, values):
-                continue
-            self._commit()
-            parts = self._values_of(column)
-            wider = widened(column, chain(values, chain.from_iterable(parts)))
-            layout = self._changes_layout
-            columns = tuple(wider if each == column else each for each in layout.columns)
-            self._adopt(layout._replace(columns=columns))
+        layout = self._changes_layout
+        narrow = too_narrow(layout, changes)
+        if not narrow:
+            return
+        self._commit()  # The values in memory count, too.
+        wider = {
+            column: widened(column, chain(values, chain.from_iterable(self._values_of(column))))
+            for column, values in narrow.items()
+        }
+        self._adopt(layout.replacing(wider))
 
     def _values_of(self, column: Column) -> Iterator[list[Any]]:
         if isinstance(self._stage, LakeStage):

@@ -20,6 +20,7 @@ import pyarrow.compute as pc
 from raftlog.client.errors import NotAuthorized
 from raftlog.text.display import counted
 
+from ..changes.arrow_rows import names_misfit
 from ..changes.change import TRUNCATE, Change
 from ..changes.parsing import ChangeParser
 from ..client import TableClient
@@ -30,6 +31,7 @@ from .store import TOPIC_ID, Store
 
 RELOAD_S: Final = 60.0  # The sink notices this soon that the user has deleted bad records.
 REASON_CHARS_MAX: Final = 300
+KEY_CHARS_MAX: Final = 100
 
 
 class _Bad(NamedTuple):
@@ -74,11 +76,12 @@ class UnresolvedRecords:
         """Return why the table differs, or None."""
         count = sum(len(each.records) for each in self._partitions.values())
         for number, partition in self._partitions.items():
-            for bad in partition.records.values():
+            for key, bad in partition.records.items():
+                row = f"the key {key[:KEY_CHARS_MAX]}" if isinstance(key, str) else "no key"
                 return (
-                    f"it lacks {counted(count, 'row')} whose newest record is bad, and is in "
-                    f"{self._errors.place}, as in partition {number}, offset {bad.offset}: "
-                    f"{bad.reason}"
+                    f"it lacks {counted(count, 'row')} whose newest record is bad, or values of "
+                    f"theirs. {self._errors.place} has the records, such as one with {row} in "
+                    f"partition {number}, offset {bad.offset}: {bad.reason}"
                 )
         return None
 
@@ -160,7 +163,10 @@ class UnresolvedRecords:
                     other.keep(each for each in times_ms if times_ms[each] >= change.timestamp_ms)
         elif change.key is not None:
             bad = partition.records.get(change.key)
-            if bad is not None and bad.offset < change.offset:
+            if bad is None or bad.offset >= change.offset:
+                return
+            # A placeholder does not replace a value that its column could not hold.
+            if not any(names_misfit(bad.reason, field) for field in change.unavailable):
                 del partition.records[change.key]
 
     def _is_only_compacted(self, topic: Topic) -> bool:
