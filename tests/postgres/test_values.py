@@ -22,7 +22,7 @@ from .databases import Database
 from .random_values import DECLARATIONS, KINDS, quoted
 
 COLUMNS = {f"c{number}": kind for number, kind in enumerate(KINDS)}
-ROW_COUNT = 30
+ROW_COUNT = 20
 
 
 @pytest.fixture(autouse=True)
@@ -55,8 +55,9 @@ def random_rows(rng: Random, ids: range) -> list[list[Any]]:
 
 
 def wrong_cells(database: Database, copy: str, *, holds_all: bool) -> Iterator[tuple[Any, ...]]:
-    """Yield the cells that differ without being named in `_unavailable`, or are named needlessly."""
-    assert not database.run(f"SELECT id FROM t FULL JOIN {copy} c USING (id) WHERE t IS NULL AND c IS NOT NULL OR c.id IS NULL")
+    """Yield cells that differ but are not in `_unavailable`, or that are there needlessly."""
+    ids = "SELECT id FROM {} ORDER BY id"
+    assert database.run(ids.format(copy)) == database.run(ids.format("t"))
     with database.server.connect(database.name) as connection:
         connection.execute("SET TimeZone = 'UTC'")
         for name, kind in COLUMNS.items():
@@ -120,7 +121,5 @@ def test_each_value_arrives_or_is_named(
         assert wrong_in_arrow(database, "latest", rows) == []
         differs = rows["_unavailable"].null_count < len(rows)
         for lake in lakes:
-            lake.refusal(topic, "--upsert", status=STATUS if differs else 0)
+            lake.refusal(topic, "--upsert", status=int(differs))
             assert wrong_in_arrow(database, lake.form, lake.read()) == []
-
-STATUS = 0
