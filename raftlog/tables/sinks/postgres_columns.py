@@ -131,6 +131,8 @@ class Columns:
             value = f"timestamptz 'epoch' + ({seconds})::interval"
         elif actual == BIGINT and wanted == "date":
             value = f"date 'epoch' + {name}::integer"
+        elif actual == "text" and wanted == "double precision[]":  # pgvector writes `[1,2]`.
+            value = rf"regexp_replace({name}, '^\[([^:]*)\]$', '{{\1}}')::{wanted}"
         elif column.is_declared and wanted != "text":
             exact = {"numeric": "numeric", "double precision": "numeric", "date": TIMESTAMPTZ}
             plain = exact.get(base, base) + "[]" * wanted.endswith("[]")
