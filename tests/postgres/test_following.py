@@ -34,6 +34,9 @@ NUMBERS = itertools.count()
 SINKS = (*FORMATS, "postgres")
 long = pytest.mark.long
 only_sinks = pytest.mark.parametrize("table", SINKS, indirect=True)
+only_arrow = pytest.mark.parametrize("table", [*FORMATS, "latest"], indirect=True)
+NUMERIC_COLUMNS = {"id": "integer", "n": "numeric"}
+THIRD = "0.33333333333333333333"
 
 
 class Table:
@@ -263,34 +266,104 @@ def test_avro_envelopes_of_debezium(table: Table, tmp_path: Path) -> None:
 
 @long
 @only_sinks
-def test_a_bad_record_removes_its_row_and_a_repair_revives_no_old_one(table: Table) -> None:
+def test_a_repair_revives_no_old_row(table: Table) -> None:
     table.follow(*(change("r", key, n=0) for key in range(5)))
-    table.follow(*(change("u", key, n="many") for key in range(4)), Record(b"{", partition=0))
+    unreadable = Record(b"{", key=json.dumps({"id": 4}), partition=0)
+    table.follow(*(change("u", key, n="many") for key in range(4)), unreadable, status=1)
     assert "has no row in" in table.notes
-    assert table.values() == {4: 0}
-    table.follow(change("u", 1, n=1), change("d", 2), change("d", 3), change("c", 3, n=3))
-    table.follow(options="--types n=string --repair")
-    assert table.values() == {0: "many", 1: "1", 3: "3", 4: "0"}
+    assert table.values() == dict.fromkeys(range(4))
+    table.follow(change("u", 1, n=1), change("d", 2), change("d", 3), change("c", 3, n=3), status=1)
+    table.follow(options="--types n=string --repair", status=1)
+    assert table.values() == {0: "many", 1: "1", 3: "3"}
     assert [bytes(row["_raw_value"]) for row in table.rows("_errors")] == [b"{"]
 
 
 @long
-@pytest.mark.parametrize("table", [*FORMATS, "latest"], indirect=True)
-def test_a_value_that_arrow_lacks_is_refused_or_kept_as_text(table: Table) -> None:
+@only_arrow
+def test_a_value_that_arrow_lacks_is_named_or_kept_as_text(table: Table) -> None:
     columns = {"id": "integer", "n": "numeric(8,2)", "day": "date", "ints": "integer[]"}
     values = {"n": "NAN", "day": "infinity", "ints": [[1], [2]]}
-    table.follow(
-        *(
-            change("c", key, columns=columns, **{name: values[name]})
-            for key, name in enumerate(values)
-        )
-    )
+    records = [
+        change("c", key, columns=columns, **{name: values[name]}) for key, name in enumerate(values)
+    ]
+    table.follow(*records, status=1)
     assert "--types n=string would keep it" in table.notes
-    assert all(row["_error"] for row in table.rows())
+    assert table.values("_unavailable") == {0: ["n"], 1: ["day"], 2: ["ints"]}
     repair = "" if table.form == "latest" else " --repair"
     table.follow(options=f"--types n=string,day=string,ints=string{repair}")
     found = [table.values(name)[key] for key, name in enumerate(values)]
     assert found == ["NAN", "infinity", "[[1], [2]]"]
+    assert set(table.values("_unavailable").values()) == {None}
+
+
+@only_sinks
+def test_a_table_differs_until_its_misfits_are_replaced_or_deleted(table: Table) -> None:
+    table.follow(*(change("c", key, n=0, big="a") for key in (1, 2)))
+    table.follow(*(change("u", key, n="many", big="b") for key in (1, 2)), status=1)
+    assert (table.values(), table.values("big")) == ({1: None, 2: None}, {1: "b", 2: "b"})
+    difference = table.follow(change("u", 1, n=1), status=1).notes.splitlines()[-1]
+    for part in ("orders differs", '{"id": 2}', "the column n (", "can't hold 'many'"):
+        assert part in difference
+    assert table.follow(change("d", 2)).values("_unavailable") == {1: None}
+
+
+@long
+def test_a_placeholder_does_not_bring_back_the_value_before_a_misfit(table: Table) -> None:
+    def update(key: int, ints: Any) -> Record:
+        return change("u", key, ints=ints, columns={"id": "integer", "ints": "integer[]"})
+
+    table.follow(update(1, [1]), update(2, [2]))
+    table.follow(update(1, ["many"]), update(1, UNCHANGED), update(2, UNCHANGED), status=1)
+    assert table.values("ints") == {1: None, 2: [2]}
+    assert table.follow(update(1, UNCHANGED), status=1).values("_unavailable")[1] == ["ints"]
+    assert table.follow(update(1, [3])).values("ints") == {1: [3], 2: [2]}
+
+
+@long
+@only_arrow
+def test_a_plain_numeric_takes_the_type_that_its_values_need(table: Table) -> None:
+    def add(key: int, n: str) -> dict[int, Any]:
+        return table.follow(change("c", key, n=n, columns=NUMERIC_COLUMNS)).values()
+
+    assert str(add(1, "100.50")[1]) == "100.500000000000000000"
+    assert add(2, THIRD) == {1: Decimal("100.5"), 2: Decimal(THIRD)}
+    table.follow(change("d", 2))
+    assert add(2, "1" + "0" * 25) == {1: Decimal("100.5"), 2: Decimal("1e25")}
+    texts = add(3, "NAN")
+    assert (Decimal(texts[1]), texts[2], texts[3]) == (Decimal("100.5"), "1" + "0" * 25, "NaN")
+
+
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_the_numeric_of_an_earlier_release_keeps_its_type(table: Table, tmp_path: Path) -> None:
+    table.follow(change("c", 1, n="0.5", columns=NUMERIC_COLUMNS))
+    delta = DeltaTable(tmp_path / "orders")
+    layout = json.loads(delta.metadata().configuration["raftlog.columns"])
+    assert (layout["version"], layout["changes"][1][1]) == (3, ["n", "n", "numeric", False])
+    earlier = {"raftlog.columns": json.dumps(layout | {"may_widen": False})}
+    delta.alter.set_table_properties(earlier, raise_if_not_exists=False)
+    table.follow(change("c", 2, n=THIRD, columns=NUMERIC_COLUMNS), status=1)
+    assert table.values() == {1: Decimal("0.5"), 2: None}
+
+
+@long
+@pytest.mark.parametrize("table", ["latest"], indirect=True)
+def test_sql_computes_with_a_numeric_that_only_text_holds(table: Table) -> None:
+    values = ["9", "1" + "0" * 40, "10", THIRD]
+    table.produce(*(change("c", k, n=n, columns=NUMERIC_COLUMNS) for k, n in enumerate(values)))
+    options = ("--latest-rows", table.topic, "--format", "csv")
+    printed, notes = run_here("sql", f'select n from "{table.topic}" order by n', *options)
+    assert (printed.replace('"', "").split()[1:], notes) == (sorted(values, key=Decimal), "")
+    printed, notes = run_here("sql", f'select sum(n) from "{table.topic}"', *options)
+    assert float(printed.split()[-1]) == 1e40
+    assert "computes with doubles" in notes
+
+
+@long
+def test_a_vector_can_be_declared_as_a_list(table: Table) -> None:
+    table.follow(change("c", 1, big="[1,2.5]"))
+    table.follow(change("c", 2, big="[-1e-05,0]"), options="--types big=list<double>")
+    assert table.values("big") == {1: [1, 2.5], 2: [-1e-05, 0]}
 
 
 @long
@@ -340,14 +413,14 @@ def test_a_slow_second_sink_does_not_write_older_rows(
 
 @long
 @pytest.mark.parametrize("table", FORMATS, indirect=True)
-def test_a_crash_after_the_bad_records_still_removes_the_row(
+def test_a_crash_after_the_bad_records_still_removes_the_old_value(
     table: Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.follow(change("c", 1, n=1), change("c", 2, n=1))
     with monkeypatch.context() as patch:
         patch.setattr(ChangeSink, "_commit_rows", _crash)
         table.follow(change("u", 1, n="many"), status=1)
-    assert table.follow().values() == {2: 1}
+    assert table.follow(status=1).values() == {1: None, 2: 1}
     assert len(table.rows("_errors")) == 1
 
 
@@ -402,7 +475,7 @@ def test_an_earlier_copy_of_the_cluster_is_noticed(
         admin.produce(topic, [change("c", 2, n="many"), change("c", 3, n=3)])
         for table in tables:
             table.topic = topic
-            table.follow()
+            table.follow(status=1)
         run_here(*history)
 
         own.kill(1)

@@ -220,9 +220,11 @@ class Layout(NamedTuple):
             keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
             return json.dumps({"version": 1, "keys": keys, "values": values})
         found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
-        if self.origin is None:
+        columns = self.changes.columns if self.changes else ()
+        if self.origin is None and not any(column.held_as for column in columns):
             del found["origin"]
             found["version"] = 3
+            found["changes"] = self.changes and self.changes.in_version_3()
         if self.changes is None:
             del found["changes"]
             found["version"] = 2
