@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterator
-from decimal import Decimal
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -42,16 +41,16 @@ def literal(value: Any, type_name: str) -> str | None:
 
 
 def insert(database: Database, table: str, rows: list[list[Any]]) -> None:
-    with database.server.connect(database.name) as connection:
-        with connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
-            for row in rows:
-                copy.write_row(row)
+    with (
+        database.server.connect(database.name) as connection,
+        connection.cursor().copy(f"COPY {table} FROM STDIN") as copy,
+    ):
+        for row in rows:
+            copy.write_row(row)
 
 
 def random_rows(rng: Random, ids: range) -> list[list[Any]]:
-    return [
-        [id, *(None if rng.random() < 0.1 else kind.make(rng) for kind in KINDS)] for id in ids
-    ]
+    return [[id, *(None if rng.random() < 0.1 else kind.make(rng) for kind in KINDS)] for id in ids]
 
 
 def wrong_cells(database: Database, copy: str, *, holds_all: bool) -> Iterator[tuple[Any, ...]]:

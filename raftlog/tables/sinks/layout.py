@@ -14,6 +14,7 @@ import base64
 import json
 import re
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
