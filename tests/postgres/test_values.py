@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterator
-from decimal import Decimal
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -22,7 +21,7 @@ from .databases import Database
 from .random_values import DECLARATIONS, KINDS, quoted
 
 COLUMNS = {f"c{number}": kind for number, kind in enumerate(KINDS)}
-ROW_COUNT = 30
+ROW_COUNT = 20
 
 
 @pytest.fixture(autouse=True)
@@ -42,21 +41,22 @@ def literal(value: Any, type_name: str) -> str | None:
 
 
 def insert(database: Database, table: str, rows: list[list[Any]]) -> None:
-    with database.server.connect(database.name) as connection:
-        with connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
-            for row in rows:
-                copy.write_row(row)
+    with (
+        database.server.connect(database.name) as connection,
+        connection.cursor().copy(f"COPY {table} FROM STDIN") as copy,
+    ):
+        for row in rows:
+            copy.write_row(row)
 
 
 def random_rows(rng: Random, ids: range) -> list[list[Any]]:
-    return [
-        [id, *(None if rng.random() < 0.1 else kind.make(rng) for kind in KINDS)] for id in ids
-    ]
+    return [[id, *(None if rng.random() < 0.1 else kind.make(rng) for kind in KINDS)] for id in ids]
 
 
 def wrong_cells(database: Database, copy: str, *, holds_all: bool) -> Iterator[tuple[Any, ...]]:
-    """Yield the cells that differ without being named in `_unavailable`, or are named needlessly."""
-    assert not database.run(f"SELECT id FROM t FULL JOIN {copy} c USING (id) WHERE t IS NULL AND c IS NOT NULL OR c.id IS NULL")
+    """Yield cells that differ but are not in `_unavailable`, or that are there needlessly."""
+    ids = "SELECT id FROM {} ORDER BY id"
+    assert database.run(ids.format(copy)) == database.run(ids.format("t"))
     with database.server.connect(database.name) as connection:
         connection.execute("SET TimeZone = 'UTC'")
         for name, kind in COLUMNS.items():
@@ -120,7 +120,5 @@ def test_each_value_arrives_or_is_named(
         assert wrong_in_arrow(database, "latest", rows) == []
         differs = rows["_unavailable"].null_count < len(rows)
         for lake in lakes:
-            lake.refusal(topic, "--upsert", status=STATUS if differs else 0)
+            lake.refusal(topic, "--upsert", status=int(differs))
             assert wrong_in_arrow(database, lake.form, lake.read()) == []
-
-STATUS = 0

@@ -84,6 +84,10 @@ class ChangeLayout(NamedTuple):
         """Raise ValueError for a value of another type."""
         return msgspec.convert(found, cls)
 
+    def in_version_3(self) -> tuple[Any, ...]:
+        """Return what `parse` reads, without `held_as`, which earlier releases would refuse."""
+        return (self.is_upsert, [column[:4] for column in self.columns], *self[2:])
+
     @property
     def horizon(self) -> Horizon:
         return Horizon(self.horizon_us, self.horizon_partition)
@@ -99,6 +103,9 @@ class ChangeLayout(NamedTuple):
             name = old.name if old else naming.name_for(field, columns.values())
             columns[field] = Column(field, name, kind, is_declared=True)
         return self._replace(columns=tuple(columns.values()))
+
+    def replacing(self, columns: Mapping[Column, Column]) -> ChangeLayout:
+        return self._replace(columns=tuple(columns.get(each, each) for each in self.columns))
 
     def grown(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
         """Return the layout that these changes need. Set the error of those that can't fit."""
