@@ -19,6 +19,7 @@ from raftlog.postgres.definitions import (
     places_of,
 )
 from raftlog.tables.sinks.change_sink import ChangeSink
+from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.lake_stage import LakeStage
 from raftlog.tables.sinks.postgres_stage import PostgresStage
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change
@@ -211,6 +212,19 @@ def test_a_copy_from_before_definitions_takes_the_sources_types(table: Table) ->
     source.begin()
     source.complete(dated("r", 1), dated("r", 2), columns=RETYPED)
     assert table.follow().values() == {1: date(2026, 2, 1), 2: date(2026, 2, 2)}
+
+
+@each_sink
+def test_a_copy_from_before_definitions_that_has_the_snapshot_is_not_built_again(
+    table: Table,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delattr(CopySink, "_rebuild")
+    source = Source(table)
+    source.begin()
+    table.follow(change("r", 1, n=1, big="a"))
+    source.complete()
+    assert table.follow(change("u", 1, n=2)).values() == {1: 2}
 
 
 @in_postgres

@@ -5,6 +5,8 @@
 `sink-2` has them of version 2, after a column has changed its type and bad records were repaired.
 
 `sink-3` has them of version 3, for a table with upserts, and its row of `raftlog_sinks`.
+
+`sink-4` has the layout of version 4, for a copy that follows the definition of its source.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from raftlog.records.schemas.codec import Schema
 from raftlog.tables.changes.layout import ChangeLayout, Column
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.iceberg import IcebergStore
-from raftlog.tables.sinks.layout import Fields, Layout
+from raftlog.tables.sinks.layout import Fields, Layout, Origin
 from raftlog.tables.sinks.partitions import PartitionField
 from raftlog.tables.sinks.postgres_store import Database, PostgresStore
 from raftlog.tables.sinks.store import State
@@ -59,6 +61,13 @@ STATES = {
 
 def test_releases_that_would_append_refuse_a_table_with_upserts() -> None:
     assert json.loads(THIRD_LAYOUT.text())["version"] == 3
+
+
+def test_a_copy_finds_what_it_knows_of_its_source() -> None:
+    text = (Path(__file__).with_name("sink-4") / "layout.json").read_text(encoding="utf-8")
+    layout = THIRD_LAYOUT._replace(origin=Origin(7, {"n": 1, "_key": 3}, ("n",), ("n",)))
+    assert Layout.parse(text) == layout
+    assert json.loads(layout.text())["version"] == 4
 
 
 def test_a_sink_finds_its_state_in_postgresql() -> None:

@@ -476,10 +476,8 @@ def test_a_main_table_is_never_a_table_of_bad_records(
 ) -> None:
     topic = topic_with(*numbered(1))
     other = topic_with(*numbered(7))
-    with pytest.raises(ClientError, match="another sink's table"):
-        follow(
-            cluster, topic, lake, lambda: (lake.errors.sink(other), admin.produce(topic, ["bad"]))
-        )
+    follow(cluster, topic, lake, lambda: (lake.errors.sink(other), admin.produce(topic, ["bad"])))
+    assert len(Lake(lake.form, Path(f"{lake.errors.path}_")).read()) == 1
     assert (lake.errors.sink(other), lake.errors.column()) == ([], [7])
     second = Lake(lake.form, lake.path.with_name("second"))
     second.sink(topic)

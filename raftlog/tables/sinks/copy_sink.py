@@ -32,7 +32,7 @@ from ..scan import Offsets, Scanner, count_of
 from .bad_records import ERRORS, REASONS_MAX, Reason, reasons_of
 from .change_sink import ChangeSink
 from .last_records import last_records_of
-from .layout import Layout, Origin
+from .layout import Layout
 from .migrations import Migration, defined_layout, migration_between
 from .newer_records import has_newer_records
 from .replaced_records import RecordId
@@ -205,7 +205,7 @@ class CopySink(ChangeSink):
             return None
         layout = self._defined(definition)
         migration = migration_between(self._layout, layout)
-        has_snapshot = (self._layout.origin or Origin()).snapshot == definition.snapshot.number
+        has_snapshot = self._has_snapshot(definition, migration)
         # The old values may not fit the new columns. Only a snapshot can end that.
         if definition.difference and not migration.only_adds:
             return definition.difference
@@ -225,6 +225,13 @@ class CopySink(ChangeSink):
                 return f"{AWAITS_DEFINITION}; {KEEPS_ROWS}"
         self._followed = definition, self._layout
         return None
+
+    def _has_snapshot(self, definition: Definition, migration: Migration) -> bool:
+        """True if the rows of the table come from the snapshot of this definition."""
+        if (origin := self._layout.origin) is not None:
+            return origin.snapshot == definition.snapshot.number
+        # The table has read it without a definition. Its start may be gone from the topic by now.
+        return definition.snapshot.is_read_at(self._offsets) and not migration.retyped
 
     # --- building again ---
 

@@ -1,0 +1,211 @@
+"""After any migration, each kind of copy has the columns, types and rows of its source."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from psycopg.rows import dict_row
+
+from tests.seeds import seeds
+from tests.tables.lakes import FORMATS, Lake
+from tests.waiting import eventually
+
+from .captures import Pipeline, read_messages
+
+# For each type: a value that depends on a number N, and the type in a lake.
+TYPES = {
+    "integer": ("N", pa.int64()),
+    "bigint": ("N * 10000000000", pa.int64()),
+    "boolean": ("N % 2 = 0", pa.bool_()),
+    "text": ("'t' || N", pa.string()),
+    "character varying(9)": ("'v' || N", pa.string()),
+    "double precision": ("N / 7::float8", pa.float64()),
+    "numeric(10,2)": ("N / 4.0", pa.decimal128(38, 2)),
+    "date": ("date '2026-01-01' + N::int", pa.date32()),
+    "timestamp with time zone": ("to_timestamp(N * 1000)", pa.timestamp("us", "UTC")),
+}
+NAMES = ["a", "b", "c", "zip code", "größe", "Total"]
+COMPACTED = ("segment.ms=1", "min.cleanable.dirty.ratio=0", "min.compaction.lag.ms=0")
+long = pytest.mark.long
+
+
+def value_of(kind: str, number: str) -> str:
+    return f"({TYPES[kind][0].replace('N', f'({number})')})::{kind}"
+
+
+class Copies:
+    """Copies of the table `t` in Delta, Iceberg and another schema of its database."""
+
+    def __init__(self, pipeline: Pipeline, directory: Path, schema: str = "copy") -> None:
+        self._pipeline = pipeline
+        self._database = pipeline.database
+        self._schema = schema
+        self._lakes = [Lake(form, directory / schema / form) for form in FORMATS]
+        self._database.run(f"CREATE SCHEMA {schema}")
+
+    def follow(self) -> None:
+        table = ("--postgres", self._database.url, "--table", f"{self._schema}.t")
+        for where in (table, *(lake.option for lake in self._lakes)):
+            notes = self._pipeline.command(
+                "sink", self._pipeline.topic("t"), *where, "--upsert", "--until-end"
+            )
+            assert "bad record" not in notes
+
+    def check(self) -> None:
+        types = columns_of(self._pipeline, "public.t")
+        rows = self._rows_of("public.t")
+        assert columns_of(self._pipeline, f"{self._schema}.t") == types
+        assert self._rows_of(f"{self._schema}.t") == rows
+        for lake in self._lakes:
+            found = lake.read().sort_by("id")
+            found = found.select([name for name in found.column_names if name[0] != "_"])
+            plain = {pa.large_string(): pa.string(), pa.string_view(): pa.string()}
+            assert {each.name: plain.get(each.type, each.type) for each in found.schema} == {
+                name: TYPES[kind][1] for name, kind in types.items()
+            }
+            assert found.to_pylist() == rows
+
+    def _rows_of(self, table: str) -> list[dict[str, Any]]:
+        listed = ", ".join(f'"{name}"' for name in columns_of(self._pipeline, table))
+        with self._database.server.connect(self._database.name) as connection:
+            cursor = connection.cursor(row_factory=dict_row)
+            return cursor.execute(f"SELECT {listed} FROM {table} ORDER BY id").fetchall()
+
+
+def columns_of(pipeline: Pipeline, table: str) -> dict[str, str]:
+    return dict(
+        pipeline.database.run(
+            "SELECT attname::text, format_type(atttypid, atttypmod) FROM pg_attribute WHERE "
+            f"attrelid = '{table}'::regclass AND attnum > 0 AND NOT attisdropped AND attname !~ '^_'"
+        )
+    )
+
+
+def random_migration(chance: random.Random, columns: list[str]) -> str:
+    kind = chance.choice(list(TYPES))
+    choices = [
+        f'DROP TABLE t; CREATE TABLE t (id integer PRIMARY KEY, "{chance.choice(NAMES)}" {kind})',
+        "TRUNCATE t",
+        f"ALTER TABLE t ALTER id TYPE {chance.choice(['integer', 'bigint'])}",
+    ]
+    free = [name for name in NAMES if name not in columns]
+    new = chance.choice(free) if free else None
+    if new:
+        add = f'ALTER TABLE t ADD "{new}" {kind}'
+        choices += [add, f"{add} DEFAULT {value_of(kind, '3')}"] * 2
+    if columns:
+        old = chance.choice(columns)
+        retype = f"TYPE {kind} USING {value_of(kind, 'id + 1')}"
+        choices += [f'ALTER TABLE t ALTER "{old}" DROP DEFAULT, ALTER "{old}" {retype}'] * 3
+        choices += [f'ALTER TABLE t DROP "{old}"', f'ALTER TABLE t DROP "{old}", ADD "{old}" {kind}']
+        choices += [f'ALTER TABLE t RENAME "{old}" TO "{new}"'] * 3 if new else []
+    return chance.choice(choices)
+
+
+def random_writes(chance: random.Random, types: dict[str, str], ids: Iterator[int]) -> list[str]:
+    first = next(ids)
+    values = ", ".join("n" if name == "id" else value_of(kind, "n") for name, kind in types.items())
+    listed = ", ".join(f'"{name}"' for name in types)
+    statements = [
+        f"INSERT INTO t ({listed}) SELECT {values} FROM generate_series({first}, {first + 4}) n",
+        f"DELETE FROM t WHERE id % 7 = {chance.randrange(7)}",
+        *(
+            f"UPDATE t SET \"{name}\" = {value_of(kind, f'id + {first}')} WHERE id % 3 = 0"
+            for name, kind in types.items()
+            if name != "id"
+        ),
+    ]
+    return [each for each in statements if chance.random() < 0.6]
+
+
+@pytest.mark.parametrize("seed", seeds(12, short=0, long=3))
+def test_random_migrations(pipeline: Pipeline, tmp_path: Path, seed: int) -> None:
+    chance = random.Random(seed)
+    database = pipeline.database
+    ids = itertools.count(0, 5)
+    options = ["--partitions", str(1 + seed % 3)]
+    options += [f"--topic-config={each}" for each in COMPACTED]
+    options += ["--format", "avro", "--registry", "local"] if seed % 2 else []
+    database.run("CREATE TABLE t (id integer PRIMARY KEY, a text)")
+    copies = Copies(pipeline, tmp_path)
+    pipeline.capture("t", *options)
+    copies.follow()
+    copies.check()
+
+    for number in range(7):
+        database.run(f"CREATE VIEW copy.v{number} AS TABLE copy.t")
+        for _ in range(chance.randint(1, 4)):
+            types = columns_of(pipeline, "public.t")
+            statements = random_writes(chance, types, ids)
+            statements.append(random_migration(chance, [name for name in types if name != "id"]))
+            print(*statements, sep=";\n")
+            database.run(*statements)
+            if chance.random() < 0.3:
+                pipeline.capture("t", *options)
+        database.run("SELECT", *random_writes(chance, columns_of(pipeline, "public.t"), ids))
+        pipeline.capture("t", *options)
+        copies.follow()
+        copies.check()
+        assert database.value("SELECT count(*) FROM copy.v0") == database.value(
+            "SELECT count(*) FROM t"
+        )
+
+    def is_compacted() -> bool:
+        database.run("INSERT INTO t (id) VALUES (0) ON CONFLICT DO NOTHING", "UPDATE t SET id = id")
+        pipeline.capture("t", *options)
+        messages = read_messages(pipeline.servers, pipeline.topic("t"))
+        return len(messages) < 4 * database.value("SELECT count(*) + 10 FROM t")
+
+    eventually(is_compacted)
+    late = Copies(pipeline, tmp_path, "late")
+    late.follow()
+    late.check()
+
+
+def test_a_copy_follows_a_rename_with_its_views(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    sink = ("sink", pipeline.topic("t"), "--postgres", database.url, "--table", "copy")
+    database.run("CREATE TABLE t (id int PRIMARY KEY, a int)", "INSERT INTO t VALUES (1, 1)")
+    pipeline.capture("t")
+    pipeline.command(*sink, "--upsert", "--until-end")
+    database.run(
+        "CREATE VIEW report AS SELECT a FROM copy",
+        "ALTER TABLE t RENAME a TO paid",
+        "ALTER TABLE t ALTER paid TYPE boolean USING paid <> 0",
+    )
+    pipeline.capture("t")
+    assert "a is renamed to paid" in pipeline.command(*sink, "--upsert", "--until-end")
+    assert database.run("SELECT paid FROM copy") == database.run("TABLE report") == [(True,)]
+
+
+@long
+def test_a_dumped_copy_allows_null_when_its_source_does(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    sink = ("sink", pipeline.topic("t"), "--postgres", database.url, "--table", "copy")
+    database.run("CREATE TABLE t (id int PRIMARY KEY, a int NOT NULL, b int NOT NULL)")
+    database.run("CREATE TABLE copy (LIKE t INCLUDING ALL)", "INSERT INTO t VALUES (1, 1, 1)")
+    for statement in ("SELECT", "ALTER TABLE t ALTER a DROP NOT NULL, DROP b; UPDATE t SET a = NULL"):
+        database.run(statement)
+        pipeline.capture("t")
+        pipeline.command(*sink, "--upsert", "--until-end")
+    assert database.run("SELECT id, a FROM copy") == [(1, None)]
+
+
+@long
+def test_the_copy_of_a_renamed_table_stays_beside_the_new_one(
+    pipeline: Pipeline, tmp_path: Path
+) -> None:
+    sink = ("sink", pipeline.topic("public.*"), "--delta", str(tmp_path), "--upsert", "--until-end")
+    pipeline.database.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    for statement in ("SELECT", "ALTER TABLE t RENAME TO u; INSERT INTO u VALUES (2)"):
+        pipeline.database.run(statement)
+        pipeline.capture("public.*")
+        notes = pipeline.command(*sink)
+    assert "is now public.u" in notes
+    assert [Lake("delta", tmp_path / name).column("id") for name in "tu"] == [[1], [1, 2]]
