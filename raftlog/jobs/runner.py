@@ -10,13 +10,13 @@ import socket
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Final
 
 from raftlog.backoff import Backoff
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 
@@ -24,8 +24,17 @@ from .health import Health
 from .job_file import Job
 from .redaction import Redaction
 from .standby import SESSION_S, Election
-from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter, has_job_topic
-from .work import OnReport, PossibleLoss, Task, WorkReport
+from .status import (
+    LIVE_STATES,
+    REPORT_INTERVAL_S,
+    UNKNOWN,
+    JobState,
+    JobStatus,
+    StatusWriter,
+    has_job_topic,
+    read_status,
+)
+from .work import Destination, Difference, OnReport, PossibleLoss, Task, WorkReport
 
 POLL_S: Final = 0.2
 RETRY_MS_FIRST: Final = 1000
@@ -35,6 +44,9 @@ STOP_S_MAX: Final = 20.0  # Less than the time after which the parent kills the 
 CHANGE_INTERVAL_S: Final = 1.0  # A new state is reported early, but not more often than this.
 TEXT_CHARS_MAX: Final = 2000
 WARNINGS_MAX: Final = 20
+# A status must fit into a record, also if all tables of a large database differ.
+DIFFERENCES_MAX: Final = 500
+DIFFERENCES_CHARS_MAX: Final = 60_000
 
 
 def run_job(
@@ -55,7 +67,7 @@ def run_job(
             if not election.is_active:
                 continue
             worker = _Worker(task, log, crash)
-            reporter = _Reporter(job, brokers, election, log)
+            reporter = _Reporter(job, brokers, election, log, task.destination)
             while election.is_active and not is_stopped():
                 election.poll(POLL_S)
                 reporter.tick(worker)
@@ -66,7 +78,13 @@ def run_job(
 
 
 @contextmanager
-def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Iterator[OnReport]:
+def reporting(
+    job: Job,
+    session: Session,
+    *,
+    warn: Callable[[str], None],
+    destination: Destination | None = None,
+) -> Iterator[OnReport]:
     """Write the status of work that runs as a plain command, from its first report to its end."""
     observed = _Observed()
     has_ended = threading.Event()
@@ -77,7 +95,9 @@ def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Ite
                 reporter.tick(observed)
 
     with Brokers(session) as brokers:
-        reporter = _Reporter(job, brokers, None, warn)
+        if destination is not None:
+            _refuse_other_job(brokers, job, destination)
+        reporter = _Reporter(job, brokers, None, warn, destination)
         thread = threading.Thread(target=keep_writing, args=(reporter,), daemon=True)
         thread.start()
         try:
@@ -94,6 +114,19 @@ def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Ite
             if observed.has_begun:
                 observed.health.note_end()
                 reporter.write(observed)
+
+
+def _refuse_other_job(brokers: Brokers, job: Job, destination: Destination) -> None:
+    """Raise InvalidArgument if a sink's reports would replace those of another job."""
+    if not has_job_topic(brokers, job.name):
+        return
+    status = read_status(brokers, job.name)
+    is_other_kind = status.kind not in (job.kind, UNKNOWN)
+    is_other_sink = status.state in LIVE_STATES and status.destination != destination
+    if is_other_kind or is_other_sink:
+        raise InvalidArgument(
+            f"another {status.kind} reports as the job {job.name}; choose a name with --name"
+        )
 
 
 class _Observed:
@@ -172,8 +205,14 @@ class _Reporter:
     """
 
     def __init__(
-        self, job: Job, brokers: Brokers, election: Election | None, log: Callable[[str], None]
+        self,
+        job: Job,
+        brokers: Brokers,
+        election: Election | None,
+        log: Callable[[str], None],
+        destination: Destination | None = None,
     ) -> None:
+        self._destination = destination
         self._job = job
         self._election = election
         self._log = log
@@ -218,6 +257,8 @@ class _Reporter:
 
     def _log_change(self, status: JobStatus) -> None:
         reason = None if status.state in ("running", "ended") else status.last_error
+        if status.state == "differs":
+            reason = ", ".join(_tables_of(status))
         # The reason for `stuck` has a duration, which changes all the time.
         news = (status.state, None if status.state == "stuck" else reason)
         if news != self._logged:
@@ -242,12 +283,26 @@ class _Reporter:
             last_error=None if error is None else self._public(error),
             warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),
             retained_wal_bytes=worker.health.retained_wal_bytes,
+            differences=self._public_differences(report.differences),
+            destination=self._destination,
+        )
+
+    def _public_differences(self, differences: Sequence[Difference]) -> tuple[Difference, ...]:
+        kept = differences[:DIFFERENCES_MAX]
+        chars_max = DIFFERENCES_CHARS_MAX // max(len(kept), 1)
+        return tuple(
+            Difference(self._public(each.table), self._public(each.reason)[:chars_max])
+            for each in kept
         )
 
     def _public(self, text: str) -> str:
         return self._redact(text)[:TEXT_CHARS_MAX]
 
 
-def _gist(status: JobStatus) -> tuple[JobState, bool]:
-    """Return what is worth an early report: the state, and whether the lag is known."""
-    return status.state, status.lag_s is None
+def _tables_of(status: JobStatus) -> list[str]:
+    return list(dict.fromkeys(each.table for each in status.differences))
+
+
+def _gist(status: JobStatus) -> tuple[JobState, bool, list[str]]:
+    """Return what is worth an early report: the state, whether the lag is known, what differs."""
+    return status.state, status.lag_s is None, _tables_of(status)

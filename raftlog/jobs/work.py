@@ -15,6 +15,17 @@ class PossibleLoss(ClientError):
     """Continuing could lose or repeat records. The message has the reason, and what to do."""
 
 
+@dataclass(frozen=True)
+class Difference:
+    """A table that differs from its source even when its job has caught up, and the reason."""
+
+    table: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.table} differs from its source: {self.reason}"
+
+
 @dataclass(frozen=True, kw_only=True)
 class WorkReport:
     """How the work is doing. A value that is None is not known, which is not the same as zero."""
@@ -30,6 +41,8 @@ class WorkReport:
     error: str | None = None  # What is failing at the moment. It is retried.
     losses: tuple[str, ...] = ()  # Parts of the work that have stopped at a possible loss.
     warnings: tuple[str, ...] = ()
+    # Each report has all that hold now. The work finds them again after a restart.
+    differences: tuple[Difference, ...] = ()
 
 
 OnReport: TypeAlias = Callable[[WorkReport], object]
@@ -45,6 +58,17 @@ class Work(Protocol):
         """
 
 
+@dataclass(frozen=True, kw_only=True)
+class Destination:
+    """What a sink copies, and where to. In the status of a job, `place` has no password."""
+
+    topics: str  # A topic, or a pattern.
+    format: str  # delta, iceberg or postgres.
+    place: str  # The value of --delta, --iceberg or --postgres.
+    catalog: str | None = None
+    table: str | None = None
+
+
 @dataclass(frozen=True)
 class Task:
     """The work that a command's options describe. Creating a Task opens no connection."""
@@ -53,5 +77,7 @@ class Task:
     open: Callable[[], AbstractContextManager[Work]]  # Prepares one attempt.
     check: Callable[[], Sequence[str]]  # Returns what would keep it from working.
     # With a name, even a plain command reports as a job. A capture has one, because its slot
-    # retains WAL after the command has ended.
+    # retains WAL after the command has ended. So has the sink of a pattern, because it continues
+    # when a table fails.
     name: str | None = None
+    destination: Destination | None = None  # A sink has one, for its status.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
@@ -40,6 +40,10 @@ TRANSACTION_TIMEOUT_VERSION: Final = 170000
 # Matches a URL with an unescaped `@` or `/` in its password. libpq would take the rest of the
 # password for the host or the database, and errors would show it.
 STRAY_AT: Final = re.compile(r"postgres(ql)?://([^@/]*@|[^@/?]*/)[^?]*@")
+# A line of psycopg's error if several hosts, or several addresses of one, have failed.
+HOST_FAILURE: Final = re.compile(
+    r"^- host: '?(.*?)'?, port: '?(.*?)'?, hostaddr: \S*: (.*)", re.MULTILINE
+)
 ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 # The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between
 # transactions, exhausted resources, objects in use, timeouts of transactions, shutdowns, and a
@@ -75,28 +79,45 @@ def address_of(url: str) -> str:
     return make_conninfo(**{name: parameters[name] for name in ADDRESS_PARTS if name in parameters})
 
 
-def connect(url: str, *, application: str, **parameters: str) -> Connection:
+def open_connection(url: str, *, application: str, **parameters: str) -> Connection:
     """Return a connection that commits each statement. Raises Unreachable, ClientError.
 
-    `application` is its name in `pg_stat_activity`.
+    `application` is its name in `pg_stat_activity`. It lacks SETTINGS: see `local_settings`.
     """
     fixed = {"application_name": application, "client_encoding": "UTF8"}
     conninfo = make_conninfo(**(DEFAULTS | parse_url(url) | fixed | parameters))
     try:
-        connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
+        return psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
     except psycopg.Error as error:
-        reason = reason_of(error)
+        reason = _reasons_of_hosts(error) or reason_of(error)
         kind = ClientError if any(text in reason for text in REFUSALS) else Unreachable
         raise kind(f"can't connect to PostgreSQL: {reason}") from None
+
+
+def connect(url: str, *, application: str, **parameters: str) -> Connection:
+    """Return a connection like `open_connection`, whose session has SETTINGS."""
+    connection = open_connection(url, application=application, **parameters)
     try:
         with database_errors():
-            connection.execute("; ".join(f"SET {k} = '{v}'" for k, v in SETTINGS.items()))
-            if connection.info.server_version >= TRANSACTION_TIMEOUT_VERSION:
-                connection.execute("SET transaction_timeout = 0")
+            connection.execute(_set_all("SET", _settings_of(connection)))
     except BaseException:
         connection.close()
         raise
     return connection
+
+
+def local_settings(connection: Connection, more: Mapping[str, str]) -> str:
+    """Return the statements that give SETTINGS and `more` to the open transaction only."""
+    return _set_all("SET LOCAL", {**_settings_of(connection), **more})
+
+
+def _settings_of(connection: Connection) -> dict[str, str]:
+    has_timeout = connection.info.server_version >= TRANSACTION_TIMEOUT_VERSION
+    return SETTINGS | ({"transaction_timeout": "0"} if has_timeout else {})
+
+
+def _set_all(command: str, settings: Mapping[str, str]) -> str:
+    return "; ".join(f"{command} {name} = '{value}'" for name, value in settings.items())
 
 
 @contextmanager
@@ -113,6 +134,15 @@ def is_temporary(error: psycopg.Error) -> bool:
     if error.sqlstate is None:
         return isinstance(error, psycopg.OperationalError)
     return error.sqlstate.startswith(TEMPORARY_STATES)
+
+
+def _reasons_of_hosts(error: psycopg.Error) -> str:
+    """Return why each host has failed, if there are several. The first line has only the last."""
+    reasons = []
+    for host, port, text in HOST_FAILURE.findall(str(error)):
+        reason = " ".join(text.removeprefix("connection failed: ").split())
+        reasons.append(reason if "connection to server" in reason else f"{host}:{port}: {reason}")
+    return "; ".join(reasons)
 
 
 def reason_of(error: psycopg.Error) -> str:

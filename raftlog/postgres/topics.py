@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import bounds_of
@@ -14,10 +14,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachable
 from raftlog.client.wire import check
 from raftlog.codes import Code
-from raftlog.ids import TopicName, TopicPartition
+from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
+from .definitions import definitions_topic
 from .options import CaptureOptions
 from .state import LastRecord, State, decode_state, request_partition, state_partition
 
@@ -39,6 +40,25 @@ KEYED_CONFIGS: Final = {
 LIMITS: Final = FetchLimits(256 * 1024, 256 * 1024, wait_ms=100)
 
 
+class TopicIdentity(NamedTuple):
+    """What tells a topic from an earlier one of its name, and from its copy in another cluster."""
+
+    cluster_id: str
+    topic_id: str
+
+
+def identity_of(brokers: Brokers, topic: TopicName) -> TopicIdentity | None:
+    """Return None if the topic does not exist."""
+    answer = brokers.retry(lambda: brokers.metadata([topic]))
+    (found,) = answer.topics
+    # A name that is too long for a topic is invalid.
+    if found.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):
+        return None
+    check(found.error_code, about=f"topic {topic}")
+    topic_id = getattr(found, "topic_id", None) or NO_UUID
+    return TopicIdentity(getattr(answer, "cluster_id", None) or "", str(topic_id))
+
+
 def partition_count_of(brokers: Brokers, topic: TopicName) -> int:
     """Return 0 if the topic does not exist."""
     (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
@@ -57,6 +77,10 @@ def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = Fal
             f"the topic {topic} needs {STATE_PARTITION_COUNT} partitions and compaction; "
             "delete it, so that the capture creates it"
         )
+
+
+def ensure_definitions_topic(brokers: Brokers, prefix: str, *, validate_only: bool = False) -> None:
+    _ensure(brokers, definitions_topic(prefix), 1, STATE_CONFIGS, validate_only=validate_only)
 
 
 def ensure_event_topic(
@@ -165,6 +189,16 @@ def partition_problem(brokers: Brokers, key: TopicPartition, last: LastRecord | 
             "another program or capture wrote it, or this one has lost its position"
         )
     return None
+
+
+def has_records_after(brokers: Brokers, topic: TopicName, ends: Mapping[int, Offset]) -> bool:
+    for number in range(partition_count_of(brokers, topic)):
+        key = TopicPartition(topic, number)
+        offsets = offsets_of(brokers, key, is_committed=True)
+        later = range(max(offsets.start, ends.get(number, 0)), offsets.stop)
+        if any(records_in(brokers, key, later)):
+            return True
+    return False
 
 
 def _still_has(brokers: Brokers, key: TopicPartition, last: LastRecord) -> bool:

@@ -1,5 +1,6 @@
 """The columns of a table of changes, and how they grow.
 
+These rules are for topics without a definition; sinks/copy_sink.py has those for the others.
 A column is never dropped. If the source changes a type, the column takes a kind that holds the old
 and the new values. A kind that was guessed from a value changes a column in only one case: from
 whole numbers to fractions.
@@ -23,7 +24,7 @@ from ..declared import Wanted
 from ..usual_types import JSON_INTEGER, JSON_NUMBER
 from .change import Change, Form, Horizon
 from .encodings import text_of
-from .kinds import BIGINT, JSONB, NUMBER, TEXT, common_kind, declared_kind
+from .kinds import BIGINT, JSONB, NUMBER, NUMERIC, TEXT, common_kind, declared_kind
 
 UNAVAILABLE: Final = "_unavailable"
 EVENT_US: Final = "_event_us"
@@ -37,6 +38,12 @@ class Column(NamedTuple):
     name: str
     kind: str
     is_declared: bool = False
+    held_as: str = ""  # Another kind that its values have needed in Arrow. See open_decimals.py.
+
+    @property
+    def arrow_kind(self) -> str:
+        """The kind that decides its type in Delta, Iceberg, `read` and SQL."""
+        return self.held_as if self.held_as and self.kind.startswith(NUMERIC) else self.kind
 
 
 class Naming(NamedTuple):
@@ -77,6 +84,10 @@ class ChangeLayout(NamedTuple):
         """Raise ValueError for a value of another type."""
         return msgspec.convert(found, cls)
 
+    def in_version_3(self) -> tuple[Any, ...]:
+        """Return what `parse` reads, without `held_as`, which earlier releases would refuse."""
+        return (self.is_upsert, [column[:4] for column in self.columns], *self[2:])
+
     @property
     def horizon(self) -> Horizon:
         return Horizon(self.horizon_us, self.horizon_partition)
@@ -92,6 +103,9 @@ class ChangeLayout(NamedTuple):
             name = old.name if old else naming.name_for(field, columns.values())
             columns[field] = Column(field, name, kind, is_declared=True)
         return self._replace(columns=tuple(columns.values()))
+
+    def replacing(self, columns: Mapping[Column, Column]) -> ChangeLayout:
+        return self._replace(columns=tuple(columns.get(each, each) for each in self.columns))
 
     def grown(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
         """Return the layout that these changes need. Set the error of those that can't fit."""
@@ -114,7 +128,7 @@ class ChangeLayout(NamedTuple):
         """
         return [
             field
-            for field, _, kind, is_declared in self.columns[since:]
+            for field, _, kind, is_declared, _ in self.columns[since:]
             if kind in (BIGINT, NUMBER, "boolean") and not is_declared
             if all(field in each.form.guessed for each in changes if field in each.form.kinds)
             if not all(is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
@@ -162,11 +176,6 @@ class ChangeLayout(NamedTuple):
             elif field not in form.guessed or (old.kind, kind) == (BIGINT, NUMBER):
                 columns[field] = old._replace(kind=common_kind(old.kind, kind))
         return self._replace(columns=tuple(columns.values()))
-
-    def retyped_since(self, before: ChangeLayout) -> list[tuple[Column, Column]]:
-        """Return the old and the new version of each column whose kind has changed."""
-        pairs = zip(before.columns, self.columns, strict=False)  # New columns come last.
-        return [(old, new) for old, new in pairs if old.kind != new.kind]
 
 
 def is_of_kind(value: Any, kind: str) -> bool:

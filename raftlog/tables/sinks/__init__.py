@@ -4,6 +4,9 @@ Start with sink.py, which states the invariant, and then read store.py.
 
 Records
 sink.py           reads the topic, separates the bad records, and commits
+destinations.py   tells which topics a sink has, and the table of each one
+pattern_sink.py   runs a sink for each topic of a pattern
+topic_ends.py     finds the topics of a pattern, and where they end
 checks.py         finds what would keep a sink from working, for `raftlog jobs check`
 bad_records.py    the rows and reasons of bad records
 repair.py         moves bad records into the main table
@@ -14,9 +17,18 @@ Changes (see ../changes)
 change_sink.py       the sink that reads records as changes, for upserts and for PostgreSQL
 missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
+unresolved.py        finds the bad records that make a table with upserts differ
+copy_sink.py         follows the migrations and snapshots of a captured table; start here for them
+migrations.py        the layout that a definition asks for, and the way from one to the next
+newer_records.py     finds the records that need a later definition
+lake_stage.py        builds a table of Delta or Iceberg again, and overwrites it
+postgres_stage.py    does the same for PostgreSQL
 lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
 postgres_writer.py   runs the SQL that writes the rows of one commit
+postgres_columns.py  alters the columns of a table
+postgres_views.py    creates its views again when a type changes
+postgres_constraints.py  refuses constraints that the sink could not honour
 postgres_rows.py     builds the rows that are sent to PostgreSQL
 postgres_text.py     converts values to PostgreSQL's text
 
@@ -33,6 +45,7 @@ written_back.py   restores the topic's columns when a table is written back to a
 Tables
 store.py             the base class of all formats, which commits rows with their offsets
 postgres_store.py    PostgreSQL; it needs its own extra
+postgres_database.py its connections and transactions
 delta.py             Delta Lake; it needs its own extra
 delta_damage.py      names the damaged file in the log of a local Delta table
 iceberg.py           Iceberg; it needs its own extra
@@ -47,6 +60,8 @@ state           The layout, the offsets and the counters that each commit stores
 young table     A table with fewer than 10,000 rows, which the sink may rewrite to change a type.
                 The manual calls it small.
 rewrite         One commit that replaces all rows of a table.
+origin          What a copy stores of its source's definition.
+stage           The next version of a copy, while it is built from a new snapshot.
 set back        Rolled back to an earlier version of the table, usually by another program.
 whole values    Values that are text or bytes. They have no fields, and fill the column `value`.
 misfit          A field of one record that its column can't hold.

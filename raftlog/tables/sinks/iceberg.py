@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -148,11 +148,15 @@ class IcebergStore(LakeStore):
     FIRST_FILES = "metadata/00000-*.metadata.json"
     JOINS_NAMES = True
 
-    def __init__(self, place: str, catalog: str | None = None) -> None:
+    def __init__(
+        self, place: str, catalog: str | None = None, opened: dict[str, Any] | None = None
+    ) -> None:
         """With a `catalog` from pyiceberg's settings, `place` is NAMESPACE.TABLE.
 
-        Without one, `place` is a directory, and a SQLite catalog is kept next to it.
+        Without one, `place` is a directory, and a SQLite catalog is kept next to it. Tables with
+        the same `opened` share their catalogs, and so their connections.
         """
+        self._opened = {} if opened is None else opened
         self._catalog_name = catalog
         self._directory = Path(place).resolve()
         has_url_syntax = "://" in place or any(mark in str(self._directory) for mark in "#?")
@@ -183,10 +187,10 @@ class IcebergStore(LakeStore):
         if catalog is not None:
             # Load the catalog at once, so that an error in its settings names the main table.
             with self._errors():
-                self._catalog = load_catalog(catalog)
+                self._catalog = self._shared(catalog, partial(load_catalog, catalog))
 
-    def for_errors(self) -> Store:
-        return IcebergStore(self.place + ERRORS_SUFFIX, self._catalog_name)
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
+        return IcebergStore(self.place + suffix, self._catalog_name, self._opened)
 
     def column_name(self, name: str) -> str:
         if name == PARTITION:
@@ -199,9 +203,15 @@ class IcebergStore(LakeStore):
         make_directory(self._directory.parent)
         escaped_path = (self._directory.parent / CATALOG_FILE).as_posix().replace("%", "%25")
         uri = f"sqlite:///{escaped_path}?timeout=60"
+        open_catalog = partial(SqlCatalog, CATALOG_NAME, uri=uri)
         with suppress(OperationalError):  # Another sink may create the catalog at the same moment.
-            return SqlCatalog(CATALOG_NAME, uri=uri)
-        return SqlCatalog(CATALOG_NAME, uri=uri)
+            return self._shared(uri, open_catalog)
+        return self._shared(uri, open_catalog)
+
+    def _shared(self, name: str, open_catalog: Callable[[], Any]) -> Any:
+        if name not in self._opened:
+            self._opened[name] = open_catalog()
+        return self._opened[name]
 
     def _load(self, topic_id: str) -> State | None:
         if self._local is not None and not self._local.with_name(CATALOG_FILE).exists():
@@ -457,19 +467,18 @@ class IcebergStore(LakeStore):
         )
         return offsets
 
-    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
         old = self._schema()
         tasks = list(self._table.scan().plan_files())
-        parts = self._read(tasks, old)
-        # A table of bad records forgets its last row, because a repair may remove that row.
-        last_row = None if state.layout == Layout() else self._last_row
+        # A repair may remove the last row of bad records, and a snapshot that of a copy.
+        last_row = None if state.layout == Layout() or state.layout.origin else self._last_row
         with self._transaction() as transaction:
-            _replace_columns(transaction, old, convert(old.empty_table()).schema)
+            _replace_columns(transaction, old, schema)
             offsets = self._set_state(transaction, state, last_row)
             with transaction.update_snapshot(offsets).overwrite() as overwrite:
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
-                for rows in _batched(map(convert, parts)):
+                for rows in _batched(parts):
                     for file in _dataframe_to_data_files(
                         transaction.table_metadata, rows, self._table.io
                     ):
@@ -625,13 +634,9 @@ def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
 
     Iceberg can't change most types in place.
     """
-    pairs = zip(old, new, strict=False)  # Added columns come last.
-    changed = [
-        before.name
-        for before, after in pairs
-        if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))
-    ]
-    if not changed:
+    leaves = {field.name: leaves_of(pa.struct([field])) for field in new}
+    changed = [each.name for each in old if leaves_of(pa.struct([each])) != leaves.get(each.name)]
+    if not changed and old.names == new.names:
         return
     with transaction.update_schema() as update:
         for name in changed:

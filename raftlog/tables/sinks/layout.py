@@ -5,7 +5,7 @@ The layout is stored in the table, so that every sink decodes records in the sam
 Version 1 of the stored form lacks declared types, partitions, `may_widen`, `rewrite_count`, and the
 types MIXED and list of UNKNOWN. A layout is written as version 1 whenever that can hold it, so that
 earlier releases can still read it. Only a table of changes has version 3, so that the releases that
-would append to it refuse it.
+would append to it refuse it. Only a copy with an `origin` has version 4, for the same reason.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ import base64
 import json
 import re
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
@@ -47,7 +49,7 @@ from ..sampling import Survey
 from .partitions import PartitionField
 
 # The format version of everything that a sink stores in a table.
-VERSION: Final = 3
+VERSION: Final = 4
 FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Version 1 stores only these.
 # These errors mean that a column can't hold a value.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
@@ -150,6 +152,15 @@ class Fields(NamedTuple):
 TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
+class Origin(NamedTuple):
+    """What a copy keeps of its source's definition. It names columns by their fields."""
+
+    snapshot: int | None = None  # The number of the snapshot that its rows come from.
+    numbers: Mapping[str, int] = {}  # The number of each column in the source.
+    key: tuple[str, ...] = ()
+    required: tuple[str, ...] = ()  # The columns that are NOT NULL in the source.
+
+
 class Layout(NamedTuple):
     """The fields of a table's keys and values, and its partitioning.
 
@@ -164,6 +175,7 @@ class Layout(NamedTuple):
     partition_by: tuple[PartitionField, ...] = ()
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
     changes: ChangeLayout | None = None  # A table of changes has this instead of keys and values.
+    origin: Origin | None = None  # Only a copy that has followed a definition has it.
 
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
@@ -209,6 +221,11 @@ class Layout(NamedTuple):
             keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
             return json.dumps({"version": 1, "keys": keys, "values": values})
         found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
+        columns = self.changes.columns if self.changes else ()
+        if self.origin is None and not any(column.held_as for column in columns):
+            del found["origin"]
+            found["version"] = 3
+            found["changes"] = self.changes and self.changes.in_version_3()
         if self.changes is None:
             del found["changes"]
             found["version"] = 2
@@ -227,6 +244,7 @@ class Layout(NamedTuple):
             tuple(PartitionField(*field) for field in found.get("partition_by", ())),
             found.get("rewrite_count", 0),
             ChangeLayout.parse(found["changes"]) if "changes" in found else None,
+            msgspec.convert(found.get("origin"), Origin | None),
         )
 
 

@@ -36,7 +36,7 @@ from raftlog.client.errors import (
     Unreachable,
 )
 from raftlog.ids import SINK_MARK, TopicId
-from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.work import Difference, OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
 
@@ -53,7 +53,16 @@ from .partitions import PartitionField, check_partitions
 from .reading import LayoutReader
 from .repair import Repair
 from .retyping import changes_between, retyped_rows
-from .store import BUFFER_BYTES, Overtaken, RowsRefused, State, Store, wall_ms
+from .store import (
+    BUFFER_BYTES,
+    ERRORS_SUFFIX,
+    OTHER_ERRORS_SUFFIX,
+    Overtaken,
+    RowsRefused,
+    State,
+    Store,
+    wall_ms,
+)
 from .truncations import (
     Position,
     Truncation,
@@ -96,6 +105,7 @@ class Options:
     stops_at_bad: bool = False
     repairs: bool = False
     upserts: bool = False  # This needs a ChangeSink.
+    buffer_count: int = 1  # This many sinks share the memory for buffered records.
 
 
 @dataclass(frozen=True)
@@ -127,6 +137,10 @@ class Repaired:
 
 class _Stopped(Exception):
     """The caller has asked the sink to stop."""
+
+
+class _TurnOver(_Stopped):
+    """The sink makes way for the other sinks of a pattern."""
 
 
 class _PossiblyStale(ClientError):
@@ -250,6 +264,8 @@ class Sink:
         # All that the topic had at these times is buffered or committed, and is committed.
         self._read_s: float | None = None
         self._delivered_s: float | None = None
+        self._failures = _Failures(waits_for_outages=not options.until_end)
+        self._turn_end_s: float | None = None  # It is None unless the sink takes turns.
 
     def run(
         self,
@@ -272,9 +288,34 @@ class Sink:
                 raise
             return False
 
+    def take_turn(
+        self, is_stopped: Callable[[], bool], report: OnReport, *, duration_s: float
+    ) -> bool:
+        """Run like `run`, but commit and return False where that would pause.
+
+        A turn also ends at the first commit after `duration_s`. The next one continues there.
+        """
+        self._turn_end_s = time.monotonic() + duration_s
+        is_at_end = self.run(is_stopped, report)
+        self._report_lag()
+        return is_at_end
+
+    @property
+    def pause_s(self) -> float:
+        """The time from the last commit to the next one."""
+        return self._options.interval_s
+
+    @property
+    def has_table(self) -> bool:
+        return self._store.state is not None
+
+    @property
+    def place(self) -> str:
+        return self._store.place
+
     def _run(self) -> bool:
         """Repeat `_step`, and retry after temporary errors."""
-        failures = _Failures(waits_for_outages=not self._options.until_end)
+        failures = self._failures
         while True:
             try:
                 with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
@@ -321,8 +362,32 @@ class Sink:
                 lag_s=None if self._delivered_s is None else now_s - self._delivered_s,
                 is_idle=self._is_idle,
                 error=self._error,
+                warnings=tuple(self._warnings()),
+                differences=tuple(Difference(self._store.place, each) for each in self._reasons()),
             )
         )
+
+    def _reasons(self) -> list[str]:
+        """Return why the table differs from its source, apart from its lag.
+
+        It is called for each report, so it only looks at what `_review` has found.
+        """
+        return []
+
+    def _warnings(self) -> list[str]:
+        """Return what the user should know about the table, although it is right."""
+        return []
+
+    @property
+    def _is_waiting(self) -> bool:
+        """True if the last scan has left records unread on purpose. They count as lag."""
+        return False
+
+    def _review(self, scanner: Scanner) -> None:
+        """Find out whether the committed table differs. It is called before and after reading."""
+
+    def _note_committed(self, bad: pa.Table) -> None:
+        """Take note of a commit with these bad records."""
 
     def _lag_records(self) -> int | None:
         """Return the number of offsets that the table lacks, or None if that is not known."""
@@ -339,6 +404,8 @@ class Sink:
         return lag if lag or self._is_idle or self._read_s is not None else None
 
     def _pause(self) -> None:
+        if self._turn_end_s is not None:
+            raise _TurnOver
         self._events.polling()
         time.sleep(min(PAUSE_S, self._options.interval_s))
         self._events.polling()
@@ -377,18 +444,22 @@ class Sink:
             return True
         self._declare()
         self._check_positions(scanner)
+        self._review(scanner)
 
         while not self._scan(scanner):
             pass
-        self._read_s = started_s
-        if self._store.state is not None and self._store.state.offsets == self._offsets:
-            self._delivered_s = started_s
-        if self._options.until_end or time.monotonic() >= self._due_s:
+        if not self._is_waiting:
+            self._read_s = started_s
+            if self._store.state is not None and self._store.state.offsets == self._offsets:
+                self._delivered_s = started_s
+        is_last_step = self._options.until_end or self._turn_end_s is not None
+        if is_last_step or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
             self._publish_offsets()
         if self._options.repairs and self.errors.state is not None:
             self._repair()
+        self._review(scanner)
         return True
 
     def _refresh(self) -> None:
@@ -430,7 +501,13 @@ class Sink:
                         scanner, {partition: self._offsets[partition] for partition in covered}
                     )
                 self._commit_if_full()
+                self._end_turn_if_due()
         return True
+
+    def _end_turn_if_due(self) -> None:
+        is_due = self._turn_end_s is not None and time.monotonic() >= self._turn_end_s
+        if is_due and not self._rows:  # An early commit would write smaller files.
+            raise _TurnOver
 
     @property
     def _chunk_limits(self) -> tuple[int, int | None]:
@@ -505,7 +582,8 @@ class Sink:
         self._commit()
 
     def _commit_if_full(self) -> None:
-        if self._size_bytes >= BUFFER_BYTES or len(self._rows) >= BATCHES_MAX:
+        is_full = self._size_bytes >= BUFFER_BYTES // self._options.buffer_count
+        if is_full or len(self._rows) >= BATCHES_MAX:
             self._commit()
 
     @property
@@ -530,7 +608,7 @@ class Sink:
         self._size_bytes = 0
         # The table of bad records is created last, so it is loaded first. Otherwise, another sink
         # could create both in between, and its bad records would seem to lack their main table.
-        self.errors.load(self._topic_id)
+        self._load_errors()
         self._store.load(self._topic_id)
         state = self._store.state
         if state is not None and state.bad_count > self._bad_count:
@@ -543,6 +621,22 @@ class Sink:
             self._refuse_other_partitions(state.layout)
             self._continue_from(state)
         self._is_loaded = True
+
+    def _load_errors(self) -> None:
+        """Load the table of bad records. It makes way for a source table that has its name."""
+        self.errors.load(self._topic_id)
+        state = self.errors.state
+        if state is not None and state.layout == Layout():
+            return
+        other = self._store.for_errors(OTHER_ERRORS_SUFFIX)
+        other.on_loss = self.errors.on_loss
+        other.on_recovery = self.errors.on_recovery
+        other.load(self._topic_id)
+        if state or other.state or self._client.has_topic(self._topic.name + ERRORS_SUFFIX):
+            self._use_errors(other)
+
+    def _use_errors(self, errors: Store) -> None:
+        self.errors = errors
 
     def _refuse_other_tables(self) -> None:
         """Raise ClientError unless the loaded tables belong to each other and to this topic."""
@@ -848,11 +942,12 @@ class Sink:
         # After an accepted loss, the count also rises without rows.
         self.repaired.added += min(row_count, self._repaired_count - before.repaired_count)
         self._is_loaded = True
-        self._due_s = time.monotonic() + self._options.interval_s
+        self._due_s = time.monotonic() + self.pause_s
         self._copied_count += row_count + len(bad)
         self._delivered_s = self._read_s or self._delivered_s
 
         committed = Committed(row_count, len(bad), dict(self._offsets), reasons_of(bad))
+        self._note_committed(bad)
         del rows, bad  # Merging small files needs the memory.
         self._publish_offsets()
         self._report(committed)

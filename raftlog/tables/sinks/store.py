@@ -27,12 +27,14 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
 
+from ..changes.change import Refusal
 from .layout import Layout, Place, leaves_of
 from .partitions import PartitionField
 
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
+OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a topic or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
 # The sink commits when its buffered rows reach this size.
 BUFFER_BYTES: Final = 64 * 2**20
@@ -91,7 +93,7 @@ class RowsRefused(Overtaken):
     The sink must read the records again, and treat the refused ones as bad records.
     """
 
-    def __init__(self, reasons: Mapping[tuple[int, int], str]) -> None:
+    def __init__(self, reasons: Mapping[tuple[int, int], Refusal]) -> None:
         self.reasons = reasons  # By partition and offset.
 
 
@@ -385,7 +387,7 @@ class Store(ABC):
             raise ClientError(f"{self.place}: {reason or type(error).__name__}") from error
 
     @abstractmethod
-    def for_errors(self) -> Store:
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         """Return the table for bad records, which lies beside this one."""
 
     @abstractmethod
@@ -445,6 +447,36 @@ class LakeStore(Store):
             self._replace(state, Replacement(removed, (padded(rows, own) for rows in added)))
 
         self._attempt(state, write)
+
+    def overwrite(
+        self,
+        state: State,
+        schema: pa.Schema,
+        dropped: Sequence[str],
+        parts: Callable[[], Iterator[pa.Table]],
+    ) -> None:
+        """Replace all rows, the columns and the state in one step. Raises Overtaken.
+
+        `parts` yields the rows, which have `schema`. Other columns stay unless they are `dropped`.
+        """
+        names = [self.column_name(name) for name in schema.names]
+        own = schema.empty_table().rename_columns(names).schema
+        replaced = {*names, *map(self.column_name, dropped)}
+
+        def write(state: State) -> None:
+            whole = pa.schema([*own, *(f for f in self._schema() if f.name not in replaced)])
+            rows = (padded(part.rename_columns(names), whole) for part in parts())
+            self._overwrite(state, whole, rows)
+
+        self._attempt(state, write)
+
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        old = self._schema()
+        self._overwrite(state, convert(old.empty_table()).schema, map(convert, self._tables(old)))
+
+    @abstractmethod
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
+        """Raise one of CONFLICTS as `_commit` does."""
 
     @abstractmethod
     def _files(self) -> list[DataFile]: ...
