@@ -19,5 +19,5 @@ link is delayed_link.py.
 
 queues.py measures `raftlog.work` beside NATS JetStream.
 
-postgres.py measures `raftlog capture` and the sink into PostgreSQL, with postgres_setup.py.
+postgres.py measures `raftlog capture` and its sinks, with postgres_setup.py and postgres_copies.py.
 """

@@ -1,4 +1,4 @@
-"""Measure `raftlog capture` and `raftlog sink --postgres`, and compare capture with Debezium."""
+"""Measure `raftlog capture` and the sinks of its topics, and compare capture with Debezium."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from benchmarks.archive import positive, print_markdown
 from benchmarks.client import SAMPLE_TIMEOUT_S
 from benchmarks.cluster import print_measures
 from benchmarks.measures import Measure
+from benchmarks.postgres_copies import whole_database
 from benchmarks.postgres_setup import DATABASE, Program, Shop
 from benchmarks.shared import ONE_NODE, SETTINGS
 from raftlog.client.errors import ClientError
@@ -147,6 +148,10 @@ def way_back(plan: Plan) -> Iterator[Measure]:
         memory.samples.append(sink.peak_mebibytes())
 
 
+def copies(plan: Plan, *, form: str) -> Iterator[Measure]:
+    return whole_database(plan.shop, form, runs=plan.runs, row_count=plan.row_count)
+
+
 def beside_debezium(plan: Plan) -> Iterator[Measure]:
     shop = plan.shop
     try:
@@ -177,6 +182,9 @@ PARTS: Final[Mapping[str, Callable[[Plan], Iterator[Measure]]]] = {
     "single": partial(stream, transaction_rows=1, target="> 20,000"),
     "lag": lag,
     "back": way_back,
+    "copy-postgres": partial(copies, form="postgres"),
+    "copy-delta": partial(copies, form="delta"),
+    "copy-iceberg": partial(copies, form="iceberg"),
     "debezium": beside_debezium,
     "large": large,
 }
