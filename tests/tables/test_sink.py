@@ -28,7 +28,7 @@ from raftlog.codes import Code
 from raftlog.tables.client import TableClient
 from raftlog.tables.sinks import sink as sinks
 from raftlog.tables.sinks import store as stores
-from raftlog.tables.sinks.iceberg import KEPT_PROPERTY
+from raftlog.tables.sinks.iceberg_history import KEPT_PROPERTY
 from raftlog.tables.table import TopicTable
 from raftlog.testing import Cluster
 from tests.in_process import run_here

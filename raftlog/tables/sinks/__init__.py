@@ -49,6 +49,7 @@ postgres_database.py its connections and transactions
 delta.py             Delta Lake; it needs its own extra
 delta_damage.py      names the damaged file in the log of a local Delta table
 iceberg.py           Iceberg; it needs its own extra
+iceberg_history.py   expires snapshots, and deletes the files that only they needed
 iceberg_recovery.py  sets a local table back to its last intact commit, after a power cut
 flushing.py          puts the files of a local table on disk
 

@@ -45,6 +45,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from deltalake import CommitProperties, DeltaTable, Transaction, WriterProperties, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
+from deltalake.fs import DeltaStorageHandler
 from deltalake.transaction import AddAction, RemoveAction
 
 from raftlog.ids import NO_LEADER_EPOCH
@@ -56,6 +57,7 @@ from .layout import Layout
 from .partitions import days_of
 from .store import (
     ERRORS_SUFFIX,
+    HISTORY_S,
     LAYOUT_PROPERTY,
     SMALL_FILES_MIN,
     TOPIC_ID,
@@ -83,6 +85,10 @@ WRITER: Final = WriterProperties(compression="ZSTD", compression_level=1, max_ro
 # Keep statistics only for these columns. The library rounds the minimum and maximum of decimals, so
 # readers would skip files that they need.
 PROPERTIES: Final = {"delta.dataSkippingStatsColumns": f"{PARTITION},{OFFSET},{TIMESTAMP}"}
+RETENTION_PROPERTY: Final = "delta.deletedFileRetentionDuration"
+UPSERT_PROPERTIES: Final = {RETENTION_PROPERTY: f"interval {HISTORY_S} seconds"}
+CHECKPOINT_PROPERTY: Final = "delta.checkpointInterval"
+CHECKPOINT_VERSIONS: Final = 100  # The library's default.
 
 
 class DeltaStore(LakeStore):
@@ -105,6 +111,8 @@ class DeltaStore(LakeStore):
         self._known: tuple[str, int, str | None] | None = None
         # The table id and the version up to which this object has flushed a local table.
         self._flushed: tuple[str, int] | None = None
+        # The table id and the checkpoint for which `_delete_forgotten_files` has run.
+        self._swept: tuple[str, int] | None = None
         # The offsets of the other topics that the table has, by the hashes of their ids.
         self._other_topics: dict[int, Mapping[int, int]] = {}
 
@@ -251,6 +259,8 @@ class DeltaStore(LakeStore):
     def _create(self, state: State, schema: pa.Schema) -> None:
         assert state.topic_id is not None
         properties = PROPERTIES | self._first_properties(state)
+        if state.layout.changes:
+            properties |= UPSERT_PROPERTIES
         offsets = self._with_offsets(state, 0)
         schema = self._with_days(schema.empty_table()).schema
         columns = [
@@ -463,6 +473,32 @@ class DeltaStore(LakeStore):
         self._flush()  # The merged files must be on disk before the replaced ones are deleted.
         # A full vacuum would also delete files that never were part of the table.
         self._table.vacuum(dry_run=False)
+        self._delete_forgotten_files()
+
+    def _delete_forgotten_files(self) -> None:
+        """Delete the replaced files that have expired between a vacuum and the last checkpoint.
+
+        A checkpoint leaves them out, so no later vacuum knows them. The version before it does.
+        """
+        metadata, version = self._table.metadata(), self._table.version()
+        interval = int(metadata.configuration.get(CHECKPOINT_PROPERTY, CHECKPOINT_VERSIONS))
+        checkpoint = version - (version + 1) % interval
+        if checkpoint < 1 or self._swept == (metadata.id, checkpoint):
+            return
+        self._swept = metadata.id, checkpoint
+        try:
+            before = DeltaTable(self.place, version=checkpoint - 1)
+        except DeltaError:  # That part of the log has expired.
+            return
+        retention = metadata.configuration.get(RETENTION_PROPERTY)
+        if before.metadata().configuration.get(RETENTION_PROPERTY) != retention:
+            return  # The owner may want to keep them longer now.
+        if expired := set(before.vacuum(dry_run=True)):
+            storage = DeltaStorageHandler(self._table.table_uri)
+            # A RESTORE may have brought some of them back.
+            for path in expired.intersection(self._table.vacuum(dry_run=True, full=True)):
+                with suppress(FileNotFoundError):
+                    storage.delete_file(path)
 
     def _offsets_from(self, topic_id: str, partition: int, start: int) -> pa.ChunkedArray:
         filters = [(TOPIC_ID, "=", topic_id), (PARTITION, "=", partition), (OFFSET, ">=", start)]

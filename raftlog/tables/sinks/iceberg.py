@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -39,7 +39,8 @@ from pyiceberg.manifest import DataFileContent
 from pyiceberg.partitioning import PARTITION_FIELD_ID_START, PartitionField, PartitionSpec
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.table import ManifestGroupPlanner
-from pyiceberg.table.snapshots import ancestors_of
+from pyiceberg.table.snapshots import Operation, Summary, ancestors_of
+from pyiceberg.table.update.snapshot import _OverwriteFiles
 from pyiceberg.transforms import DayTransform, IdentityTransform
 from pyiceberg.utils.truncate import truncate_upper_bound_text_string
 from sqlalchemy.exc import IntegrityError, OperationalError
@@ -48,11 +49,19 @@ from raftlog.client.errors import ClientError, InvalidArgument
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
 from .flushing import FlushedFile, flush_directory, make_directory
+from .iceberg_history import (
+    AGE_PROPERTY,
+    KEPT_PROPERTY,
+    SNAPSHOTS_KEPT,
+    delete_files,
+    expire_snapshots,
+)
 from .iceberg_recovery import find_damage, find_incomplete_file, location_of, set_back
 from .layout import Layout, leaves_of
 from .store import (
     BUFFER_BYTES,
     ERRORS_SUFFIX,
+    HISTORY_S,
     LAYOUT_PROPERTY,
     SMALL_FILES_MIN,
     TOPIC_ID,
@@ -64,6 +73,7 @@ from .store import (
     Replacement,
     State,
     Store,
+    wall_ms,
 )
 
 OFFSETS_PROPERTY: Final = "raftlog.offsets"
@@ -84,14 +94,13 @@ RESERVED: Final = (
 CATALOG_FILE: Final = "catalog.db"
 CATALOG_NAME: Final = "raftlog"
 NAMESPACE: Final = "default"
-# Only files below this size are merged, because replaced files stay on the disk.
+# Only files below this size are merged, because replaced files stay on the disk for a while.
 SMALL_FILE_BYTES: Final = 2**20
 # The maximum number of files of one partition that are merged at a time.
 MERGED_FILES_MAX: Final = 100
-SNAPSHOTS_KEPT: Final = 100  # Each snapshot makes all later commits slower.
-KEPT_PROPERTY: Final = "history.expire.min-snapshots-to-keep"
 PROPERTIES: Final = {
     KEPT_PROPERTY: str(SNAPSHOTS_KEPT),
+    AGE_PROPERTY: str(HISTORY_S * 1000),
     "commit.manifest-merge.enabled": "true",
     "commit.manifest.min-count-to-merge": "20",
     "write.metadata.delete-after-commit.enabled": "true",
@@ -140,6 +149,28 @@ def _open_flushed(_: Any, path: str, **__: Any) -> pa.NativeFile:
 pyiceberg.io.pyarrow.PyArrowLocalFileSystem.open_output_stream = _open_flushed
 pyiceberg.io.pyarrow.ArrowProjectionVisitor = _KeepsNulls
 pyiceberg.io.pyarrow.truncate_upper_bound_text_string = _upper_bound
+
+
+class _Overwrite(_OverwriteFiles):  # type: ignore[misc]
+    """A snapshot that removes and adds files."""
+
+    def __init__(self, transaction: Any, io: Any, properties: dict[str, str]) -> None:
+        is_first = transaction.table_metadata.current_snapshot() is None
+        operation = Operation.APPEND if is_first else Operation.OVERWRITE
+        super().__init__(operation, transaction, io, snapshot_properties=properties)
+
+    def _existing_manifests(self) -> list[Any]:
+        """Leave out manifests of only removed files. pyiceberg keeps one more per commit."""
+        manifests = super()._existing_manifests()
+        return [each for each in manifests if each.has_added_files() or each.has_existing_files()]
+
+
+class _Merge(_Overwrite):
+    """A snapshot that changes no row. Streaming readers skip it, but stop at an overwrite."""
+
+    def _summary(self, *arguments: Any) -> Any:
+        # pyiceberg refuses to count the files of this operation.
+        return Summary(Operation.REPLACE, **super()._summary(*arguments).additional_properties)
 
 
 class IcebergStore(LakeStore):
@@ -433,14 +464,17 @@ class IcebergStore(LakeStore):
             fields.append(PartitionField(ids[column], field_id, transform, name))
         return PartitionSpec(*fields)
 
-    def _transaction(self) -> Any:
-        """Return a transaction that is not retried.
+    @contextmanager
+    def _transaction(self) -> Iterator[Any]:
+        """Yield a transaction that is not retried, and that deletes no file after a conflict.
 
-        pyiceberg would retry a commit after a conflict, and so duplicate rows. The setting is
-        changed only in memory, so that other programs can still retry their commits.
+        pyiceberg would retry a commit after a conflict, and so duplicate rows. It would also delete
+        the commit's manifests. But a client that sends a commit again after a lost reply, as Glue's
+        does, reports a conflict although the table now needs them.
         """
-        self._table.metadata.properties["commit.retry.num-retries"] = "0"
-        return self._table.transaction()
+        with self._table.transaction() as transaction:
+            yield transaction
+            transaction._snapshot_producers.clear()  # pyiceberg does both through these.
 
     def _commit(self, state: State, rows: pa.Table) -> None:
         """Add a snapshot, even without rows, because only snapshots conflict with each other."""
@@ -475,7 +509,7 @@ class IcebergStore(LakeStore):
         with self._transaction() as transaction:
             _replace_columns(transaction, old, schema)
             offsets = self._set_state(transaction, state, last_row)
-            with transaction.update_snapshot(offsets).overwrite() as overwrite:
+            with _Overwrite(transaction, self._table.io, offsets) as overwrite:
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
                 for rows in _batched(parts):
@@ -501,8 +535,12 @@ class IcebergStore(LakeStore):
             files += _dataframe_to_data_files(self._table.metadata, rows, self._table.io)
             last_row = _last_row_of(rows)
         with self._transaction() as transaction:
-            update = transaction.update_snapshot(self._set_state(transaction, state, last_row))
-            with update.overwrite() if replacement.removed else update.merge_append() as snapshot:
+            offsets = self._set_state(transaction, state, last_row)
+            with (
+                _Overwrite(transaction, self._table.io, offsets)
+                if replacement.removed
+                else transaction.update_snapshot(offsets).merge_append()
+            ) as snapshot:
                 for removed in replacement.removed:
                     snapshot.delete_data_file(removed.handle)
                 for file in files:
@@ -543,29 +581,20 @@ class IcebergStore(LakeStore):
         return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}
 
     def _tidy(self) -> None:
+        io = self._table.io
         for tasks, rows in self._small_files():
             with (
                 self._transaction() as transaction,
-                transaction.update_snapshot(
-                    {OFFSETS_PROPERTY: self._offsets_text()}
-                ).overwrite() as overwrite,
+                _Merge(transaction, io, {OFFSETS_PROPERTY: self._offsets_text()}) as merge,
             ):
                 for task in tasks:
-                    overwrite.delete_data_file(task.file)
-                for file in _dataframe_to_data_files(
-                    transaction.table_metadata, rows, self._table.io, overwrite.commit_uuid
-                ):
-                    overwrite.append_data_file(file)
-        self._expire_snapshots()
-
-    def _expire_snapshots(self) -> None:
-        """Expire the oldest snapshots, except those that a branch or a tag names."""
-        kept = max(1, int(self._table.properties.get(KEPT_PROPERTY, SNAPSHOTS_KEPT)))
-        named = {reference.snapshot_id for reference in self._table.refs().values()}
-        history = list(ancestors_of(self._table.current_snapshot(), self._table.metadata))
-        old = [each.snapshot_id for each in history[kept:] if each.snapshot_id not in named]
-        if old:
-            self._table.maintenance.expire_snapshots().by_ids(old).commit()
+                    merge.delete_data_file(task.file)
+                metadata = transaction.table_metadata
+                for file in _dataframe_to_data_files(metadata, rows, io, merge.commit_uuid):
+                    merge.append_data_file(file)
+        expired = expire_snapshots(self._table, now_ms=wall_ms())
+        self._flush()  # A power cut must not bring back snapshots whose files are deleted.
+        delete_files(self._table, expired)
 
     def _small_files(self) -> Iterator[tuple[list[Any], pa.Table]]:
         """Yield groups of small files to merge, each with its rows.

@@ -116,6 +116,7 @@ class PatternSink:
         self._pattern = pattern
         self._stores = tables
         self._new_sink = new_sink
+        self._interval_s = interval_s
         self._pause_s = min(PAUSE_S, interval_s)
         self._until_end = until_end
         self._on_end = on_end
@@ -277,7 +278,7 @@ class PatternSink:
             table.backoff.reset()
             table.read_end = turn.end
             # The interval counts from the start of the turn, so that it is over at a later look.
-            table.due_s = turn.began_s + sink.pause_s if table.report.is_idle else 0
+            table.due_s = turn.began_s + self._interval_s if table.report.is_idle else 0
         table.look_s = time.monotonic() + (DIFFERING_S if table.report.differences else QUIET_S)
         if is_at_end:
             self._on_end(table.topic, sink)

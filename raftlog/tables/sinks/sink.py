@@ -301,11 +301,6 @@ class Sink:
         return is_at_end
 
     @property
-    def pause_s(self) -> float:
-        """The time from the last commit to the next one."""
-        return self._options.interval_s
-
-    @property
     def has_table(self) -> bool:
         return self._store.state is not None
 
@@ -942,7 +937,7 @@ class Sink:
         # After an accepted loss, the count also rises without rows.
         self.repaired.added += min(row_count, self._repaired_count - before.repaired_count)
         self._is_loaded = True
-        self._due_s = time.monotonic() + self.pause_s
+        self._due_s = time.monotonic() + self._options.interval_s
         self._copied_count += row_count + len(bad)
         self._delivered_s = self._read_s or self._delivered_s
 

@@ -44,6 +44,9 @@ _COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")  # Delta's errors have such codes
 # Small files are merged after the first commit of a process, and then once in this many commits.
 TIDY_COMMITS: Final = 20
 SMALL_FILES_MIN: Final = 10  # Fewer small files are not worth merging.
+# New tables keep replaced files for this long, for running queries. With upserts, each commit may
+# replace all files.
+HISTORY_S: Final = 3600
 
 
 def wall_ms() -> int:
@@ -293,7 +296,7 @@ class Store(ABC):
         """Store that a loss was accepted, so that the next start does not stop at it."""
 
     def tidy(self, warn: Callable[[str], None]) -> None:
-        """Merge small files from time to time.
+        """Merge small files from time to time, and delete files that were replaced long ago.
 
         Call it after a commit. A failure loses nothing, so it is only a warning.
         """
