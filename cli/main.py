@@ -122,7 +122,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "sink": ("records.sink",),
     "mirror": ("mirror",),
     "capture": ("capture",),
-    "jobs": ("jobs.command", "jobs.remove"),
+    "jobs": ("jobs.command", "jobs.remove", "jobs.verify"),
     "registry": ("registry",),
     "offsets": ("offsets",),
     "groups": ("groups.command", "groups.offsets", "groups.dead_letters"),

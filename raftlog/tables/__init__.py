@@ -12,6 +12,7 @@ columns.py         the columns that every topic has, such as `_offset`
 formats/           the Arrow types and values of Avro, Protobuf and JSON
 changes/           reads records as changes of a table: envelopes, and keys with tombstones
 sinks/             copies a topic into Delta Lake, Iceberg or PostgreSQL
+verify/            compares the tables of a sink with their sources in PostgreSQL
 
 Reading:
 table.py           a topic as a table with fixed columns and end offsets

@@ -2,5 +2,6 @@
 
 command.py  the subcommands that list, run and check jobs, and `jobs snapshot`
 remove.py   `jobs remove`
+verify.py   `jobs verify`
 tasks.py    parses a job's keys as the options of its command
 """

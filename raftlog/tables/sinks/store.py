@@ -255,6 +255,10 @@ class Store(ABC):
             if schema.names:
                 yield from self._tables(schema)
 
+    def column_names(self) -> list[str]:
+        with self._errors():
+            return list(self._schema().names)
+
     def row_count(self) -> int:
         with self._errors():
             return self._row_count()

@@ -1,0 +1,82 @@
+"""`raftlog jobs verify`: compare the tables of a sink with their sources."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from raftlog.client.brokers import Brokers
+from raftlog.extras import require
+from raftlog.text.display import counted
+
+from ...command import CommandSession, command
+from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
+from ...options import option
+from ...terminal.output import print_json, print_table, print_text, progress_bar
+from .command import app
+
+if TYPE_CHECKING:
+    from raftlog.tables.verify.results import TableResult
+
+
+@command(app, "verify", "jobs verify lake", "jobs verify lake --postgres postgresql://cdc@db/shop")
+def verify(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the sink.")],
+    source_url: Annotated[
+        str | None,
+        option("--postgres", "URL", "The source database. Default: where its capture last was."),
+    ] = None,
+) -> int:
+    """Compare each table of a sink with its source in PostgreSQL, row by row.
+
+    The source may be written to meanwhile. Differences are checked again after the sink has caught
+    up. The exit status is 1 if a table differs or can't be compared, and 4 if rows are undecided
+    because they keep changing.
+    """
+    for extra in ("postgres", "tables"):
+        require("raftlog jobs verify", extra=extra)
+    from raftlog.tables.verify.verification import verify_sink
+
+    with Brokers(session) as brokers, progress_bar(total=1) as show:
+        tables = verify_sink(brokers, name, source_url=source_url, on_progress=show)
+    if session.as_json:
+        print_json({"name": name, "tables": [asdict(table) for table in tables]})
+    else:
+        _print_report(tables)
+
+    results = {table.result for table in tables}
+    if results & {"differs", "failed"} or results == {"skipped"}:
+        return EXIT_FAILED
+    return EXIT_WARNINGS if "undecided" in results else EXIT_OK
+
+
+def _print_report(tables: list[TableResult]) -> None:
+    columns = ["table", "result", "rows", "missing", "extra", "changed", "undecided"]
+    print_table(columns, [_row_of(table) for table in tables])
+    for table in tables:
+        for line in _details_of(table):
+            print_text(f"{table.source or table.topic}: {line}")
+
+
+def _row_of(table: TableResult) -> list[object]:
+    rows = table.rows
+    counts = [table.source_rows, rows.missing, rows.extra, rows.changed, rows.undecided]
+    is_compared = table.source_rows is not None
+    return [table.source or table.topic, table.result, *(counts if is_compared else [None] * 5)]
+
+
+def _details_of(table: TableResult) -> Iterator[str]:
+    if table.reason is not None:
+        yield table.reason
+    for column in table.missing_columns:
+        yield f"the copy lacks the column {column}"
+    for column, count in table.rows.changed_columns.items():
+        yield f"the column {column} differs in {counted(count, 'row')}"
+    for example in sorted(table.rows.examples, key=lambda example: example.kind):
+        key = ", ".join(f"{column}={value}" for column, value in example.key.items())
+        columns = f" ({', '.join(example.columns)})" if example.columns else ""
+        yield f"{example.kind}: {key}{columns}"
