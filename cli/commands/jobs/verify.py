@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from raftlog.tables.verify.results import TableResult
 
 
-@command(app, "verify", "jobs verify lake", "jobs verify lake --postgres postgresql://cdc@db/shop")
+@command(app, "verify", "jobs verify lake", "jobs verify lake --source postgresql://cdc@db/shop")
 def verify(
     session: CommandSession,
     name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the sink.")],
     source_url: Annotated[
         str | None,
-        option("--postgres", "URL", "The source database. Default: where its capture last was."),
+        option("--source", "URL", "The source database. Default: where its capture last was."),
     ] = None,
 ) -> int:
     """Compare each table of a sink with its source in PostgreSQL, row by row.

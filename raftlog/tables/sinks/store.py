@@ -255,9 +255,9 @@ class Store(ABC):
             if schema.names:
                 yield from self._tables(schema)
 
-    def column_names(self) -> list[str]:
+    def schema(self) -> pa.Schema:
         with self._errors():
-            return list(self._schema().names)
+            return self._schema()
 
     def row_count(self) -> int:
         with self._errors():

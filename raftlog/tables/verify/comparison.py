@@ -15,6 +15,7 @@ from raftlog.postgres.state import Shape
 from raftlog.postgres.values import ValueType
 
 from ..client import TableClient
+from ..sinks.destinations import Tables
 from ..sinks.store import Store
 from .cells import normalized
 from .copies import Copy
@@ -46,19 +47,19 @@ class Comparison:
         client: TableClient,
         topic: str,
         *,
-        store: Store,
+        stores: Tables,
         source: Source,
         suspects: Suspects,
     ) -> None:
         known = source.tables[topic]
         self.topic = topic
-        self.store = store
         self.source = source
         self.is_done = False
         self._blank = self.result = TableResult(
-            topic=topic, source=f"{known.schema}.{known.table}", copy=store.place, result="failed"
+            topic=topic, source=f"{known.schema}.{known.table}", result="failed"
         )
         self._client = client
+        self._stores = stores
         self._suspects = suspects
         self._plan: _Plan | None = None
         self._recheck_count = 0
@@ -82,8 +83,14 @@ class Comparison:
 
     def copy_offsets(self) -> dict[int, int] | None:
         """Load the copy, and return its offsets, or None if it does not exist."""
-        self.store.load(str(self._client.find(self.topic).id))
-        return None if self.store.state is None else dict(self.store.state.offsets)
+        state = self._loaded_store().state
+        return None if state is None else dict(state.offsets)
+
+    def _loaded_store(self) -> Store:
+        # A store that is kept would hold the list of its files, for each of many tables.
+        store = self._stores.store_of(self.topic)
+        store.load(str(self._client.find(self.topic).id))
+        return store
 
     def _compare(self, on_rows: Callable[[int], None]) -> TableResult | None:
         """Return why no rows can be compared, or else set the result."""
@@ -92,11 +99,13 @@ class Comparison:
             is_expected = not self.source.tables[self.topic].is_followed
             verdict: Verdict = "skipped" if is_expected else "differs"
             return replace(self._blank, result=verdict, reason="the source has no such table now")
-        if self.copy_offsets() is None:
+        store = self._loaded_store()
+        self._blank = replace(self._blank, copy=store.place)
+        if store.state is None:
             reason = "the copy has no such table"
             return replace(self._blank, result="differs", reason=reason, is_missing=True)
 
-        copy = Copy(self.store, self.topic)
+        copy = Copy(store, self.topic, has_key=bool(described.table.root.key))
         plan = _plan_of(described, copy.columns())
         is_first = plan != self._plan
         self._plan = plan
@@ -123,7 +132,9 @@ class Comparison:
             for batch in batches:
                 yield from digests.rows_of(batch)
                 on_rows(len(batch.versions))
-                self._row_counts[side] += len(batch.versions) if is_first else 0
+                if is_first:
+                    count = len(batch.versions) if batch.weights is None else sum(batch.weights)
+                    self._row_counts[side] += count
 
         if is_first:
             self._row_counts = {COPY: 0, SOURCE: 0}
@@ -186,11 +197,13 @@ class _Digests(NamedTuple):
         encode = msgspec.json.encode
         if self.wanted is not None:
             batch = self._only_wanted(batch, self.wanted)
-        for *cells, version in zip(*self._texts(batch.columns), batch.versions, strict=True):
+        weights = batch.weights or [1] * len(batch.versions)
+        rows = zip(*self._texts(batch.columns), batch.versions, weights, strict=True)
+        for *cells, version, weight in rows:
             digest = blake2b(encode(cells), digest_size=DIGEST_BYTES).digest()
             key = encode(cells[: self.key_count]).decode() if self.key_count else digest.hex()
             cell_digests = b"".join(map(_cell_digest, cells)) if self.has_cells else b""
-            yield Row(key, digest, int(version or 0), cell_digests)
+            yield Row(key, digest, int(version or 0), cell_digests, weight)
 
     def _only_wanted(self, batch: Batch, wanted: set[str]) -> Batch:
         keys = zip(*self._texts(batch.columns[: self.key_count]), strict=True)

@@ -20,7 +20,7 @@ import psycopg
 from psycopg import sql
 
 from raftlog.client.errors import ClientError
-from raftlog.postgres.connections import SETTINGS, Connection, database_errors
+from raftlog.postgres.connections import Connection, database_errors, local_settings
 
 Key: TypeAlias = Sequence[str | None]
 Result = TypeVar("Result")
@@ -33,8 +33,7 @@ PART_KEYS: Final = 1000
 BATCH_BYTES: Final = 2**18
 LOCKED_S_MAX: Final = 120.0
 LOCKED_PAUSE_S: Final = 0.2
-# They are local to each transaction, so they do not reach the other clients of a pooler.
-LOCAL_SETTINGS: Final = SETTINGS | {
+SETTINGS: Final = {
     # This is less than `deadlock_timeout`, so a migration is never the victim of a deadlock.
     "lock_timeout": "100ms",
     "statement_timeout": "60s",
@@ -59,16 +58,16 @@ class Batch(NamedTuple):
     """Some rows, column by column. A row's version changes whenever the row is written."""
 
     columns: Sequence[Sequence[Any]]
-    versions: Sequence[int | str | None]
+    versions: Sequence[Any]
+    weights: Sequence[int] | None = None  # In a table of events, -1 takes a row away.
 
 
 @contextmanager
 def reading(connection: Connection) -> Iterator[None]:
     """Run one short transaction that only reads. Raises psycopg.Error."""
-    settings = (f"SET LOCAL {name} = '{value}'" for name, value in LOCAL_SETTINGS.items())
     with connection.transaction():
         mode = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY"
-        connection.execute("; ".join([mode, *settings]))
+        connection.execute(f"{mode}; {local_settings(connection, SETTINGS)}")
         yield
 
 

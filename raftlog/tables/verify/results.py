@@ -38,7 +38,7 @@ class Rows:
 class TableResult:
     topic: str
     source: str | None = None  # SCHEMA.TABLE
-    copy: str  # Where the copy is.
+    copy: str | None = None  # Where the copy is.
     result: Verdict
     reason: str | None = None
     source_rows: int | None = None

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.postgres.catalog import Table, Types, read_tables, table_names
-from raftlog.postgres.connections import Connection, address_of, connect, database_errors
+from raftlog.postgres.connections import Connection, address_of, open_connection, database_errors
 from raftlog.postgres.definition_reader import DefinitionReader
 from raftlog.postgres.options import slot_of
 from raftlog.postgres.pgoutput import Lsn, parse_lsn
@@ -61,11 +61,20 @@ class Source:
             identity = self._state.identity
             url = self._url or address_of(identity.address if identity else "")
             try:
-                self._connection = connect(url, application=APPLICATION)
+                self._connection = open_connection(url, application=APPLICATION)
             except ClientError as error:
-                hint = "set PGPASSWORD, or give the source's URL with --postgres"
+                hint = "--source URL gives it a password, or another address"
                 raise type(error)(f"the source {address_of(url)}: {error}; {hint}") from None
+            if self._url is not None:
+                self._check_database(self._connection, address_of(url))
         return self._connection
+
+    def _check_database(self, connection: Connection, address: str) -> None:
+        """Refuse another database. If it were the copy, all tables would look equal."""
+        with database_errors():
+            query = "SELECT FROM pg_publication WHERE pubname = %s"
+            if not connection.execute(query, [slot_of(self.name)]).fetchall():
+                raise InvalidArgument(f"{address} is not the source of the capture {self.name}")
 
     def close(self) -> None:
         if self._connection is not None:

@@ -33,19 +33,19 @@ CELL_DIGEST_BYTES: Final = 4
 DEFINITIONS: Final = """
 PRAGMA journal_mode = OFF;
 PRAGMA temp_store = FILE;
-CREATE TABLE reading (side, key, digest, version, cells);
+CREATE TABLE reading (side, key, digest, version, cells, weight);
 CREATE TABLE suspect_reading (key, side, count, digest, version, cells, PRIMARY KEY (key, side));
 CREATE TABLE suspects (name, key, last, verdict, PRIMARY KEY (name, key)) WITHOUT ROWID;
 """
 FIND_SUSPECTS: Final = """
 INSERT OR IGNORE INTO suspects (name, key)
-SELECT ?, key FROM reading GROUP BY key, digest HAVING sum(side) <> 0
+SELECT ?, key FROM reading GROUP BY key, digest HAVING sum(side * weight) <> 0
 """
 KEEP_SUSPECTS: Final = """
 INSERT INTO suspect_reading
-SELECT key, side, count(*), max(digest), sum(version), max(cells) FROM reading
+SELECT key, side, sum(weight), max(digest), sum(version), max(cells) FROM reading
 WHERE EXISTS (SELECT 1 FROM suspects WHERE name = ? AND suspects.key = reading.key)
-GROUP BY key, side
+GROUP BY key, side HAVING sum(weight) <> 0
 """
 
 
@@ -56,6 +56,7 @@ class Row(NamedTuple):
     digest: bytes
     version: int  # It changes whenever the row is written.
     cells: bytes  # A digest for each column. The first round leaves them out.
+    weight: int = 1
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True):
@@ -120,7 +121,7 @@ class Suspects:
         with _file_errors():
             self._file.executescript("DELETE FROM reading; DELETE FROM suspect_reading")
             for side, rows in ((COPY, copy), (SOURCE, source)):
-                self._file.executemany(f"INSERT INTO reading VALUES ({side}, ?, ?, ?, ?)", rows)
+                self._file.executemany(f"INSERT INTO reading VALUES ({side}, ?, ?, ?, ?, ?)", rows)
             if is_first:
                 self._file.execute(FIND_SUSPECTS, [name])
             self._file.execute(KEEP_SUSPECTS, [name])

@@ -5,7 +5,7 @@ The tables take each round together, so they share the wait for the sink's next 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -13,11 +13,15 @@ from typing import Final, TypeAlias
 
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
-from raftlog.jobs.removal import is_running
+from raftlog.client.errors import ClientError, InvalidArgument, NotFound
+from raftlog.codes import Code
+from raftlog.jobs.removal import has_job, is_running
+from raftlog.jobs.status import UNKNOWN, read_status
+from raftlog.jobs.work import Destination
 from raftlog.text.display import counted
 
 from ..client import TableClient
-from ..sinks.store import Store
+from ..sinks.destinations import Tables
 from .catching_up import catch_up
 from .comparison import Comparison
 from .results import TableResult
@@ -29,39 +33,56 @@ OnProgress: TypeAlias = Callable[[float, str], None]
 
 ROUNDS_MAX: Final = 7  # A migration makes a table begin again.
 FIRST_ROUND_SHARE: Final = 0.9
+NO_CAPTURE: Final = "no capture of this cluster writes such a topic, or you may not read its state"
 
 
-def verify_copies(
-    brokers: Brokers,
-    stores: Mapping[str, Store],
-    *,
-    sink: str,
-    source_url: str | None,
-    on_progress: OnProgress,
+def verify_sink(
+    brokers: Brokers, name: str, *, source_url: str | None, on_progress: OnProgress
 ) -> list[TableResult]:
-    """Compare the copy of each topic that the job `sink` writes. Raises ClientError."""
+    """Compare the tables that the job `name` writes. Raises ClientError.
+
+    `source_url` replaces the address that the capture has stored.
+    """
+    destination = _destination_of(brokers, name)
     with ExitStack() as stack:
         client = stack.enter_context(connect(TableClient, brokers))
+        stores = stack.enter_context(closing(Tables(destination)))
         suspects = stack.enter_context(closing(Suspects()))
-        sources = {
-            topic: source
-            for source in find_sources(brokers, source_url)
-            for topic, known in stack.enter_context(closing(source)).tables.items()
-        }
+        sources = [stack.enter_context(closing(one)) for one in find_sources(brokers, source_url)]
+        source_of = {topic: source for source in sources for topic in source.tables}
+        topics = sorted(stores.topics(client))
+        if source_of.keys().isdisjoint(topics):
+            raise ClientError(f"{destination.topics}: {NO_CAPTURE}")
+
         tables = [
-            Comparison(client, topic, store=store, source=sources[topic], suspects=suspects)
-            for topic, store in stores.items()
-            if topic in sources
+            Comparison(client, topic, stores=stores, source=source_of[topic], suspects=suspects)
+            for topic in topics
+            if topic in source_of
         ]
         _first_round(tables, on_progress)
         results = {table.topic: table.result for table in tables}
-        results |= _recheck(client, tables, sink, partial(is_running, brokers), on_progress)
-    reason = "no capture of this cluster writes its topic, or you may not read the capture's state"
+        results |= _recheck(client, tables, name, partial(is_running, brokers), on_progress)
     return [
-        results.get(topic)
-        or TableResult(topic=topic, copy=store.place, result="failed", reason=reason)
-        for topic, store in stores.items()
+        results.get(topic) or TableResult(topic=topic, result="failed", reason=NO_CAPTURE)
+        for topic in topics
     ]
+
+
+def _destination_of(brokers: Brokers, name: str) -> Destination:
+    if not has_job(brokers, name):
+        raise NotFound(
+            Code.UNKNOWN_TOPIC_OR_PARTITION,
+            f"there is no job {name}; `raftlog jobs` lists the jobs, and the plain sink of a "
+            "single topic is one only with --name",
+        )
+    status = read_status(brokers, name)
+    if status.kind == UNKNOWN:
+        raise ClientError(f"job {name}: {status.last_error}")
+    if status.kind != "sink":
+        raise InvalidArgument(f"the job {name} is a {status.kind}; name a sink")
+    if status.destination is None:
+        raise ClientError(f"the job {name} has not reported its tables; start it with this release")
+    return status.destination
 
 
 def _first_round(tables: Sequence[Comparison], on_progress: OnProgress) -> None:
