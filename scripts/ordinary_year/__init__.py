@@ -6,6 +6,8 @@ parts/application.py.
 
     run.py           the command: chooses the events, runs them, and prints a verdict for each
     parts/           the events, in one module for each part of the year
+    verdicts.py      prints the verdict of each event
+    database_year.py runs the part "database"; database/ has all that it uses
     event.py         what an event is
     world.py         all that an event can use
     machines.py      prepares the nodes, and runs the operator's commands

@@ -86,15 +86,17 @@ class Meter:
         segments, others = zip(*map(_count_files, nodes), strict=True)
         held = {("node", "segments"): max(segments), ("node", "other files"): max(others)}
         for role, pid in pids:
-            process = psutil.Process(pid)
-            amounts = {
-                "MiB": process.memory_info().rss // MIB,
-                "descriptors": process.num_fds(),
-                "threads": process.num_threads(),
-            }
-            for unit, amount in amounts.items():
+            for unit, amount in amounts_of(psutil.Process(pid)).items():
                 held[role, unit] = max(amount, held.get((role, unit), 0))
         return held
+
+
+def amounts_of(process: psutil.Process) -> dict[str, int]:
+    return {
+        "MiB": process.memory_info().rss // MIB,
+        "descriptors": process.num_fds(),
+        "threads": process.num_threads(),
+    }
 
 
 def _count_files(node: Node) -> tuple[int, int]:

@@ -4,30 +4,26 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
-from typing import Final
 
 import pytest
 from clusters.local_cluster import remove_later
-from confluent_kafka import KafkaException
 
 from raftlog import ClientError
 from raftlog.local.ports import free_ports
 from tests.released.releases import RELEASES, python_of
 
-from . import costs
+from . import costs, database_year
 from .event import Event
 from .parts import OPENING, PARTS, UPGRADE
 from .programs import BILLING
+from .verdicts import FAILURES, Verdicts
 from .world import PORT_COUNT, World
-
-FAILURES: Final = (AssertionError, ClientError, KafkaException, OSError, subprocess.TimeoutExpired)
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
@@ -44,25 +40,10 @@ class Year:
         self._world = world
         self._shows_costs = shows_costs
         self._first_costs: costs.Costs | None = None
-        self._is_broken = False  # After a wrong answer, later verdicts would only repeat it.
+        self._verdicts = Verdicts(world.health)
 
     def judge(self, event: Event) -> bool:
-        """Let an event happen, and print its verdict. Return True if it has passed."""
-        if self._is_broken:
-            print(f"{'not run':8}{event.name}")
-            return False
-        started_s = time.monotonic()
-        try:
-            failures, notes = self._live_through(event)
-        except FAILURES as error:
-            self._is_broken = True
-            failures, notes = [str(error)], []
-        failures += self._world.health.take_complaints()
-
-        verdict = "FAILED" if failures else "ok"
-        heading = f"{verdict:8}{event.name:40}{time.monotonic() - started_s:4.0f} s"
-        print(heading, *failures, *notes, sep="\n" + 10 * " ", flush=True)
-        return not failures
+        return self._verdicts.judge(event.name, lambda: self._live_through(event))
 
     def _live_through(self, event: Event) -> tuple[list[str], list[str]]:
         """Return the costs that are too high, and the figures to show. Raises FAILURES."""
@@ -94,7 +75,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     options = parser.parse_intermixed_args(arguments)
 
     known = {*PARTS, *(event.name for event in calendar([], seed=0, is_short=False))}
-    if unknown := set(options.names) - known:
+    if unknown := set(options.names) - known - database_year.NAMES:
         parser.error(f"no part or event is called {min(unknown)}; --list shows the events")
     if options.dir and options.dir.exists():
         parser.error(f"{options.dir} exists; --dir needs a new directory")
@@ -113,10 +94,14 @@ def last_release(directory: Path) -> str:
         raise ClientError(str(reason)) from None
 
 
+def ports_of(options: argparse.Namespace) -> Sequence[int]:
+    first_port = options.base_port
+    return range(first_port, first_port + PORT_COUNT) if first_port else free_ports(PORT_COUNT)
+
+
 def run(events: list[Event], directory: Path, options: argparse.Namespace) -> int:
     """Return the number of events that have passed."""
-    first_port = options.base_port
-    ports = range(first_port, first_port + PORT_COUNT) if first_port else free_ports(PORT_COUNT)
+    ports = ports_of(options)
     python = last_release(directory) if UPGRADE in events else sys.executable
     with contextlib.ExitStack() as stack:
         world = World(stack, directory, ports=ports, seed=options.seed, python=python)
@@ -129,20 +114,31 @@ def run(events: list[Event], directory: Path, options: argparse.Namespace) -> in
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     events = calendar(options.names, seed=options.seed, is_short=options.short)
+    if options.names and database_year.NAMES.issuperset(options.names):
+        events = []
+    database_events = [] if options.short else database_year.calendar(options.names, seed=options.seed)
     if options.list:
-        print(*(event.name for event in events), sep="\n")
+        print(*(event.name for event in events), *map(database_year.name_of, database_events), sep="\n")
+        return 0
+    database_events = database_year.runnable(database_events)
+    count = len(events) + len(database_events)
+    if not count:
         return 0
 
     directory = (options.dir or Path(tempfile.mkdtemp(prefix="raftlog-year-"))).resolve()
     started_s = time.monotonic()
     passed = 0
     try:
-        passed = run(events, directory, options)
+        passed = run(events, directory, options) if events else 0
+        if database_events:
+            passed += database_year.run(
+                database_events, directory, ports=ports_of(options), seed=options.seed, shows_costs=options.costs
+            )
         took_s = time.monotonic() - started_s
-        print(f"{passed} of {len(events)} events passed in {took_s:.0f} s, seed {options.seed}")
+        print(f"{passed} of {count} events passed in {took_s:.0f} s, seed {options.seed}")
     except (*FAILURES, KeyboardInterrupt) as error:
         print(f"the year has ended early: {str(error) or 'interrupted'}", file=sys.stderr)
-    if passed < len(events):
+    if passed < count:
         print(f"the data and the logs are in {directory}")
         return 1
     if options.dir is None:

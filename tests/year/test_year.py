@@ -26,7 +26,7 @@ def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("part", ["application", "brokers"])
+@pytest.mark.parametrize("part", ["application", "brokers", "database"])
 def test_the_shop_lives_through_a_part_of_the_year(tmp_path: Path, part: str) -> None:
     done = year(tmp_path, part, f"--seed={SEED}")
     assert done.returncode == 0, done.stdout

@@ -1,4 +1,7 @@
-"""The parts of the year. To add one, write a module with EVENTS, and list it in PARTS."""
+"""The parts of the year. To add one, write a module with EVENTS, and list it in PARTS.
+
+database.py has no shop, so ../database_year.py runs it.
+"""
 
 from typing import Final
 
