@@ -42,7 +42,9 @@ def calendar(names: Sequence[str], *, seed: int) -> list[DatabaseEvent]:
 def runnable(events: list[DatabaseEvent]) -> list[DatabaseEvent]:
     """Return the events whose programs are installed, and print a line about the others."""
     if events and not installations():
-        print(f"{'skipped':8}{PART}: PostgreSQL is not installed; POSTGRES_PATH can name its programs")
+        print(
+            f"{'skipped':8}{PART}: PostgreSQL is not installed; POSTGRES_PATH can name its programs"
+        )
         return []
     if database.pooler in events and not Pooler.is_installed():
         print(f"{'skipped':8}pooler: PgBouncer is not installed")

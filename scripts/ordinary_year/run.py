@@ -116,9 +116,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     events = calendar(options.names, seed=options.seed, is_short=options.short)
     if options.names and database_year.NAMES.issuperset(options.names):
         events = []
-    database_events = [] if options.short else database_year.calendar(options.names, seed=options.seed)
+    database_events = (
+        [] if options.short else database_year.calendar(options.names, seed=options.seed)
+    )
     if options.list:
-        print(*(event.name for event in events), *map(database_year.name_of, database_events), sep="\n")
+        print(
+            *(event.name for event in events),
+            *map(database_year.name_of, database_events),
+            sep="\n",
+        )
         return 0
     database_events = database_year.runnable(database_events)
     count = len(events) + len(database_events)
@@ -132,7 +138,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         passed = run(events, directory, options) if events else 0
         if database_events:
             passed += database_year.run(
-                database_events, directory, ports=ports_of(options), seed=options.seed, shows_costs=options.costs
+                database_events,
+                directory,
+                ports=ports_of(options),
+                seed=options.seed,
+                shows_costs=options.costs,
             )
         took_s = time.monotonic() - started_s
         print(f"{passed} of {count} events passed in {took_s:.0f} s, seed {options.seed}")

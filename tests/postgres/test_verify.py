@@ -57,7 +57,9 @@ class Copies:
     def running(self) -> Iterator[None]:
         commands = ([*self.arguments("postgres"), "--upsert"], ["capture", self.source.url, "*"])
         processes = [
-            start_process(raftlog_command("-b", self.pipeline.servers, *each), self.directory / each[0])
+            start_process(
+                raftlog_command("-b", self.pipeline.servers, *each), self.directory / each[0]
+            )
             for each in commands
         ]
         try:
@@ -155,7 +157,9 @@ def test_an_excluded_column_needs_no_right_and_is_not_compared(
 ) -> None:
     monkeypatch.setattr(database_table, "PART_KEYS", 300)
     user = f"{copies.source.name}_reader"
-    copies.source.run(*ORDERS, f"CREATE USER {user}", f"GRANT SELECT (id, total) ON orders TO {user}")
+    copies.source.run(
+        *ORDERS, f"CREATE USER {user}", f"GRANT SELECT (id, total) ON orders TO {user}"
+    )
     copies.fill("postgres", "--exclude-column=orders.note")
     url = copies.source.server.url(copies.source.name, user)
     orders = copies.verify(f"--source={url}", status=0)["orders"]

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.postgres.catalog import Table, Types, read_tables, table_names
-from raftlog.postgres.connections import Connection, address_of, open_connection, database_errors
+from raftlog.postgres.connections import Connection, address_of, database_errors, open_connection
 from raftlog.postgres.definition_reader import DefinitionReader
 from raftlog.postgres.options import slot_of
 from raftlog.postgres.pgoutput import Lsn, parse_lsn

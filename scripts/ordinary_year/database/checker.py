@@ -72,7 +72,7 @@ def _comparable(value: Any, source_type: str) -> Any:
         return tuple(value)
     if isinstance(value, str) and source_type == "numeric":
         value = Decimal(value)  # No decimal type of a lake holds every such value.
-    return "NaN" if value != value else value  # noqa: PLR0124 - only NaN differs from itself
+    return "NaN" if value != value else value
 
 
 def postgres_reader(url: str) -> Reader:

@@ -11,7 +11,15 @@ import time
 from typing import Final
 from urllib.parse import urlsplit
 
-APPLICATIONS: Final = ("contenttypes", "auth", "admin", "sessions", "sites", "flatpages", "redirects")
+APPLICATIONS: Final = (
+    "contenttypes",
+    "auth",
+    "admin",
+    "sessions",
+    "sites",
+    "flatpages",
+    "redirects",
+)
 FIRST_RELEASE: Final = [("auth", "0001_initial"), ("sites", "0001_initial")]
 PAUSE_S: Final = 0.5  # The load writes rows of each version of a table.
 

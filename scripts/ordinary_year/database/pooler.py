@@ -42,7 +42,9 @@ class Pooler:
         server = self._server
         config = server.directory / "pgbouncer.ini"
         config.write_text(
-            CONFIG.format(host=HOST, port=self._port, server_port=server.port, user=server.superuser)
+            CONFIG.format(
+                host=HOST, port=self._port, server_port=server.port, user=server.superuser
+            )
         )
         self._process = subprocess.Popen([str(PROGRAM), "--quiet", config], **UNPRIVILEGED)
         eventually(self._answers, "PgBouncer", ignoring=psycopg.OperationalError)

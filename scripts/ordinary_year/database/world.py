@@ -69,7 +69,9 @@ class DatabaseWorld:
         node_ports = others[: 3 * NODES]
         self.directory = directory
         self.random = Random(seed)
-        self.cluster = stack.enter_context(Machines(directory, ports=node_ports, python=sys.executable))
+        self.cluster = stack.enter_context(
+            Machines(directory, ports=node_ports, python=sys.executable)
+        )
         self.cluster.start()
         self.cluster.wait_ready()
         servers = self.cluster.bootstrap_servers
@@ -117,7 +119,11 @@ class DatabaseWorld:
         copy_url = (self.pooler or self.server).url(COPY)
         file = self.directory / "jobs.toml"
         file.write_text(JOBS.format(source=self.source_url, pattern=PATTERN, copy=copy_url))
-        cluster = ["-b", self.cluster.bootstrap_servers, f"--client-config={self.cluster.admin_config}"]
+        cluster = [
+            "-b",
+            self.cluster.bootstrap_servers,
+            f"--client-config={self.cluster.admin_config}",
+        ]
         command = raftlog_command(*cluster, "jobs", "run", str(file))
         self._jobs = start_process(command, self.directory / "jobs-1.log")
 
@@ -165,7 +171,9 @@ class DatabaseWorld:
 
         try:
             # A sink may replace a table while the checker reads it.
-            eventually(lambda: not first_difference(), "the copies", ignoring=psycopg.OperationalError)
+            eventually(
+                lambda: not first_difference(), "the copies", ignoring=psycopg.OperationalError
+            )
         except GaveUp as error:
             differences = checker.differences(self.source_url, copies)
             findings = [f"doctor says: {finding}" for finding in self.health.diagnose()]
@@ -176,6 +184,10 @@ class DatabaseWorld:
         done = self.cluster.attempt("raftlog jobs verify --json", job)
         assert done.stdout, f"verify {job} has failed: {done.stderr}"
         tables = json.loads(done.stdout)["tables"]
-        unequal = {one["source"]: one for one in tables if one["result"] not in ("equal", "skipped")}
-        assert done.returncode == status, f"verify {job} has the status {done.returncode}: {unequal}"
+        unequal = {
+            one["source"]: one for one in tables if one["result"] not in ("equal", "skipped")
+        }
+        assert done.returncode == status, (
+            f"verify {job} has the status {done.returncode}: {unequal}"
+        )
         return unequal

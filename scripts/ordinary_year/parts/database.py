@@ -1,4 +1,4 @@
-"""What happens to an application's database, whose tables are copied by one capture and three sinks.
+"""What happens to an application's database, which one capture and three sinks copy.
 
 No operator helps the jobs. After each event, the year waits until all copies equal the source.
 """
@@ -104,7 +104,10 @@ def backfill(world: DatabaseWorld) -> None:
     with world.under_load(DIFFERS):
         world.sql(
             "ALTER TABLE quiet_visits ADD length integer, ADD token uuid DEFAULT gen_random_uuid()",
-            *(f"UPDATE quiet_visits SET length = length(path) WHERE id % 5 = {n}" for n in range(5)),
+            *(
+                f"UPDATE quiet_visits SET length = length(path) WHERE id % 5 = {n}"
+                for n in range(5)
+            ),
             "ALTER TABLE quiet_visits ALTER length SET NOT NULL",
         )
 
