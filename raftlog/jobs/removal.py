@@ -26,7 +26,7 @@ def has_job(brokers: Brokers, name: str) -> bool:
 
 def refuse_if_running(brokers: Brokers, name: str) -> None:
     """Raise ClientError if the job still runs."""
-    if _is_running(brokers, name):
+    if is_running(brokers, name):
         raise ClientError(
             f"job {name} still runs, and would come back; stop its command, or remove it from its "
             "file and restart `raftlog jobs run` on each machine"
@@ -51,7 +51,8 @@ def delete_topic(brokers: Brokers, topic: str) -> None:
         check(error.code, str(error), about=f"topic {topic}")
 
 
-def _is_running(brokers: Brokers, name: str) -> bool:
+def is_running(brokers: Brokers, name: str) -> bool:
+    """True if an instance of the job is alive. Raises ClientError."""
     with suppress(NotAuthorized):
         group = describe_group(brokers, job_topic(name))
         if group is not None and group.members:

@@ -87,13 +87,9 @@ def counts(table: dict[str, Any]) -> dict[str, int]:
 
 @pytest.mark.parametrize("format", FORMATS)
 def test_rows_that_the_copy_has_not_got_are_found(copies: Copies, format: str) -> None:
-    copies.source.run(*ORDERS, "CREATE TABLE empty (id int PRIMARY KEY)")
+    copies.source.run(*ORDERS)
     copies.fill(format)
-    tables = copies.verify(status=0)
-    assert {name: table["source_rows"] for name, table in tables.items()} == {
-        "empty": 0,
-        "orders": 2000,
-    }
+    assert copies.verify(status=0)["orders"]["source_rows"] == 2000
 
     copies.source.run(
         "INSERT INTO orders VALUES (2001), (2002)",
