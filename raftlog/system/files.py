@@ -15,7 +15,7 @@ pread_cached                    Reads into buffers without waiting for the disk:
 duplicate(fd)                   Another descriptor of the same file, for use in a thread.
 sync_data(fd), sync_file(fd)    Flush a file to disk, including the drive's cache. `sync_data` may
                                 skip the file's timestamps.
-sync_directory(path)            Flushes the entries of a directory to disk.
+sync_directory(path)            Flushes the entries of a directory to disk, if its file system can.
 is_busy(error)                  True if the error may be temporary, because the file is open
                                 somewhere. Only Windows has such errors.
 is_held(path)                   True if another program has locked a file against renaming and
@@ -74,6 +74,17 @@ def patiently(action: Callable[..., _Result], *arguments: object) -> _Result:
         pause_s = min(max(waited_s / 2, _PAUSE_S_MIN), _PAUSE_S_MAX)
         time.sleep(pause_s)
         waited_s += pause_s
+
+
+def copy_file(source: str | os.PathLike[str], target: str | os.PathLike[str]) -> None:
+    """Copy a small file, and flush the copy. Only its owner can read it.
+
+    The caller flushes the directory.
+    """
+    with open(source, "rb") as original, open(target, "wb", opener=open_file) as copy:
+        copy.write(original.read())
+        copy.flush()
+        sync_file(copy.fileno())
 
 
 def read_and_close(fd: int) -> bytes:

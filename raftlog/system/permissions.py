@@ -21,9 +21,14 @@ def copy_access(source: Path, target: Path) -> None:
         windows_files.copy_access(source, target)
     else:
         old = source.stat()
-        with contextlib.suppress(PermissionError):  # Only root may give a file to another user.
-            os.chown(target, old.st_uid, old.st_gid)
-        target.chmod(stat.S_IMODE(old.st_mode))
+        new = target.stat()
+        # Change only what differs. FAT and shared folders give all files the same owner and mode,
+        # and may refuse these calls.
+        if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
+            with contextlib.suppress(PermissionError):  # Only root may give a file to another user.
+                os.chown(target, old.st_uid, old.st_gid)
+        if new.st_mode != old.st_mode:
+            target.chmod(stat.S_IMODE(old.st_mode))
 
 
 def owner_name(path: Path) -> str | None:
@@ -31,6 +36,25 @@ def owner_name(path: Path) -> str | None:
     if sys.platform != "win32":
         with contextlib.suppress(OSError, KeyError):
             return path.owner() if path.stat().st_uid != 0 else None
+    return None
+
+
+def is_root() -> bool:
+    return sys.platform != "win32" and os.geteuid() == 0
+
+
+def private_parent(path: Path) -> Path | None:
+    """Return a directory above a path that only root can enter, such as /root, or None.
+
+    Symbolic links are followed.
+    """
+    if sys.platform != "win32":
+        for parent in (*path.parents, *Path(os.path.realpath(path)).parents):
+            with contextlib.suppress(OSError):
+                found = parent.stat()
+                # With an ACL, the bits of the group are its mask. So they may admit any user.
+                if found.st_uid == 0 and not found.st_mode & (stat.S_IXGRP | stat.S_IXOTH):
+                    return parent
     return None
 
 

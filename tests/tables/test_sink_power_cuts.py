@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import errno
+import io
+import json
 import os
+import random
+import re
+import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from deltalake.transaction import AddAction
 from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.table import StaticTable
 
 from raftlog import Admin, ClientError, Record
 from raftlog.system import files
 from raftlog.tables.sinks import delta, iceberg
 from raftlog.tables.sinks import store as stores
+from raftlog.tables.sinks.flushing import flush_files
+from raftlog.tables.sinks.iceberg_recovery import Damage, find_damage, set_back
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import numbered
 
@@ -29,6 +39,17 @@ def empty(paths: Iterable[Path]) -> None:
     """Do what ext4 does to new files that nobody has flushed."""
     for path in paths:
         os.truncate(path, 0)
+
+
+def remove(paths: Iterable[Path]) -> None:
+    """Do what a power cut does to new files whose directory nobody has flushed."""
+    for path in list(paths):
+        path.unlink()
+
+
+def halve(paths: Iterable[Path]) -> None:
+    for path in paths:
+        os.truncate(path, path.stat().st_size // 2)
 
 
 def produce(admin: Admin, topic: str, *values: str) -> None:
@@ -80,6 +101,26 @@ def test_every_kind_of_commit_is_flushed(
         assert flushes.at_risk(lake) == set()
     assert 4.5 in lake.column()
     assert len(lake.errors.read()) == 1
+
+
+def test_a_delta_table_at_a_file_url_is_flushed(
+    tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lake = Lake("delta", tmp_path.resolve() / "t")
+    lake.option = ("--delta", lake.path.as_uri())
+    flushes = Flushes(monkeypatch)
+    lake.sink(topic_with(*numbered(1, 2)))
+    assert lake.column() == [1, 2]
+    assert flushes.at_risk(lake) == set()
+
+
+def test_a_delta_table_at_a_file_url_is_checked(tmp_path: Path, topic_with: TopicWith) -> None:
+    lake = Lake("delta", tmp_path.resolve() / "t")
+    lake.option = ("--delta", lake.path.as_uri())
+    topic = topic_with(*numbered(1, 2))
+    lake.sink(topic)
+    empty(lake.path.glob("*.parquet"))
+    assert "is incomplete" in lake.refusal(topic)
 
 
 def test_iceberg_flushes_before_the_catalog_commits(
@@ -139,6 +180,27 @@ def test_iceberg_skips_a_commit_with_an_incomplete_data_file(
     assert sorted(lake.column()) == [0, 1, 2]
 
 
+def test_iceberg_does_not_guess_which_commit_has_won_a_conflict(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin
+) -> None:
+    lake = Lake("iceberg", tmp_path / "t")
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    winner = max(lake.path.glob("metadata/*.metadata.json"))
+    loser = winner.with_name(f"{winner.name[:5]}-loser.metadata.json")
+    shutil.copy(winner, loser)
+    written_back = files_of(lake)
+    for n in (1, 2):
+        produce(admin, topic, *numbered(n))
+        lake.sink(topic)
+    empty(files_of(lake) - written_back)
+
+    assert f"{winner.name}, {loser.name} was committed" in lake.refusal(topic)
+    loser.unlink()
+    assert f"was set back to {winner.name}" in lake.notes(topic)
+    assert sorted(lake.column()) == [0, 1, 2]
+
+
 def test_iceberg_without_an_intact_commit_is_refused(tmp_path: Path, topic_with: TopicWith) -> None:
     lake = Lake("iceberg", tmp_path / "t")
     topic = topic_with(*numbered(0))
@@ -167,19 +229,230 @@ def test_delta_begins_again_after_an_empty_first_commit(
     assert lake.column() == [0]
 
 
-def test_delta_names_the_version_before_an_incomplete_data_file(
-    tmp_path: Path, topic_with: TopicWith, admin: Admin
+@pytest.mark.parametrize("damage", [halve, remove])
+@pytest.mark.parametrize(
+    ("pattern", "advice", "moved"),
+    [
+        ("*.parquet", "_last_checkpoint out of", "*checkpoint*"),
+        ("*02.json", "move the files of version 2 and later out of", "*0[2-9].json"),
+    ],
+)
+def test_delta_says_how_to_repair_a_damaged_log(
+    tmp_path: Path,
+    topic_with: TopicWith,
+    admin: Admin,
+    damage: Callable[[Iterable[Path]], None],
+    pattern: str,
+    advice: str,
+    moved: str,
 ) -> None:
+    lake = Lake("delta", tmp_path / "t")
+    log = lake.path / "_delta_log"
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    lake.open().create_checkpoint()
+    for n in (1, 2):
+        produce(admin, topic, *numbered(n))
+        lake.sink(topic)
+    damage(log.glob(pattern))
+
+    assert advice in lake.refusal(topic)
+    remove(log.glob(moved))
+    lake.sink(topic)
+    assert sorted(lake.column()) == [0, 1, 2]
+
+
+def test_delta_without_its_first_commit_is_refused(tmp_path: Path, topic_with: TopicWith) -> None:
     lake = Lake("delta", tmp_path / "t")
     topic = topic_with(*numbered(0))
     lake.sink(topic)
-    written_back = files_of(lake)
-    produce(admin, topic, *numbered(1))
-    lake.sink(topic)
-    empty(path for path in files_of(lake) - written_back if path.suffix == ".parquet")
+    empty(lake.path.glob("_delta_log/*00.json"))
+    assert "no earlier version exists; choose a new table" in lake.refusal(topic)
 
-    version = lake.open().version() - 1
-    assert f"restore the table to version {version}," in lake.refusal(topic)
-    lake.open().restore(version)
+
+def roll_back_as_advised(lake: Lake, refusal: str) -> None:
+    found = re.search(r"(?:to version|to snapshot) (\d+), and the sink copies", refusal)
+    assert found, refusal
+    if lake.form == "delta":
+        lake.open().restore(int(found[1]))
+    else:
+        lake.open().manage_snapshots().rollback_to_snapshot(int(found[1])).commit()
+
+
+@pytest.mark.parametrize(
+    ("form", "pattern"),
+    [
+        ("delta", "*.parquet"),
+        ("iceberg", "*.parquet"),
+        ("iceberg", "*-m0.avro"),
+        ("iceberg", "snap-*.avro"),
+    ],
+)
+@pytest.mark.parametrize("fault", ["incomplete", "missing"])
+def test_a_sink_names_the_version_before_an_incomplete_file(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, form: str, pattern: str, fault: str
+) -> None:
+    """The file may be one of another program, on whose commit the sink has built its own."""
+    lake = Lake(form, tmp_path / "t")
+    values = [json.dumps({"n": n, "shop": "a b%20c"}) for n in range(3)]
+    topic = topic_with(values[0])
+    lake.sink(topic, "--partition-by", "shop")
+    written_back = files_of(lake)
+    produce(admin, topic, values[1])
     lake.sink(topic)
-    assert sorted(lake.column()) == [0, 1]
+    unflushed = [path for path in files_of(lake) - written_back if path.match(pattern)]
+    produce(admin, topic, values[2])
+    if not pattern.startswith("snap"):  # A later snapshot does not need that file.
+        lake.sink(topic)
+    (remove if fault == "missing" else empty)(unflushed)
+
+    with pytest.raises(ClientError, match=f"is {fault}, as after a power cut"):
+        lake.store().load("any")
+    roll_back_as_advised(lake, lake.refusal(topic))
+    lake.sink(topic)
+    assert sorted(lake.column()) == [0, 1, 2]
+
+
+def test_no_file_of_a_healthy_table_counts_as_missing(lake: Lake, topic_with: TopicWith) -> None:
+    """The formats escape the names of directories in different ways."""
+    lake = Lake(lake.form, lake.path.with_name("é t"))
+    shops = ["a b", "a%20b", "a+b", "é", "a/b", "a:/b", "a=b?#", None]
+    topic = topic_with(*(json.dumps({"shop": shop}) for shop in shops))
+    lake.sink(topic, "--partition-by", "shop")
+    assert "power cut" not in lake.notes(topic)
+
+
+@pytest.mark.parametrize("prefix", ["file://", "file:"])
+def test_a_file_that_is_named_by_a_url_does_not_count_as_missing(
+    lake: Lake, topic_with: TopicWith, prefix: str
+) -> None:
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    added = lake.path.with_name("added.parquet")
+    if lake.form == "delta":
+        shutil.copy(next(lake.path.glob("*.parquet")), added)
+        action = AddAction(prefix + added.as_posix(), added.stat().st_size, {}, 0, True, "{}")
+        lake.open().create_write_transaction([action], "append", lake.open().schema())
+    else:
+        shutil.copy(next(lake.path.rglob("*.parquet")), added)
+        lake.open().add_files([prefix + added.as_posix()])
+    assert "power cut" not in lake.notes(topic)
+
+
+def test_a_file_of_zeros_is_incomplete(lake: Lake, topic_with: TopicWith) -> None:
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    for path in lake.path.rglob("*.parquet"):
+        path.write_bytes(bytes(path.stat().st_size))
+    assert "is incomplete" in lake.refusal(topic)
+
+
+def test_a_flush_writes_again_what_a_failed_flush_has_dropped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "rows.parquet"
+    content = random.Random(1).randbytes(2_500_000)
+    path.write_bytes(content)
+    os.utime(path, (1_000, 1_000))
+    written: list[bytes] = []
+
+    class Watched(io.BufferedRandom):
+        def write(self, data: Any) -> int:
+            written.append(data)
+            return super().write(data)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", lambda path, mode: Watched(io.FileIO(path, mode)))
+        flush_files([path], top=tmp_path)
+    assert b"".join(written) == path.read_bytes() == content
+    assert path.stat().st_mtime == 1_000
+
+
+def test_an_incomplete_file_can_be_accepted(lake: Lake, topic_with: TopicWith) -> None:
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    empty(lake.path.rglob("*.parquet"))
+    assert "--accept-loss" in lake.refusal(topic)
+    assert "is incomplete" in lake.notes(topic, "--accept-loss")
+
+
+@pytest.mark.parametrize("error", [OSError(errno.EMFILE, "Too many open files"), MemoryError()])
+def test_iceberg_skips_no_intact_commit_that_it_fails_to_read(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, error: Exception
+) -> None:
+    lake = Lake("iceberg", tmp_path / "t")
+    topic = topic_with(*numbered(0, 1))
+    lake.sink(topic)
+    lake.open().delete("n = 0")  # The sink could not repeat this commit of another program.
+    written_back = files_of(lake)
+    produce(admin, topic, *numbered(2))
+    lake.sink(topic)
+    empty(files_of(lake) - written_back)
+
+    read = StaticTable.from_metadata
+    errors = [error]
+
+    def fail_once(location: str) -> Any:
+        if errors:
+            raise errors.pop()
+        return read(location)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(StaticTable, "from_metadata", fail_once)
+        lake.refusal(topic)
+    assert "repeat their changes" in lake.notes(topic)
+    assert sorted(lake.column()) == [1, 2]
+
+
+def test_iceberg_continues_if_another_sink_has_set_it_back(
+    tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lake = Lake("iceberg", tmp_path / "t")
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    empty([max(lake.path.glob("metadata/*.metadata.json"))])
+
+    def find_too_late(catalog: Any, identifier: tuple[str, ...], directory: Path) -> Damage | None:
+        damage = find_damage(catalog, identifier, directory)
+        assert damage is not None
+        set_back(catalog, identifier, damage)
+        return find_damage(catalog, identifier, directory)
+
+    monkeypatch.setattr(iceberg, "find_damage", find_too_late)
+    lake.sink(topic)
+    assert lake.column() == [0]
+
+
+def test_iceberg_flushes_the_deletion_of_the_catalogs_journal(
+    tmp_path: Path, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That deletion is SQLite's commit."""
+    lake = Lake("iceberg", tmp_path.resolve() / "t")
+    catalog = lake.path.with_name(iceberg.CATALOG_FILE)
+    committed: list[bytes] = []
+
+    def note_catalog(directory: Path) -> None:
+        if directory == catalog.parent and catalog.exists():
+            committed.append(catalog.read_bytes())
+
+    monkeypatch.setattr(files, "sync_directory", note_catalog)
+    lake.sink(topic_with(*numbered(0)))
+    assert committed[-1] == catalog.read_bytes()
+
+
+def test_a_sink_works_where_directories_cannot_be_flushed(
+    lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    number = errno.EINVAL  # As in a shared folder of a virtual machine.
+
+    def fail(_directory: Path) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(files, "sync_directory", fail)
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    assert lake.column() == [0]
+
+    number = errno.EIO
+    produce(admin, topic, *numbered(1))
+    assert os.strerror(errno.EIO) in lake.refusal(topic)

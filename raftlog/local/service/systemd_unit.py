@@ -20,15 +20,21 @@ from raftlog.errors import ConfigError
 from raftlog.local.files.archive_options import ENVIRONMENT, KEY_VARIABLES
 from raftlog.local.files.machine_files import checked_configs, machine_to_run
 from raftlog.local.files.moved_paths import corrected_settings, prepared_directory
-from raftlog.local.files.node_files import CONFIG_FILE, FOLDER, config_of, prepared_nodes
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    FOLDER,
+    config_of,
+    prepared_nodes,
+    read_properties,
+)
 from raftlog.local.processes import raftlog_command
-from raftlog.local.up.last_start import was_started
+from raftlog.local.up.last_start import read_last_start, was_started
 from raftlog.local.up.local_jobs import JOBS_FILE
-from raftlog.local.up.running import last_services_of
+from raftlog.local.up.running import last_services_of, process_of
 from raftlog.local.up.side_services import CONSOLE, REGISTRY
 from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
-from raftlog.system.permissions import owner_name
+from raftlog.system.permissions import owner_name, private_parent
 from raftlog.text.shell import shell_command
 
 # More than the node's own limits for handing over leadership and flushing its logs.
@@ -36,84 +42,51 @@ STOP_TIMEOUT_S: Final = 660
 # Everybody can read a unit, so the keys for the archive are in this file of the node's directory.
 KEYS_FILE: Final = "archive.env"
 USER_DEFAULT: Final = "raftlog"
-# A backslash at the end of a line is Python's line continuation. It is not part of the unit.
+# The unit of a node, a machine or `raftlog up`. `own_settings` are lines that only one of them has.
 UNIT: Final = """\
-# {title} of raftlog. Save this as /etc/systemd/system/raftlog.service. Then, as root:
-#   {create_user}
-#   {give_files}
-#   systemctl enable --now raftlog
+# {title}. Save this as /etc/systemd/system/raftlog.service. Then, as root:
+{steps}
 
 [Unit]
 Description=raftlog {name}
 Wants=network-online.target
 After=network-online.target
 RequiresMountsFor={mounts}
-# Never give up: the other machines may be down for a long time.
+# Never give up: other nodes may be down for a long time.
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
 User={user}
 WorkingDirectory={directory}
-{variables}ExecStart={command}
+{own_settings}ExecStart={command}
 SyslogIdentifier=raftlog
 NoNewPrivileges=yes
 LimitNOFILE=524288
-# The node has started when its logs are open. After a crash it checks them first, which \
-can take long.
+# After a crash, a node checks its logs before it has started, which can take long.
 TimeoutStartSec=infinity
-# The watchdog is off while the node starts or stops.
+# The watchdog is off while a node starts or stops.
 WatchdogSec=60
 Restart=on-failure
 RestartSec=5
-# A restart can't fix wrong settings or directories, and must not bring back a node that \
-was replaced.
+# A restart can't fix wrong settings or directories, and must not bring back a replaced node.
 RestartPreventExitStatus={final_status}
-# The node hands over leadership and flushes its logs.
+# A node hands over leadership and flushes its logs.
 TimeoutStopSec={stop_s}
 KillMode=mixed
 
 [Install]
 WantedBy=multi-user.target
 """
-CLUSTER_UNIT: Final = """\
-# A cluster of `raftlog up`. Save this as /etc/systemd/system/raftlog.service. Then, as root:
-{steps}
-# That user must be able to read the files that jobs name, and to write their tables.
-
-[Unit]
-Description=raftlog cluster
-Wants=network-online.target
-After=network-online.target
-RequiresMountsFor={mounts}
-StartLimitIntervalSec=0
-
-[Service]
-Type=notify
-User={user}
-WorkingDirectory={directory}
-# Write the variables of jobs into this file, NAME=VALUE on each line, with mode 0600.
-EnvironmentFile=-{jobs_variables}
-{variables}ExecStart={command}
-SyslogIdentifier=raftlog
-NoNewPrivileges=yes
-LimitNOFILE=524288
-# The cluster has started when all nodes are ready. After a crash they check their logs first.
-TimeoutStartSec=infinity
-# systemd watches `raftlog up`, which watches each node with the same limit.
-WatchdogSec=60
-Restart=on-failure
-RestartSec=5
-# A restart can't fix wrong options.
-RestartPreventExitStatus={final_status}
+CLUSTER_SETTINGS: Final = """\
 # If one node or job runs out of memory, only that one is started again.
 OOMPolicy=continue
-TimeoutStopSec={stop_s}
-KillMode=mixed
-
-[Install]
-WantedBy=multi-user.target
+# Write the variables of jobs into this file, NAME=VALUE on each line, with mode 0600.
+EnvironmentFile=-{jobs_variables}
 """
+CLUSTER_NOTE: Final = (
+    "# That user must be able to read the files that jobs name, and to write their tables."
+)
 JOBS_UNIT: Final = """\
 # Jobs of raftlog. Save this as /etc/systemd/system/raftlog-jobs.service. Then, as root:
 #   {create_user}
@@ -168,17 +141,15 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
     arguments = ["start", "-c", str(home if machine else config)]
     if insecure:
         arguments.append("--insecure")
+    own_directories = dict.fromkeys(_own_directories(config, settings, logs))
     return UNIT.format(
-        title=name[0].upper() + name[1:],
+        title=f"{name.capitalize()} of raftlog",
         name=name.replace("%", "%%"),
-        create_user=_user_creation(user),
-        give_files=shell_command(
-            "chown", "-R", f"{user}:", *dict.fromkeys(_own_directories(config, settings, logs))
-        ),
+        steps=_steps(_handover(user, own_directories)),
         mounts=_words(map(str, directories)),
         user=user,
         directory=_working_directory(home),
-        variables=_compiled_modules() + _keys_of_archive(nodes, home),
+        own_settings=_compiled_modules() + _keys_of_archive(nodes, home),
         command=_command_line(python, arguments),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
@@ -212,21 +183,48 @@ def cluster_unit_of(
     directories = [home, *dict.fromkeys(path for path in others if not path.is_relative_to(home))]
     _check_paths(python, *directories)
 
-    steps = ["systemctl enable --now raftlog"]
-    if user != owner:
-        give_files = shell_command("chown", "-R", f"{user}:", *directories)
-        steps = [_user_creation(user), give_files, *steps]
-    return CLUSTER_UNIT.format(
-        steps="\n".join(f"#   {step}" for step in steps),
+    steps = _steps([] if user == owner else _handover(user, directories))
+    jobs_variables = _file_pattern((home / JOBS_FILE).with_suffix(".env"))
+    cluster_settings = CLUSTER_SETTINGS.format(jobs_variables=jobs_variables)
+    return UNIT.format(
+        title="A cluster of `raftlog up`",
+        name="cluster",
+        steps=f"{steps}\n{CLUSTER_NOTE}",
         mounts=_words(map(str, directories)),
         user=user,
         directory=_working_directory(home),
-        jobs_variables=_file_pattern((home / JOBS_FILE).with_suffix(".env")),
-        variables=_compiled_modules() + _keys_of_archive(nodes, home),
+        own_settings=cluster_settings + _compiled_modules() + _keys_of_archive(nodes, home),
         command=_command_line(python, _up_arguments(home, insecure=insecure)),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
     )
+
+
+def cluster_warnings(place: Path, *, user: str | None, python: str = sys.executable) -> list[str]:
+    """Return what to do before the unit of `cluster_unit_of` is started. Raises ClientError."""
+    home = Path(os.path.abspath(place))
+    found = []
+    if process_of(home) is not None:
+        down = shell_command("raftlog", "down", "--dir", place)
+        found.append(f"this cluster is running: stop it with `{down}` before you start the unit")
+    last = read_last_start(home)
+    overridden = () if last is None else last.overridden
+    files = [read_properties(config_of(home, number)) for number in prepared_nodes(home)]
+    if missing := [name for name in overridden if any(name not in file for file in files)]:
+        found.append(
+            f"the last `raftlog up` had --set {', '.join(missing)}, but the unit does not: "
+            f"write these settings into {home}/node-*/{CONFIG_FILE} before you start it"
+        )
+    for path, fix in (
+        (home, "move the cluster's directory"),
+        (Path(python), "install raftlog and its Python"),
+    ):
+        if user != "root" and (parent := private_parent(path)):
+            found.append(
+                f"the service can't reach {path}, because only root may enter {parent}: "
+                f"{fix} elsewhere, such as below /srv, and repeat this command"
+            )
+    return found
 
 
 def _up_arguments(home: Path, *, insecure: bool) -> list[str]:
@@ -260,9 +258,11 @@ def _check_system(user: str) -> None:
         raise ClientError(
             "a unit for systemd needs Linux: run this command on the machine of the node"
         )
-    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,30}", user):
+    # systemd also accepts names such as anna.smith and anna@example.com.
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.@-]{0,254}", user):
         raise InvalidArgument(
-            f"--user {user!r} is not the name of a user: it has at most 31 letters, digits, _ and -"
+            f"--user {user!r} is not the name of a user: "
+            "it begins with a letter or _, and has only letters, digits, and _ . @ -"
         )
 
 
@@ -294,6 +294,16 @@ def _compiled_modules() -> str:
     path = os.path.abspath(compiled.home())
     _check_paths(path)
     return "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n"
+
+
+def _steps(preparation: list[str]) -> str:
+    """Return the comment with the commands that root runs to start the service."""
+    return "\n".join(f"#   {step}" for step in [*preparation, "systemctl enable --now raftlog"])
+
+
+def _handover(user: str, directories: Iterable[Path]) -> list[str]:
+    """Return the commands that create a user, and make it the owner of the directories."""
+    return [_user_creation(user), shell_command("chown", "-R", f"{user}:", *directories)]
 
 
 def _user_creation(user: str) -> str:

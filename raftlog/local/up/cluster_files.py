@@ -5,6 +5,7 @@ Start with `prepare_cluster`, which has the order of the steps.
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -117,6 +118,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     former_base_port = BASE_PORT_DEFAULT if former is None else former.base_port
     present = describe(directory, numbers, base_port or former_base_port)
     present = with_service_ports(present, former or present, options)
+    present = replace(present, overridden=tuple(options.settings))
     console_port = present.console_port or CONSOLE_PORT_DEFAULT
     registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
     prometheus_config = write_files_of_clients(directory, present, former or present, protection)
@@ -326,7 +328,8 @@ def _choose_cluster_id(directory: Path, numbers: Sequence[int]) -> str:
 def set_durable(directory: Path, numbers: Sequence[int], durable: bool) -> None:
     """Store `--durable` or `--no-durable` in the files of the nodes. Raises ClientError.
 
-    A flush interval that the user has written stays. With `durable`, no file is changed then.
+    A file with a flush interval of the user's own is not changed. With `durable`, such a file is an
+    error, and no file is changed.
     """
     paths = []
     for path in (config_of(directory, number) for number in numbers):
@@ -363,9 +366,15 @@ def check_port(host: str, port: int, option: str) -> None:
         try:
             bind_unshared(probe, host, port)
         except OSError as error:
+            advice = f"choose other ports with {option}"
+            if error.errno == errno.EADDRNOTAVAIL:
+                advice = (
+                    "this machine does not have that address. Wait until the network is up, or "
+                    f"change it: with --host for a new cluster, or else in node-*/{CONFIG_FILE}"
+                )
+            # This is no InvalidArgument, so that systemd tries again after a boot.
             raise ClientError(
-                f"can't listen on {host}:{port} ({reason_of(error)}); "
-                f"choose other ports with {option}"
+                f"can't listen on {host}:{port} ({reason_of(error)}); {advice}"
             ) from None
 
 

@@ -18,9 +18,17 @@ change_sink.py       the sink that reads records as changes, for upserts and for
 missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
 unresolved.py        finds the bad records that make a table with upserts differ
+copy_sink.py         follows the migrations and snapshots of a captured table; start here for them
+migrations.py        the layout that a definition asks for, and the way from one to the next
+newer_records.py     finds the records that need a later definition
+lake_stage.py        builds a table of Delta or Iceberg again, and overwrites it
+postgres_stage.py    does the same for PostgreSQL
 lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
 postgres_writer.py   runs the SQL that writes the rows of one commit
+postgres_columns.py  alters the columns of a table
+postgres_views.py    creates its views again when a type changes
+postgres_constraints.py  refuses constraints that the sink could not honour
 postgres_rows.py     builds the rows that are sent to PostgreSQL
 postgres_text.py     converts values to PostgreSQL's text
 
@@ -35,13 +43,14 @@ partitions.py     partitions a table by day or by a column
 written_back.py   restores the topic's columns when a table is written back to a topic
 
 Tables
-store.py          the base class of all formats, which commits rows with their offsets
-postgres_store.py PostgreSQL; it needs its own extra
-postgres_database.py  its connections and transactions
-delta.py          Delta Lake; it needs its own extra
-iceberg.py        Iceberg; it needs its own extra
+store.py             the base class of all formats, which commits rows with their offsets
+postgres_store.py    PostgreSQL; it needs its own extra
+postgres_database.py its connections and transactions
+delta.py             Delta Lake; it needs its own extra
+delta_damage.py      names the damaged file in the log of a local Delta table
+iceberg.py           Iceberg; it needs its own extra
 iceberg_recovery.py  sets a local table back to its last intact commit, after a power cut
-flushing.py       puts the files of a local table on disk
+flushing.py          puts the files of a local table on disk
 
 Terms
 main table      The table that the user has named. The table of bad records is next to it.
@@ -51,7 +60,9 @@ state           The layout, the offsets and the counters that each commit stores
 young table     A table with fewer than 10,000 rows, which the sink may rewrite to change a type.
                 The manual calls it small.
 rewrite         One commit that replaces all rows of a table.
-set back        Rolled back to an earlier version of the table by another program.
+origin          What a copy stores of its source's definition.
+stage           The next version of a copy, while it is built from a new snapshot.
+set back        Rolled back to an earlier version of the table, usually by another program.
 whole values    Values that are text or bytes. They have no fields, and fill the column `value`.
 misfit          A field of one record that its column can't hold.
 MIXED           The type of a field that has both text and numbers or booleans. It is stored as

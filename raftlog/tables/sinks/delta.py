@@ -23,7 +23,8 @@ A commit that replaces the rows can't set properties. It stores its layout in th
 column `_offset`.
 
 The library writes the files and the commit in one call, and flushes neither. So `_flush` follows
-each call at once. A commit that a power cut has left empty counts as one without rows or offsets.
+each call at once. If a power cut leaves a commit empty, the library reads it as a commit without
+rows or offsets, so the sink copies its records again.
 """
 
 from __future__ import annotations
@@ -32,12 +33,13 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlsplit
+from urllib.request import url2pathname
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -48,7 +50,8 @@ from deltalake.transaction import AddAction, RemoveAction
 from raftlog.ids import NO_LEADER_EPOCH
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP
-from .flushing import flush_files, make_directory
+from .delta_damage import LAST_CHECKPOINT, VERSION_PATTERN, commit_name, describe_damage
+from .flushing import flush_files, is_incomplete, make_directory
 from .layout import Layout
 from .partitions import days_of
 from .store import (
@@ -58,6 +61,7 @@ from .store import (
     TOPIC_ID,
     TOPIC_PROPERTY,
     DataFile,
+    IncompleteFile,
     LakeStore,
     LastRecord,
     Replacement,
@@ -69,7 +73,6 @@ from .store import (
 
 APPLICATION: Final = "raftlog"
 LOG_DIRECTORY: Final = "_delta_log"
-LAST_CHECKPOINT: Final = "_last_checkpoint"
 EPOCH_FACTOR: Final = 2**31
 # This prefix keeps the layout from being JSON, which engines may parse and store in another form.
 LAYOUT_MARK: Final = "layout "
@@ -92,6 +95,10 @@ class DeltaStore(LakeStore):
         """`place` is a directory, or the URL of one in a cloud."""
         place = place.rstrip("/") if "://" in place else os.path.abspath(place)
         super().__init__(place, os.path.basename(place), None if "://" in place else Path(place))
+        # The directory to flush and repair. A `file:` URL has one, too.
+        self._directory = self._local
+        if place.startswith("file://"):
+            self._directory = Path(url2pathname(urlsplit(place).path))
         self._table: Any = None
         self._file_system: Any = None  # The file system that `_files` used last.
         # The table id, table version and topic id for which `state` is valid.
@@ -101,8 +108,8 @@ class DeltaStore(LakeStore):
         # The offsets of the other topics that the table has, by the hashes of their ids.
         self._other_topics: dict[int, Mapping[int, int]] = {}
 
-    def for_errors(self) -> Store:
-        return DeltaStore(self.place + ERRORS_SUFFIX)
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
+        return DeltaStore(self.place + suffix)
 
     def _load(self, topic_id: str) -> State | None:
         if "://" not in self.place and not os.path.exists(self.place):
@@ -113,6 +120,10 @@ class DeltaStore(LakeStore):
             self._table = table = DeltaTable(self.place)
         except TableNotFoundError:
             return None
+        except DeltaError:
+            if self._directory and (damage := describe_damage(self._directory / LOG_DIRECTORY)):
+                raise ValueError(damage) from None
+            raise
         loaded = (table.metadata().id, table.version(), topic_id)
         if self.state is not None and self._known == loaded:
             # Reuse the state, because reading each offset costs one pass over the Delta log.
@@ -159,21 +170,40 @@ class DeltaStore(LakeStore):
     def _remove_empty_files(self) -> None:
         """Remove a checkpoint or a first commit that a power cut has left empty.
 
-        No program can read the table with one. The commits have all that a checkpoint has.
+        Such a file can make the table unreadable. Nothing is lost: a checkpoint only repeats the
+        commits, and the first commit has no rows.
         """
-        if self._local is None or self.on_recovery is None:
+        if self._directory is None or self.on_recovery is None:
             return
-        log = self._local / LOG_DIRECTORY
+        log = self._directory / LOG_DIRECTORY
         paths = [*log.glob("*.checkpoint.parquet"), log / LAST_CHECKPOINT]
-        if not (log / _commit_name(1)).exists():
-            paths.append(log / _commit_name(0))
+        if not (log / commit_name(1)).exists():
+            paths.append(log / commit_name(0))
         empty = [path for path in paths if path.exists() and path.stat().st_size == 0]
         if empty:
-            for path in (log / LAST_CHECKPOINT, *empty):  # The first may name an empty one.
+            for path in (log / LAST_CHECKPOINT, *empty):  # It may point to an empty checkpoint.
                 path.unlink(missing_ok=True)
             self.on_recovery(
                 f"{self.place}: removed {empty[0].name}, which was empty, as after a power cut"
             )
+
+    def _incomplete_file(self) -> IncompleteFile | None:
+        if self._directory is None:
+            return None
+        actions = pa.table(self._table.get_add_actions()).select(["path", "size_bytes"])
+        sizes = {
+            self._directory / unquote(action["path"]): action["size_bytes"]
+            for action in actions.to_pylist()
+            if ":/" not in action["path"]  # Other programs may add files elsewhere, by their URLs.
+        }
+        incomplete = {path for path, size_bytes in sizes.items() if is_incomplete(path, size_bytes)}
+        if not incomplete:
+            return None
+        for commit in sorted((self._directory / LOG_DIRECTORY).glob(f"{VERSION_PATTERN}.json")):
+            if added := incomplete.intersection(_files_added_by(commit)):
+                fix = f"restore the table to version {int(commit.stem) - 1}"
+                return IncompleteFile(min(added), fix)
+        return IncompleteFile(min(incomplete), fix=None)  # Its commit has expired.
 
     def _layout(self, text: str) -> Layout:
         """Return the newest layout, from the table's property (`text`) or a column's metadata.
@@ -227,8 +257,8 @@ class DeltaStore(LakeStore):
             field.day_name if field.is_by_day else self.column_name(field.column)
             for field in self._partition_by
         ]
-        if self._local is not None:
-            make_directory(self._local)
+        if self._directory is not None:
+            make_directory(self._directory)
         try:
             self._table = DeltaTable.create(
                 self.place,
@@ -275,19 +305,19 @@ class DeltaStore(LakeStore):
 
     def _flush(self) -> None:
         """Flush the new data files, and only then the commits that name them."""
-        if self._local is None:
+        if self._directory is None:
             return
         table_id, newest = self._table.metadata().id, self._table.version()
         first = newest
         if self._flushed is not None and self._flushed[0] == table_id:
             first = self._flushed[1] + 1
-        log = self._local / LOG_DIRECTORY
+        log = self._directory / LOG_DIRECTORY
         for version in range(first, newest + 1):
-            commit = log / _commit_name(version)
-            flush_files(_files_added_by(commit), top=self._local)
+            commit = log / commit_name(version)
+            flush_files(_files_added_by(commit), top=self._directory)
             checkpoint = commit.with_suffix(".checkpoint.parquet")
             pointer = [log / LAST_CHECKPOINT] if checkpoint.exists() else []
-            flush_files([commit, checkpoint, *pointer], top=self._local)
+            flush_files([commit, checkpoint, *pointer], top=self._directory)
         self._flushed = table_id, newest
 
     def _with_days(self, rows: pa.Table) -> pa.Table:
@@ -299,7 +329,7 @@ class DeltaStore(LakeStore):
                 )
         return rows
 
-    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
         """Replace the rows and the layout in one commit.
 
         If the layout is new, a second commit copies it to the table's property.
@@ -307,26 +337,26 @@ class DeltaStore(LakeStore):
         assert self.state is not None
         if self._maps_columns:
             raise ValueError("the sink can't rewrite a table with column mapping")
-        schema = convert(self._schema().empty_table()).schema
         has_new_layout = state.layout != self.state.layout
         if has_new_layout:
             marked = schema.field(OFFSET).with_metadata(
                 {LAYOUT_PROPERTY: LAYOUT_MARK + state.layout.text()}
             )
             schema = schema.set(schema.get_field_index(OFFSET), marked)
-        parts = self._tables(self._schema())
-        batches = (batch for rows in parts for batch in convert(rows).cast(schema).to_batches())
+        batches = (batch for rows in parts for batch in rows.cast(schema).to_batches())
         write_deltalake(
             self._table,
             pa.RecordBatchReader.from_batches(schema, batches),
             mode="overwrite",
             schema_mode="overwrite" if has_new_layout else None,
+            target_file_size=UPSERT_FILE_BYTES if state.layout.changes else None,
             writer_properties=WRITER,
             commit_properties=self._with_offsets(state, self._table.version() + 1),
         )
         self._known = None
         # Earlier releases read only the property, and must refuse the table.
         if has_new_layout:
+            self._flush()  # The next commit must not survive a power cut without this one.
             with suppress(CommitFailedError):
                 self._set_layout(state)
 
@@ -440,27 +470,16 @@ class DeltaStore(LakeStore):
         return rows[OFFSET]
 
 
-def _commit_name(version: int) -> str:
-    return f"{version:020}.json"
-
-
 def _files_added_by(commit: Path) -> Iterator[Path]:
-    """Yield the data files of a local commit. Raises ValueError if one is incomplete."""
+    """Yield the data files of a local commit."""
     try:
         lines = commit.read_bytes().splitlines()
     except FileNotFoundError:  # It has expired.
         return
     for action in map(json.loads, filter(None, lines)):
         added = action.get("add") or action.get("cdc")
-        if added is None:
-            continue
-        path = commit.parent.parent / unquote(added["path"])
-        if path.is_file() and path.stat().st_size < added["size"]:
-            raise ValueError(
-                f"its file {path.name} is incomplete, as after a power cut; restore the table to "
-                f"version {int(commit.stem) - 1}, and the sink copies the later records again"
-            )
-        yield path
+        if added is not None:
+            yield commit.parent.parent / unquote(added["path"])
 
 
 def _packed(value: int, offset: int) -> int:

@@ -5,13 +5,43 @@ After a power cut, a file that nobody has flushed may be missing, or keep its na
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO, Final
 
 from raftlog.system import files
+
+# Some network drives and shared folders can't flush a directory, and some users may not open it.
+_CANNOT_FLUSH: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EACCES})
+_CHUNK_BYTES: Final = 1024 * 1024
+_ZERO_END: Final = bytes(4)  # No Parquet, ORC or Avro file ends like this.
+
+
+def is_incomplete(path: Path, size_bytes: int) -> bool:
+    """Return whether a file is missing, shorter than its table says, or filled up with zeros."""
+    try:
+        if path.stat().st_size < size_bytes:
+            return True
+        with path.open("rb") as file:
+            file.seek(-len(_ZERO_END), os.SEEK_END)
+            return file.read() == _ZERO_END
+    except FileNotFoundError:
+        return True
+    except OSError:
+        return False
+
+
+def flush_directory(directory: Path) -> None:
+    """Flush the names in a directory, if that is possible here."""
+    try:
+        files.sync_directory(directory)
+    except OSError as error:
+        if error.errno not in _CANNOT_FLUSH:
+            raise
 
 
 def make_directory(directory: Path) -> None:
@@ -19,7 +49,7 @@ def make_directory(directory: Path) -> None:
     if not directory.is_dir():
         make_directory(directory.parent)
         directory.mkdir(exist_ok=True)
-        files.sync_directory(directory.parent)
+        flush_directory(directory.parent)
 
 
 def flush_files(paths: Iterable[Path], *, top: Path) -> None:
@@ -30,10 +60,26 @@ def flush_files(paths: Iterable[Path], *, top: Path) -> None:
     directories: set[Path] = set()
     for path in paths:
         with suppress(FileNotFoundError, PermissionError), path.open("r+b") as file:
+            _write_again(file, path)
             files.sync_file(file.fileno())
             directories.update(each for each in path.parents if each.is_relative_to(top))
     for directory in sorted(directories, reverse=True):
-        files.sync_directory(directory)
+        flush_directory(directory)
+
+
+def _write_again(file: BinaryIO, path: Path) -> None:
+    """Write the same bytes again, so that the next flush includes them.
+
+    After a failed flush, Linux counts the pages as written, and a second flush skips them.
+    """
+    before = path.stat()
+    while chunk := file.read(_CHUNK_BYTES):
+        file.seek(-len(chunk), os.SEEK_CUR)
+        file.write(chunk)
+    file.flush()
+    # Delta finds the version of a given time by the times of its files.
+    with suppress(PermissionError):
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 class FlushedFile(io.BufferedWriter):
@@ -52,4 +98,4 @@ class FlushedFile(io.BufferedWriter):
             files.sync_file(self.fileno())
         finally:
             super().close()
-        files.sync_directory(self._directory)
+        flush_directory(self._directory)

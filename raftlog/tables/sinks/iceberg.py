@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -47,8 +47,8 @@ from sqlalchemy.exc import IntegrityError, OperationalError
 from raftlog.client.errors import ClientError, InvalidArgument
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
-from .flushing import FlushedFile, make_directory
-from .iceberg_recovery import find_damage, location_of, set_back
+from .flushing import FlushedFile, flush_directory, make_directory
+from .iceberg_recovery import find_damage, find_incomplete_file, location_of, set_back
 from .layout import Layout, leaves_of
 from .store import (
     BUFFER_BYTES,
@@ -58,6 +58,7 @@ from .store import (
     TOPIC_ID,
     TOPIC_PROPERTY,
     DataFile,
+    IncompleteFile,
     LakeStore,
     LastRecord,
     Replacement,
@@ -188,8 +189,8 @@ class IcebergStore(LakeStore):
             with self._errors():
                 self._catalog = self._shared(catalog, partial(load_catalog, catalog))
 
-    def for_errors(self) -> Store:
-        return IcebergStore(self.place + ERRORS_SUFFIX, self._catalog_name, self._opened)
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
+        return IcebergStore(self.place + suffix, self._catalog_name, self._opened)
 
     def column_name(self, name: str) -> str:
         if name == PARTITION:
@@ -241,8 +242,10 @@ class IcebergStore(LakeStore):
             if self._local is None:
                 raise
             damage = find_damage(self._catalog, self._identifier, self._local)
-            if damage is None or not (damage.intact or damage.broken.exists()):
-                raise
+        # Another sink may have set it back already, or it has another problem, such as a directory
+        # that was deleted. A second attempt returns the table, or raises that error.
+        if damage is None or (damage.intact is None and not damage.broken.exists()):
+            return self._catalog.load_table(self._identifier)
         problem = f"its metadata file {damage.broken.name} is incomplete, as after a power cut"
         if damage.intact is None:
             raise ValueError(
@@ -254,9 +257,22 @@ class IcebergStore(LakeStore):
         set_back(self._catalog, self._identifier, damage)
         self.on_recovery(
             f"{self.place}: {problem}; the table was set back to {damage.intact.name}, "
-            "and the records since then are copied again"
+            "and the records since then are copied again; "
+            "if other programs have changed it since then, repeat their changes"
         )
         return self._catalog.load_table(self._identifier)
+
+    def _incomplete_file(self) -> IncompleteFile | None:
+        return None if self._local is None else find_incomplete_file(self._table)
+
+    def _flush(self) -> None:
+        """Flush the catalog's directory. The table's own files are flushed when they are closed.
+
+        SQLite commits by deleting its journal, and does not flush that. After a power cut, the
+        journal could come back and undo the commit. Source: SQLite's `PRAGMA synchronous`.
+        """
+        if self._local is not None:
+            flush_directory(self._local.parent)
 
     def _read_state(self, topic_id: str) -> State:
         """Return the state of the loaded table for this topic."""
@@ -451,19 +467,18 @@ class IcebergStore(LakeStore):
         )
         return offsets
 
-    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
         old = self._schema()
         tasks = list(self._table.scan().plan_files())
-        parts = self._read(tasks, old)
-        # A table of bad records forgets its last row, because a repair may remove that row.
-        last_row = None if state.layout == Layout() else self._last_row
+        # A repair may remove the last row of bad records, and a snapshot that of a copy.
+        last_row = None if state.layout == Layout() or state.layout.origin else self._last_row
         with self._transaction() as transaction:
-            _replace_columns(transaction, old, convert(old.empty_table()).schema)
+            _replace_columns(transaction, old, schema)
             offsets = self._set_state(transaction, state, last_row)
             with transaction.update_snapshot(offsets).overwrite() as overwrite:
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
-                for rows in _batched(map(convert, parts)):
+                for rows in _batched(parts):
                     for file in _dataframe_to_data_files(
                         transaction.table_metadata, rows, self._table.io
                     ):
@@ -619,13 +634,9 @@ def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
 
     Iceberg can't change most types in place.
     """
-    pairs = zip(old, new, strict=False)  # Added columns come last.
-    changed = [
-        before.name
-        for before, after in pairs
-        if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))
-    ]
-    if not changed:
+    leaves = {field.name: leaves_of(pa.struct([field])) for field in new}
+    changed = [each.name for each in old if leaves_of(pa.struct([each])) != leaves.get(each.name)]
+    if not changed and old.names == new.names:
         return
     with transaction.update_schema() as update:
         for name in changed:

@@ -3,10 +3,14 @@
 SQLite flushes the catalog. Earlier releases and other programs do not flush the table's files, so
 the catalog may name a metadata file that is empty. Each commit has the offsets of its rows, so the
 sink then copies the records of the lost commits again.
+
+If the metadata file is intact, and only a file that it names is missing or incomplete, the owner
+decides. The damage may be old, so that a rollback would undo many intact commits.
 """
 
 from __future__ import annotations
 
+import errno
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,7 +18,11 @@ from typing import Any, Final, NamedTuple
 
 from pyiceberg.catalog.sql import IcebergTables
 from pyiceberg.table import StaticTable
+from pyiceberg.table.snapshots import ancestors_of
 from sqlalchemy import select, update
+
+from .flushing import is_incomplete
+from .store import IncompleteFile
 
 SCHEME: Final = "file://"
 
@@ -27,17 +35,19 @@ class Damage(NamedTuple):
 
 
 def find_damage(catalog: Any, identifier: tuple[str, ...], directory: Path) -> Damage | None:
-    """Return None unless the table's current metadata file is missing or incomplete."""
+    """Return None unless the table's current metadata file is missing or incomplete.
+
+    Raises ValueError if it is unclear which earlier file was committed.
+    """
     columns = IcebergTables.metadata_location, IcebergTables.previous_metadata_location
     with catalog.engine.connect() as connection:
         row = connection.execute(select(*columns).where(*_row_of(catalog, identifier))).first()
     if row is None:
         return None
     current, previous = (Path((each or "").removeprefix(SCHEME)) for each in row)
-    if current.parent != directory / "metadata" or not _is_cut(current):
+    if current.parent != directory / "metadata" or not _is_broken(current):
         return None
-    intact = (path for path in _earlier(current, previous) if _is_intact(path, directory))
-    return Damage(current, next(intact, None))
+    return Damage(current, _newest_intact(current, previous, directory))
 
 
 def set_back(catalog: Any, identifier: tuple[str, ...], damage: Damage) -> None:
@@ -52,6 +62,17 @@ def set_back(catalog: Any, identifier: tuple[str, ...], damage: Damage) -> None:
         )
 
 
+def find_incomplete_file(table: Any) -> IncompleteFile | None:
+    """Return an incomplete file of the current snapshot, or None."""
+    current = table.current_snapshot()
+    if (path := _incomplete_file_of(table, current)) is None:
+        return None
+    for snapshot in ancestors_of(current, table.metadata):
+        if _incomplete_file_of(table, snapshot) is None:
+            return IncompleteFile(path, f"roll the table back to snapshot {snapshot.snapshot_id}")
+    return IncompleteFile(path, fix=None)
+
+
 def location_of(path: Path) -> str:
     return SCHEME + path.as_posix()
 
@@ -64,7 +85,8 @@ def _row_of(catalog: Any, identifier: tuple[str, ...]) -> list[Any]:
     ]
 
 
-def _is_cut(path: Path) -> bool:
+def _is_broken(path: Path) -> bool:
+    """Return whether a metadata file is missing or incomplete."""
     try:
         content = path.read_bytes()
         if path.name.endswith(".gz.metadata.json"):
@@ -75,31 +97,72 @@ def _is_cut(path: Path) -> bool:
     return False
 
 
-def _earlier(current: Path, previous: Path) -> Iterator[Path]:
-    """Yield the earlier metadata files, the newest first. One cut can break several commits."""
+def _newest_intact(current: Path, previous: Path, directory: Path) -> Path | None:
+    """Return the metadata file of the newest intact commit. One cut can break several commits.
 
-    def number(path: Path) -> int:
-        digits = path.name.partition("-")[0]
-        return int(digits) if digits.isdecimal() else -1
-
+    The catalog names only the previous file. Earlier ones are found by their numbers, but a commit
+    that lost a conflict leaves a file with the same number as the winner's.
+    """
+    end = _number_of(current)
     if previous.parent == current.parent:
-        yield previous
-    paths = sorted(current.parent.glob("*.metadata.json"), key=number, reverse=True)
-    yield from (path for path in paths if number(path) < number(current) and path != previous)
+        if _is_intact(previous, directory):
+            return previous
+        end = _number_of(previous)
+    paths = [path for path in current.parent.glob("*.metadata.json") if _number_of(path) < end]
+    paths.sort(key=_number_of, reverse=True)
+    intact = next((path for path in paths if _is_intact(path, directory)), None)
+    if intact is None:
+        return None
+    rivals = sorted(path.name for path in paths if _number_of(path) == _number_of(intact))
+    if len(rivals) > 1:
+        raise ValueError(
+            "its last commits are incomplete, as after a power cut, and only one of the earlier "
+            f"files {', '.join(rivals)} was committed; move the others out of {current.parent}, "
+            "or move all of them to go back one more commit"
+        )
+    return intact
+
+
+def _number_of(path: Path) -> int:
+    digits = path.name.partition("-")[0]
+    return int(digits) if digits.isdecimal() else -1
 
 
 def _is_intact(path: Path, directory: Path) -> bool:
     """Return whether a metadata file is this table's, and all files of its rows are complete."""
     try:
         table = StaticTable.from_metadata(location_of(path))
-        snapshot = table.current_snapshot()
-        manifests = [] if snapshot is None else snapshot.manifests(table.io)
         return table.location() == location_of(directory) and all(
-            len(table.io.new_input(entry.data_file.file_path)) == entry.data_file.file_size_in_bytes
-            for manifest in manifests
-            for entry in manifest.fetch_manifest_entry(table.io)
+            len(table.io.new_input(location)) >= size_bytes
+            for location, size_bytes in _files_of(table, table.current_snapshot())
         )
-    except PermissionError:
-        raise
-    except Exception:  # Each reader has its own errors for a file that ends too early.
+    except Exception as error:  # Each reader has its own errors for a file that ends too early.
+        if _is_of_machine(error):
+            raise  # The commit may be intact, so it must not be skipped.
         return False
+
+
+def _is_of_machine(error: Exception) -> bool:
+    """Return whether an error says nothing about a file's content, like a lack of memory."""
+    has_number = isinstance(error, OSError) and error.errno not in (None, errno.ENOENT)
+    return has_number or isinstance(error, MemoryError | PermissionError)
+
+
+def _incomplete_file_of(table: Any, snapshot: Any) -> Path | None:
+    for location, size_bytes in _files_of(table, snapshot):
+        path = Path(location.removeprefix(SCHEME))
+        # Other programs may add files with other kinds of URLs. These give no absolute path.
+        if path.is_absolute() and is_incomplete(path, size_bytes):
+            return path
+    return None
+
+
+def _files_of(table: Any, snapshot: Any) -> Iterator[tuple[str, int]]:
+    """Yield the location and the minimum size of each file of a snapshot, before it is read."""
+    if snapshot is None:
+        return
+    yield snapshot.manifest_list, 1  # Iceberg does not store its size.
+    for manifest in snapshot.manifests(table.io):
+        yield manifest.manifest_path, manifest.manifest_length
+        for entry in manifest.fetch_manifest_entry(table.io):
+            yield entry.data_file.file_path, entry.data_file.file_size_in_bytes

@@ -14,6 +14,7 @@ The subclasses for Delta, Iceberg and PostgreSQL implement the abstract methods.
 from __future__ import annotations
 
 import os
+import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -26,17 +27,20 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
 
+from ..changes.change import Refusal
 from .layout import Layout, Place, leaves_of
 from .partitions import PartitionField
 
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
+OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a topic or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
 # The sink commits when its buffered rows reach this size.
 BUFFER_BYTES: Final = 64 * 2**20
 # The maximum number of attempts for one commit while other programs change the table.
 ATTEMPTS_MAX: Final = 10
+_COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")  # Delta's errors have such codes for terminals.
 # Small files are merged after the first commit of a process, and then once in this many commits.
 TIDY_COMMITS: Final = 20
 SMALL_FILES_MIN: Final = 10  # Fewer small files are not worth merging.
@@ -89,7 +93,7 @@ class RowsRefused(Overtaken):
     The sink must read the records again, and treat the refused ones as bad records.
     """
 
-    def __init__(self, reasons: Mapping[tuple[int, int], str]) -> None:
+    def __init__(self, reasons: Mapping[tuple[int, int], Refusal]) -> None:
         self.reasons = reasons  # By partition and offset.
 
 
@@ -106,6 +110,13 @@ class Replacement(NamedTuple):
 
     removed: Sequence[DataFile]
     added: Iterator[pa.Table]
+
+
+class IncompleteFile(NamedTuple):
+    """A file that is missing, or shorter than its table says."""
+
+    path: Path
+    fix: str | None  # How to return to the newest version without incomplete files, if one exists.
 
 
 class Store(ABC):
@@ -132,6 +143,7 @@ class Store(ABC):
         self.on_recovery: Callable[[str], None] | None = None
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
+        self._are_files_checked = False
         self._commits = 0
         self._partition_by: tuple[PartitionField, ...] = ()
 
@@ -167,6 +179,24 @@ class Store(ABC):
             self.needs_commit &= self.state is not None
             if self.state is not None:
                 self._partition_by = self.state.layout.partition_by
+                self._check_files()
+
+    def _check_files(self) -> None:
+        """Report a loss if the offsets cover rows whose file is missing or incomplete.
+
+        Once is enough, because a power cut also ends this process.
+        """
+        if self._are_files_checked:
+            return
+        if (file := self._incomplete_file()) is not None:
+            fault = "incomplete" if file.path.exists() else "missing"
+            problem = f"{self.place}: its file {file.path.name} is {fault}, as after a power cut"
+            if file.fix is not None:
+                problem += f"; {file.fix}, and the sink copies the later records again"
+            if self.on_loss is None:
+                raise ClientError(problem)
+            self.on_loss(problem)
+        self._are_files_checked = True
 
     def refresh(self, topic_id: str) -> None:
         """Load the commits of other programs, such as a compaction.
@@ -263,7 +293,7 @@ class Store(ABC):
         with self._errors():
             return self._row_count()
 
-    def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg calls on_loss
+    def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg stores it
         """Store that a loss was accepted, so that the next start does not stop at it."""
 
     def tidy(self, warn: Callable[[str], None]) -> None:
@@ -292,8 +322,12 @@ class Store(ABC):
         }
         return f"{name}_" if name.lower().rstrip("_") in days else name
 
-    def _flush(self) -> None:  # noqa: B027 - only Delta's library can't flush while it writes
+    def _flush(self) -> None:  # noqa: B027 - PostgreSQL flushes its own commits
         """Put the commits since the last call on disk."""
+
+    def _incomplete_file(self) -> IncompleteFile | None:
+        """Return an incomplete file of the loaded version, or None. Only local tables have one."""
+        return None
 
     def _first_properties(self, state: State) -> dict[str, str]:
         properties = {LAYOUT_PROPERTY: state.layout.text()}
@@ -353,12 +387,11 @@ class Store(ABC):
             raise
         except Exception as error:
             # The libraries, their catalogs and their file systems have no common class of errors.
-            raise ClientError(
-                f"{self.place}: {' '.join(str(error).split()) or type(error).__name__}"
-            ) from error
+            reason = " ".join(_COLOURS.sub("", str(error)).split())
+            raise ClientError(f"{self.place}: {reason or type(error).__name__}") from error
 
     @abstractmethod
-    def for_errors(self) -> Store:
+    def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         """Return the table for bad records, which lies beside this one."""
 
     @abstractmethod
@@ -412,11 +445,42 @@ class LakeStore(Store):
             self._check(schema)
             if self._missing(schema):
                 self._commit(self.state._replace(topic_id=state.topic_id), schema.empty_table())
+                self._flush()  # The next commit must not survive a power cut without this one.
             removed, added = plan(self._files())
             own = self._schema()
             self._replace(state, Replacement(removed, (padded(rows, own) for rows in added)))
 
         self._attempt(state, write)
+
+    def overwrite(
+        self,
+        state: State,
+        schema: pa.Schema,
+        dropped: Sequence[str],
+        parts: Callable[[], Iterator[pa.Table]],
+    ) -> None:
+        """Replace all rows, the columns and the state in one step. Raises Overtaken.
+
+        `parts` yields the rows, which have `schema`. Other columns stay unless they are `dropped`.
+        """
+        names = [self.column_name(name) for name in schema.names]
+        own = schema.empty_table().rename_columns(names).schema
+        replaced = {*names, *map(self.column_name, dropped)}
+
+        def write(state: State) -> None:
+            whole = pa.schema([*own, *(f for f in self._schema() if f.name not in replaced)])
+            rows = (padded(part.rename_columns(names), whole) for part in parts())
+            self._overwrite(state, whole, rows)
+
+        self._attempt(state, write)
+
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        old = self._schema()
+        self._overwrite(state, convert(old.empty_table()).schema, map(convert, self._tables(old)))
+
+    @abstractmethod
+    def _overwrite(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
+        """Raise one of CONFLICTS as `_commit` does."""
 
     @abstractmethod
     def _files(self) -> list[DataFile]: ...

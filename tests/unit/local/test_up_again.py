@@ -86,7 +86,10 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     edit(security / "prometheus.yml", '"localhost:7002"', '"other:1", "localhost:7002"')
     edit(security / "alerts.yml", "for: 1m", "for: 9m")
     before = contents(tmp_path)
-    for options in (first, [], ["--set", "num.partitions=3"]):
+    assert up("--set", "num.partitions=3") == 0
+    noted = tmp_path / "up.json"  # It has the names in --set.
+    assert contents(tmp_path) | {noted: before[noted]} == before
+    for options in (first, []):
         assert up(*options) == 0
         assert contents(tmp_path) == before
 
@@ -317,3 +320,13 @@ def test_what_root_writes_belongs_to_the_owner_of_the_directory(tmp_path: Path, 
         (data / ".lock").symlink_to(tmp_path / "up.json")
     assert {path.stat().st_uid for path in (data / "__cluster_metadata-0").rglob("*")} == {12345}
     assert (tmp_path / "up.json").stat().st_uid == 0
+
+
+def test_root_is_told_to_give_its_files_to_the_owner_of_the_directory(
+    up: Up, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("raftlog.local.up.up.owner_name", lambda _: "anna")
+    for is_root in (False, True):
+        monkeypatch.setattr("raftlog.local.up.up.is_root", lambda is_root=is_root: is_root)
+        assert up("--nodes", "1") == 0
+        assert ("`chown -R anna: " in capsys.readouterr().err) == is_root
