@@ -30,10 +30,12 @@ def name_of(event: DatabaseEvent) -> str:
 NAMES: Final = frozenset((PART, *map(name_of, [database.OPENING, *database.EVENTS])))
 
 
-def calendar(names: Sequence[str], *, seed: int) -> list[DatabaseEvent]:
+def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[DatabaseEvent]:
     """Return the events with these names, or all, in the order of the seed."""
     if names and NAMES.isdisjoint(names):
         return []
+    if is_short:
+        return [database.OPENING]  # Any migration adds the capture's wait for further ones.
     events = Random(seed).sample(database.EVENTS, len(database.EVENTS))
     chosen = [event for event in events if not names or {PART, name_of(event)} & set(names)]
     return [database.OPENING, *chosen]

@@ -140,8 +140,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     events = calendar(options.names, seed=options.seed, is_short=options.short)
     if options.names and database_year.NAMES.issuperset(options.names):
         events = []
-    database_events = (
-        [] if options.short else database_year.calendar(options.names, seed=options.seed)
+    database_events = database_year.calendar(
+        options.names, seed=options.seed, is_short=options.short
     )
     if options.list:
         print(

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftlog.local.processes import raftlog_command, start_process
-from raftlog.tables.verify import comparison, database_table
+from raftlog.tables.verify import catching_up, comparison, database_table
 from tests.in_process import outcome_of
 from tests.waiting import WAIT_S, eventually
 
@@ -54,8 +54,9 @@ class Copies:
         return {table["topic"].rpartition(".")[2]: table for table in tables}
 
     @contextmanager
-    def running(self) -> Iterator[None]:
-        commands = ([*self.arguments("postgres"), "--upsert"], ["capture", self.source.url, "*"])
+    def running(self, *sink_options: str) -> Iterator[None]:
+        sink = [*self.arguments("postgres"), "--upsert", *sink_options]
+        commands = (sink, ["capture", self.source.url, "*"])
         processes = [
             start_process(
                 raftlog_command("-b", self.pipeline.servers, *each), self.directory / each[0]
@@ -234,6 +235,18 @@ def test_only_the_planted_row_differs_while_the_source_is_written_to(copies: Cop
 
         copies.target.run("UPDATE orders SET note = 'note 500' WHERE id = 500")
         assert copies.verify(status=4)["orders"]["result"] == "undecided"
+
+
+@pytest.mark.long
+def test_a_healthy_sink_with_a_long_interval_is_waited_for(
+    copies: Copies, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(catching_up, "STALLED_S_MAX", 0)
+    copies.source.run(*ORDERS)
+    copies.fill("postgres")
+    with copies.running("--interval=10"):
+        copies.source.run("DELETE FROM orders WHERE id = 7")
+        copies.verify(status=0)
 
 
 def test_a_migration_does_not_wait_for_the_comparison(

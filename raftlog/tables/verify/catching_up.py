@@ -7,7 +7,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.jobs.removal import is_running
+from raftlog.jobs.status import JobStatus, read_status
 from raftlog.postgres.pgoutput import Lsn
 from raftlog.text.display import duration_text
 
@@ -15,8 +18,10 @@ from ..client import TableClient
 from .comparison import Comparison
 
 POLL_S: Final = 0.5
-# A sink commits to a lake once a minute by default.
+# How long a job may leave a table where it is. A healthy sink may have a long interval, and a
+# healthy capture may be copying other tables.
 STALLED_S_MAX: Final = 150.0
+HEALTHY_STALLED_S_MAX: Final = 2 * 3600.0
 
 
 class _Wait:
@@ -34,6 +39,12 @@ class _Wait:
     @property
     def stalled_s(self) -> float:
         return time.monotonic() - self._moved_s
+
+    def stalled_s_max(self, job: JobStatus) -> float:
+        names = (self.table.result.source, self.table.result.copy)
+        differs = any(difference.table in names for difference in job.differences)
+        is_healthy = job.state in ("running", "differs") and not differs
+        return HEALTHY_STALLED_S_MAX if is_healthy else STALLED_S_MAX
 
     def awaited_job(self) -> str | None:
         """Return the name of the job that is behind, or None if the copy has caught up."""
@@ -65,32 +76,33 @@ class _Wait:
 
 
 def catch_up(
+    brokers: Brokers,
     client: TableClient,
     tables: Sequence[Comparison],
     *,
     sink: str,
-    is_running: Callable[[str], bool],
     on_wait: Callable[[str], None],
 ) -> dict[str, str]:
     """Return, by topic, why a copy has not caught up. Raises ClientError.
 
-    `sink` is the name of a job. `is_running` and `on_wait` get the name of a job that is behind.
+    `sink` is the name of a job. `on_wait` gets the name of a job that is behind.
     """
     lsns = {source: source.wal_end() for source in {table.source for table in tables}}
     waits = [_Wait(client, table, lsns[table.source], sink) for table in tables]
     reasons = {}
+    jobs = (sink, *(source.name for source in lsns))
     while waits:
         # A job that has finished its work and ended meanwhile must not count as behind.
-        running = {job: is_running(job) for job in (sink, *(source.name for source in lsns))}
+        running = {job: read_status(brokers, job) for job in jobs if is_running(brokers, job)}
         for source in lsns:
             source.refresh()
         awaited = {wait: job for wait in waits if (job := wait.awaited_job()) is not None}
         waits = []
         for wait, job in awaited.items():
-            if not running[job]:
+            if job not in running:
                 reasons[wait.table.topic] = f"the job {job} is not running"
-            elif wait.stalled_s > STALLED_S_MAX:
-                stalled = duration_text(STALLED_S_MAX)
+            elif wait.stalled_s > wait.stalled_s_max(running[job]):
+                stalled = duration_text(wait.stalled_s)
                 reasons[wait.table.topic] = f"the job {job} has not advanced it for {stalled}"
             else:
                 waits.append(wait)

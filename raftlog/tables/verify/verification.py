@@ -15,7 +15,7 @@ from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.codes import Code
-from raftlog.jobs.removal import has_job, is_running
+from raftlog.jobs.removal import has_job
 from raftlog.jobs.status import UNKNOWN, read_status
 from raftlog.jobs.work import Destination
 from raftlog.text.display import counted
@@ -61,7 +61,7 @@ def verify_sink(
         ]
         _first_round(tables, on_progress)
         results = {table.topic: table.result for table in tables}
-        results |= _recheck(client, tables, name, partial(is_running, brokers), on_progress)
+        results |= _recheck(brokers, client, tables, name, on_progress)
     return [
         results.get(topic) or TableResult(topic=topic, result="failed", reason=NO_CAPTURE)
         for topic in topics
@@ -105,10 +105,10 @@ def _first_round(tables: Sequence[Comparison], on_progress: OnProgress) -> None:
 
 
 def _recheck(
+    brokers: Brokers,
     client: TableClient,
     tables: Sequence[Comparison],
     sink: str,
-    is_running: Callable[[str], bool],
     on_progress: OnProgress,
 ) -> dict[str, TableResult]:
     """Run the later rounds, and return the results of the tables that have needed one."""
@@ -117,10 +117,10 @@ def _recheck(
     for _ in range(ROUNDS_MAX - 1):
         tables = [table for table in tables if not table.is_done]
         behind = catch_up(
+            brokers,
             client,
             tables,
             sink=sink,
-            is_running=is_running,
             on_wait=lambda job: show(f"waiting for the job {job} to catch up"),
         )
         show(f"checking the differences of {counted(len(tables), 'table')} again")

@@ -55,8 +55,8 @@ postgres = "{copy}"
 upsert = true
 """
 WRITES_MIN: Final = 50  # Before and after the change of an event.
-# From a migration until the table has been read again, a copy does differ.
-DIFFERS: Final = Cause("jobs", r"differs? from (its|their) source")
+# From a migration until the table has been read again, a copy does differ. The capture says why.
+DIFFERS: Final = Cause("jobs", r"differs from its source$|(copy(ing)? it again|a new snapshot)$")
 
 
 class DatabaseWorld:
@@ -125,7 +125,14 @@ class DatabaseWorld:
             f"--client-config={self.cluster.admin_config}",
         ]
         command = raftlog_command(*cluster, "jobs", "run", str(file))
-        self._jobs = start_process(command, self.directory / "jobs-1.log")
+        # A new job creates its topic before its first report. Until then, doctor skips it.
+        with self.health.paused():
+            self._jobs = start_process(command, self.directory / "jobs-1.log")
+            eventually(self._have_all_reported, "the first report of each job")
+
+    def _have_all_reported(self) -> bool:
+        reported = {job.name for job in self.admin.list_jobs() if job.kind in ("capture", "sink")}
+        return reported >= {SOURCE, *SINKS}
 
     def stop_jobs(self) -> None:
         if self._jobs is not None:
