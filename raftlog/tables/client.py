@@ -75,10 +75,6 @@ class TableClient(RecordAdmin):
     def topic_names(self) -> list[str]:
         return list(topics_of(self._brokers.retry(self._brokers.metadata), internal=True))
 
-    def has_topic(self, name: str) -> bool:
-        found = self._brokers.retry(lambda: self._brokers.metadata([name]))
-        return any(not topic.error_code for topic in found.topics)
-
     def all_leaders(self) -> tuple[dict[str, TopicId], Leaders]:
         """Return the id of each topic, and the leader of each partition."""
         metadata = self._brokers.retry(self._brokers.metadata)

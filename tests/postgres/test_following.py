@@ -270,7 +270,7 @@ def test_a_repair_revives_no_old_row(table: Table) -> None:
     table.follow(*(change("r", key, n=0) for key in range(5)))
     unreadable = Record(b"{", key=json.dumps({"id": 4}), partition=0)
     table.follow(*(change("u", key, n="many") for key in range(4)), unreadable, status=1)
-    assert "has no row in" in table.notes
+    assert "keeps its earlier row in" in table.notes
     assert table.values() == dict.fromkeys(range(4)) | {4: 0}
     table.follow(change("u", 1, n=1), change("d", 2), change("d", 3), change("c", 3, n=3), status=1)
     table.follow(options="--types n=string --repair", status=1)

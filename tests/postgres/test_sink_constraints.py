@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from raftlog import Record
 from raftlog.tables.sinks import postgres_store, postgres_writer
 from raftlog.testing import Cluster
+from tests.in_process import run_here
 from tests.tables.envelopes import UNCHANGED, change
 
 from .databases import Database
@@ -101,6 +103,19 @@ def test_a_foreign_key_between_copies_gets_the_sql_that_drops_it(
     follow_advice(database, notes)
     target.sink(options=UPSERT)
     assert database.run("SELECT id, n FROM orders") == [(1, 7)]
+
+
+def test_a_check_finds_a_foreign_key_before_the_first_start(
+    target: Target, database: Database, tmp_path: Path
+) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int REFERENCES orders)")
+    jobs = tmp_path / "jobs.toml"
+    jobs.write_text(f'[copy]\nsink = "{target.topic}"\npostgres = "{database.url}"\nupsert = true')
+    printed = "".join(run_here("jobs", "check", str(jobs), status=1))
+    fix = 'ALTER TABLE orders DROP CONSTRAINT "orders_n_fkey";'
+    assert fix in " ".join(printed.split())
+    database.run(fix)
+    run_here("jobs", "check", str(jobs))
 
 
 def test_a_foreign_key_that_is_added_later_starts_no_cascade(

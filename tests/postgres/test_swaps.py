@@ -53,7 +53,9 @@ class Source:
         if truncates:
             headers = {SNAPSHOT_HEADER: str(number)}
             value = change("t").value
-            self.copy.produce(*(Record(value, key="{}", headers=headers, partition=n) for n in (0, 1)))
+            self.copy.produce(
+                *(Record(value, key="{}", headers=headers, partition=n) for n in (0, 1))
+            )
 
     def define(self, columns: dict[str, str] = COLUMNS, **more: Any) -> None:
         for name in columns:
@@ -291,6 +293,8 @@ def test_a_source_table_may_have_the_name_of_the_bad_records(
     other.produce(change("c", 7, n=7))
     if is_first:
         other.follow()
+    else:  # Its definition reserves the name.
+        Source(other).complete()
     table.follow(change("c", 1, n="many"), status=1)
     other.follow()
     assert table.follow(change("u", 1, n=1)).values() == {1: 1}

@@ -52,6 +52,12 @@ SECOND_LAYOUT = Layout(
 )
 COLUMNS = (Column("n", "n", "bigint"), Column("_key", "_key_", "numeric(8,2)", is_declared=True))
 THIRD_LAYOUT = Layout(changes=ChangeLayout(is_upsert=True, columns=COLUMNS, horizon_us=5))
+RESCALED = Column("share", "share", "numeric", held_as="numeric(38,20)")
+FOURTH_LAYOUT = Layout(
+    may_widen=True,
+    changes=ChangeLayout(is_upsert=True, columns=(*COLUMNS, RESCALED)),
+    origin=Origin(7, {"n": 1, "_key": 3, "share": 4}, key=("n",), required=("n",)),
+)
 STATES = {
     "sink-1": STATE,
     "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1),
@@ -65,9 +71,8 @@ def test_releases_that_would_append_refuse_a_table_with_upserts() -> None:
 
 def test_a_copy_finds_what_it_knows_of_its_source() -> None:
     text = (Path(__file__).with_name("sink-4") / "layout.json").read_text(encoding="utf-8")
-    layout = THIRD_LAYOUT._replace(origin=Origin(7, {"n": 1, "_key": 3}, ("n",), ("n",)))
-    assert Layout.parse(text) == layout
-    assert json.loads(layout.text())["version"] == 4
+    assert Layout.parse(text) == FOURTH_LAYOUT
+    assert json.loads(FOURTH_LAYOUT.text())["version"] == 4
 
 
 def test_a_sink_finds_its_state_in_postgresql() -> None:

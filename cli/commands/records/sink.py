@@ -302,7 +302,7 @@ def _check(
 
         from raftlog.tables.sinks.checks import check_sink
 
-        return check_sink(session, tables, registry=options_of(destination.topics).registry)
+        return check_sink(session, tables, options_of(destination.topics))
 
 
 def _print_commit(
@@ -338,8 +338,8 @@ def _print_commit(
     _print_reasons(commit.reasons)
     if upserts and commit.errors:
         print_error(
-            f"warning: a key whose newest record is bad has no row in {place}, "
-            "or a null for each value that does not fit"
+            f"warning: a key whose newest record is bad keeps its earlier row in {place}, "
+            "or has a null for each value that does not fit"
         )
     if commit.has_many_errors:
         share = (

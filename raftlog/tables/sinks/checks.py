@@ -10,19 +10,21 @@ from raftlog.jobs.rights import may_use_topic
 
 from ..client import TableClient
 from .destinations import ANY_TABLE, Tables
+from .sink import Options
+from .store import Store
 
 
-def check_sink(session: Session, tables: Tables, *, registry: str | None) -> list[str]:
+def check_sink(session: Session, tables: Tables, options: Options) -> list[str]:
     """Return the problems. Raises ClientError for one that ends the check."""
     with Brokers(session) as brokers, connect(TableClient, brokers) as client:
         topics = tables.topics(client)
         if not tables.is_pattern:
-            return _problems_of(brokers, client, tables, topics[0], registry)
+            return _problems_of(brokers, client, tables, topics[0], options)
         # Its topics may appear later, but the place for their tables can be checked now.
         problems = [] if topics else tables.named(ANY_TABLE).problems()
         for topic in topics:
             try:
-                problems += _problems_of(brokers, client, tables, topic, registry)
+                problems += _problems_of(brokers, client, tables, topic, options)
             except Unreachable:
                 raise
             except ClientError as error:
@@ -31,12 +33,13 @@ def check_sink(session: Session, tables: Tables, *, registry: str | None) -> lis
 
 
 def _problems_of(
-    brokers: Brokers, client: TableClient, tables: Tables, topic: str, registry: str | None
+    brokers: Brokers, client: TableClient, tables: Tables, topic: str, options: Options
 ) -> list[str]:
     store = tables.store_of(topic)
     if not may_use_topic(brokers, topic, "READ"):
         return [f"it needs READ on the topic {topic}"]
     found = client.find(topic)
+    registry = options.registry
     if registry is not None and (schemas := client.registry(registry)) is not None:
         schemas.has_schema(topic)
     if problems := store.problems():
@@ -44,4 +47,18 @@ def _problems_of(
     store.load(str(found.id))
     if store.state is not None and store.state.topic_name not in (None, topic):
         return [f"{store.place} has the records of the topic {store.state.topic_name}"]
+    if options.upserts and store.FORMAT == "postgres":
+        _check_foreign_keys(store)
     return []
+
+
+def _check_foreign_keys(store: Store) -> None:
+    # These need psycopg, which the sink of a lake may lack.
+    from raftlog.postgres.connections import database_errors
+
+    from .postgres_constraints import refuse_foreign_keys
+    from .postgres_store import PostgresStore
+
+    assert isinstance(store, PostgresStore)
+    with database_errors():
+        refuse_foreign_keys(store)

@@ -632,7 +632,7 @@ class Sink:
         other.on_loss = self.errors.on_loss
         other.on_recovery = self.errors.on_recovery
         other.load(self._topic_id)
-        if state or other.state or self._client.has_topic(self._topic.name + ERRORS_SUFFIX):
+        if state or other.state or self._client.definitions.of(self._topic.name + ERRORS_SUFFIX):
             self._use_errors(other)
 
     def _use_errors(self, errors: Store) -> None:

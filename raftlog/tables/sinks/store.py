@@ -34,7 +34,7 @@ from .partitions import PartitionField
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
-OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a topic or a main table has the usual name.
+OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a source table or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
 # The sink commits when its buffered rows reach this size.
 BUFFER_BYTES: Final = 64 * 2**20
