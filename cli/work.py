@@ -53,7 +53,7 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
             result = work(is_stopped, last.note)
             has_finished = not is_stopped()
         status = result if type(result) is int else EXIT_OK
-        if status == EXIT_OK and has_finished and last.differences:
+        if status == EXIT_OK and has_finished and last.differences and task.fails_if_different:
             for difference in last.differences:
                 print_error(str(difference))
             return EXIT_FAILED
@@ -127,6 +127,9 @@ class ReportPrinter:
         for text in report.warnings:
             if text not in self._last.warnings:
                 print_warning(text)
+        for difference in report.differences:
+            if difference not in self._last.differences:
+                print_warning(str(difference))
         self._last = report
         self.copied_count = report.copied_count
         self._on_report(report)

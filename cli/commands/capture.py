@@ -121,7 +121,13 @@ def capture(
     )
     work = partial(_copy, session, options)
     check = partial(_check, session, options)
-    return Task(session, open=lambda: nullcontext(work), check=check, name=options.name)
+    return Task(
+        session,
+        open=lambda: nullcontext(work),
+        check=check,
+        name=options.name,
+        fails_if_different=False,
+    )
 
 
 def _checked_prefix(given: str | None, url: str) -> str:

@@ -81,3 +81,5 @@ class Task:
     # when a table fails.
     name: str | None = None
     destination: Destination | None = None  # A sink has one, for its status.
+    # False for a capture. It has delivered all changes, and the sinks after it must still run.
+    fails_if_different: bool = True

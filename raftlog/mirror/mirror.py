@@ -26,6 +26,7 @@ from raftlog.client.lookups import LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
+from raftlog.postgres.definitions import places_of
 from raftlog.records.fetching.leaders import DOUBT_S
 
 from .copier import Copier
@@ -75,6 +76,7 @@ class Mirror:
         self._refusals: Mapping[TopicName, ClientError] = {}  # Why a topic is not in `topics`.
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
+        self._left_out: list[TopicName] = []
         self._error: ClientError | None = None  # Why the last survey failed.
         self._ended = threading.Event()
         self._is_done = False
@@ -172,6 +174,11 @@ class Mirror:
         # A source also hides a topic from a user who has lost the right to see it.
         unseen = "is deleted, misspelled, or hidden from this user"
         warnings += (f"{name} is not copied: it {unseen}" for name in self._unseen)
+        warnings += (
+            f"{name} is not copied, so sinks on the target can't follow the migrations of "
+            "captured tables; add it to the topics of one mirror"
+            for name in self._left_out
+        )
         if self._unseen and not (self.topics or self._refusals or self._promoted):
             problems.append(ClientError(f"source: each topic to copy {unseen}"))
         return summarize(
@@ -224,8 +231,14 @@ class Mirror:
 
     def _survey(self) -> None:
         """Follow the changes of the source. Raises ClientError."""
+        names: set[TopicName] = set()
+
+        def is_wanted(name: TopicName) -> bool:
+            names.add(name)
+            return self._options.matches(name) and name not in self._promoted
+
         with asking("source"):
-            found = describe_topics(self._source, self._is_wanted)
+            found = describe_topics(self._source, is_wanted)
         # Skip the mirrors of topics of the target, which would form a replication loop.
         found = {
             name: topic
@@ -235,6 +248,7 @@ class Mirror:
         # Consumers need a schema before its first record arrives.
         self._followers.before_records(found.keys())
         self._follow_topics(found)
+        self._left_out = self._definitions_left_out(names)
         self._observe_all()
         with asking("target"):
             self._check_target_ends()
@@ -249,8 +263,15 @@ class Mirror:
                 self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
                 topic.stored_ms = LONG_AGO_MS
 
-    def _is_wanted(self, name: TopicName) -> bool:
-        return self._options.matches(name) and name not in self._promoted
+    def _definitions_left_out(self, names: set[TopicName]) -> list[TopicName]:
+        """Return the topics among `names` that describe captured topics, and are not mirrored.
+
+        The mirror does not add them itself, because another mirror may copy them.
+        """
+        if not self._target.keeps_offsets:  # Definitions name offsets.
+            return []
+        needed = {side for name in self.topics for side, _ in places_of(name)}
+        return sorted(name for name in needed & names if not self._options.matches(name))
 
     def _follow_topics(self, found: Mapping[TopicName, SourceTopic | ClientError]) -> None:
         sources = [topic for topic in found.values() if isinstance(topic, SourceTopic)]

@@ -14,7 +14,7 @@ from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.jobs.rights import may_use_topic
 
-from .connections import database_errors
+from .connections import USE_NO_POOLER, database_errors
 from .continuity import check_slot, unknown_slot
 from .database import Database, Server, Survey
 from .definitions import definitions_topic
@@ -144,8 +144,7 @@ def _can_replicate(database: Database, server: Server) -> bool:
         database.history()
     except psycopg.errors.SyntaxError:
         raise ClientError(
-            "the URL leads to a pooler, which passes on no replication commands; "
-            "give the address of PostgreSQL itself, such as Supabase's direct connection"
+            f"the URL leads to a pooler, which passes on no replication commands; {USE_NO_POOLER}"
         ) from None
     except ClientError as error:
         if server.may_replicate or isinstance(error, Unreachable):

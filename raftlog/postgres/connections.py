@@ -37,6 +37,8 @@ SETTINGS: Final = {
     "idle_session_timeout": "0",
 }
 TRANSACTION_TIMEOUT_VERSION: Final = 170000
+POOLER_PROBES: Final = 5  # A busy pooler can give two clients the same sessions again by chance.
+USE_NO_POOLER: Final = "give the address of PostgreSQL itself, such as Supabase's direct connection"
 # Matches a URL with an unescaped `@` or `/` in its password. libpq would take the rest of the
 # password for the host or the database, and errors would show it.
 STRAY_AT: Final = re.compile(r"postgres(ql)?://([^@/]*@|[^@/?]*/)[^?]*@")
@@ -95,15 +97,37 @@ def open_connection(url: str, *, application: str, **parameters: str) -> Connect
 
 
 def connect(url: str, *, application: str, **parameters: str) -> Connection:
-    """Return a connection like `open_connection`, whose session has SETTINGS."""
+    """Return a connection like `open_connection`, whose session has SETTINGS.
+
+    Raises ClientError if a pooler would pass that session on to other clients.
+    """
     connection = open_connection(url, application=application, **parameters)
     try:
         with database_errors():
+            if "replication" not in parameters and _is_shared(connection, url, application):
+                raise ClientError(f"the URL leads to a pooler in transaction mode; {USE_NO_POOLER}")
             connection.execute(_set_all("SET", _settings_of(connection)))
     except BaseException:
         connection.close()
         raise
     return connection
+
+
+def process_of(connection: Connection) -> int:
+    """Return the id of the server's process. A proxy makes up the one in `connection.info`."""
+    ((pid,),) = connection.execute("SELECT pg_catalog.pg_backend_pid()").fetchall()
+    return int(pid)
+
+
+def _is_shared(connection: Connection, url: str, application: str) -> bool:
+    """True if the session behind a connection changes, or also serves a second connection."""
+    pid = process_of(connection)
+    if pid == connection.info.backend_pid:
+        return False
+    with open_connection(url, application=application) as other:
+        return any(
+            process_of(connection) != pid or process_of(other) == pid for _ in range(POOLER_PROBES)
+        )
 
 
 def local_settings(connection: Connection, more: Mapping[str, str]) -> str:

@@ -15,7 +15,7 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 from .catalog import GENERATED_VERSION, Table, read_tables, table_names
-from .connections import Connection, connect
+from .connections import Connection, connect, process_of
 from .copy_stream import CopyStream
 from .options import CaptureOptions, is_pattern, matches
 from .pgoutput import Lsn, lsn_text, parse_lsn
@@ -219,8 +219,7 @@ class Database:
 
         `on_wait` gets a description of the transaction that blocks it.
         """
-        # A proxy, such as Neon's, tells the client a made-up process id.
-        ((pid,),) = connection.execute("SELECT pg_catalog.pg_backend_pid()").fetchall()
+        pid = process_of(connection)
         connection.execute("SET lock_timeout = 0")
         try:
             command = f"CREATE_REPLICATION_SLOT {definition}"

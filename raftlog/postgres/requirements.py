@@ -169,9 +169,11 @@ class Requirements:
             statements = " ".join(
                 f"ALTER TABLE {part.quoted} REPLICA IDENTITY {identity};" for part in lacking
             )
+            limit = "" if key or table.usable_index else ", if no sink needs --upsert for it,"
             yield (
                 "its UPDATEs and DELETEs fail while it is published, because it has no replica "
-                f"identity: give it a primary key that is not deferrable, or run {statements}"
+                "identity: give it a primary key that is not deferrable, "
+                f"or{limit} run {statements}"
             )
         is_full = any(part.identity == "f" for part in parts)
         if table.unpublished and is_full and self._version >= GENERATED_VERSION:

@@ -133,7 +133,9 @@ class FollowedTables:
     def _review_table(self, name: str, known: TableState, survey: Survey) -> None:
         table = survey.tables.get(name)
         if table is None or table.root.oid != known.oid:
-            self._database.unpublish(known.oid)
+            # Under a new name it may still be wanted, and only its owner could publish it again.
+            if all(each.root.oid != known.oid for each in survey.tables.values()):
+                self._database.unpublish(known.oid)
             is_wanted = self._options.wants(name)
             self._give_up(name, "it was dropped or renamed" if is_wanted else "it is not named")
         elif table.membership_oid != known.membership_oid or table.is_filtered:

@@ -49,10 +49,15 @@ def judge_followed(
         command = _snapshot_command(options, known)
         return Verdict(difference=f"{causes}. To copy it again: {command} ({why})")
 
-    doubted = [column for column in known.doubted if column in known.columns]
+    doubted = [
+        column
+        for column in known.doubted
+        if column in known.columns and not options.excludes(known.name, column)
+    ]
     if doubted and not is_requested:
         return Verdict(
             difference=f"the column {doubted[0]} is left out, because it may be an excluded one. "
+            "If it is, give --exclude-column for it. "
             f"If it is not, run: {_snapshot_command(options, known)}"
         )
     children = [] if table is None else [each for each in table.children if not options.wants(each)]

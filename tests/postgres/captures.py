@@ -10,9 +10,12 @@ from typing import Any, NamedTuple
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 
+from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.jobs.work import WorkReport
 from raftlog.postgres.capture import Capture
+from raftlog.postgres.definition_reader import DefinitionReader
+from raftlog.postgres.definitions import Definition
 from raftlog.postgres.options import CaptureOptions, qualified
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
@@ -25,6 +28,7 @@ class Event(NamedTuple):
     key: Any
     value: Any  # None for a tombstone.
     headers: dict[str, bytes]
+    offset: int = 0
 
     @property
     def op(self) -> str:
@@ -64,6 +68,7 @@ def read_events(servers: str, topic: str) -> list[Event]:
             json.loads(message.key() or "null"),
             json.loads(message.value() or "null"),
             dict(message.headers() or ()),
+            message.offset(),
         )
         for message in read_messages(servers, topic)
     ]
@@ -156,6 +161,10 @@ class Pipeline(NamedTuple):
 
     def ops(self, table: str) -> str:
         return "".join(event.op for event in self.events(table))
+
+    def definition(self, table: str) -> Definition | None:
+        with Brokers(Session(self.servers, timeout_s=30)) as brokers:
+            return DefinitionReader(brokers).of(self.topic(table))
 
     def is_equal(self, table: str) -> bool:
         """True if the events give the rows of a table that has only integers and text."""

@@ -138,23 +138,24 @@ def test_confluents_deserializer_reads_avro(pipeline: Pipeline) -> None:
 
 
 def test_unchanged_large_values(pipeline: Pipeline) -> None:
-    """Trap 9."""
+    """Trap 9. Compaction keeps only the newest event of a key, so that needs the whole row."""
     pipeline.database.run(LARGE)
     pipeline.capture("notes")
-    pipeline.database.run("UPDATE notes SET n = 1")
-    output = pipeline.capture("notes")
-    assert "REPLICA IDENTITY FULL" in output
-    assert "jobs snapshot" not in output
-    pipeline.database.run("UPDATE notes SET id = 2")
-    assert "lacks a large value. To copy it again: raftlog jobs snapshot" in pipeline.capture(
-        "notes"
-    )
-    pipeline.database.run("ALTER TABLE notes REPLICA IDENTITY FULL", "UPDATE notes SET n = 2")
-    pipeline.capture("notes")
+    for statements in (
+        ["UPDATE notes SET n = 1"],
+        ["UPDATE notes SET id = 2"],
+        ["UPDATE notes SET n = 2", "UPDATE notes SET n = 3, body = repeat('y', 5000)"],
+        ["ALTER TABLE notes REPLICA IDENTITY FULL", "UPDATE notes SET n = 4"],
+    ):
+        pipeline.database.run(*statements)
+        assert "large value" not in pipeline.capture("notes")
+        assert pipeline.is_equal("notes")
 
+    # The table no longer had the row of the third event, which must not get a later value.
     events = [each for each in pipeline.events("notes") if each.op in "cu"]
-    assert [each.after["body"] for each in events] == [PLACEHOLDER, PLACEHOLDER, "x" * 5000]
-    assert events[-1].value["before"]["n"] == 1
+    bodies = [each.after["body"] for each in events]
+    assert bodies == ["x" * 5000, "x" * 5000, PLACEHOLDER, "y" * 5000, "y" * 5000]
+    assert events[-1].value["before"]["n"] == 3
 
 
 @pytest.mark.long
@@ -251,6 +252,7 @@ def test_excluded_columns_stay_out_under_any_name(pipeline: Pipeline) -> None:
         "UPDATE users SET name = 'Cy'",
     )
     assert "the column old is left out" in pipeline.capture("users")
+    assert "left out" not in pipeline.capture("users", "--exclude-column", "users.old")
 
     assert [each.after for each in pipeline.events("users")] == [
         {"id": 1, "name": name} for name in ("Ann", "Bo", "Cy")

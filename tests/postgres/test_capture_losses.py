@@ -71,7 +71,7 @@ def test_a_large_transaction_continues_after_each_commit(
 
     monkeypatch.setattr(Writer, "commit", commit_and_fail)
     if not is_confirmed:
-        monkeypatch.setattr("raftlog.postgres.stream.encode_status", lambda _: ping())
+        monkeypatch.setattr("raftlog.postgres.stream.encode_status", lambda *_, **__: ping())
         monkeypatch.setattr(Stream, "finish", Stream.close)
     with pipeline.running("t") as capture:
         capture.wait_until_caught_up()

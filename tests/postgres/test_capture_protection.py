@@ -6,12 +6,15 @@ import json
 import re
 from pathlib import Path
 
+import psycopg
 import pytest
-from clusters.postgres_server import PostgresServer
+from clusters.postgres_server import HOST, PostgresServer
+from ordinary_year.database.pooler import Pooler
 from prometheus_client import CollectorRegistry
 
 from raftlog import Admin
 from raftlog.jobs.metrics import JobMetrics
+from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
 
 from .captures import Pipeline
@@ -54,6 +57,133 @@ def test_a_table_whose_updates_would_fail_is_not_published(pipeline: Pipeline, t
     pipeline.capture("t")
     events = pipeline.events("t")
     assert (events[0].after, events[-1].after) == ({"id": 2}, {"id": 3})
+
+
+def test_a_join_table_gets_its_unique_index_as_its_key(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(
+        "CREATE TABLE t (post int NOT NULL, tag int NOT NULL, note text UNIQUE)",
+        'CREATE UNIQUE INDEX "Pair" ON t (post, tag); INSERT INTO t VALUES (1, 2), (1, 3)',
+    )
+    database.run(*advised_sql(pipeline.capture("t", status=1)))
+    pipeline.capture("t")
+    database.run("DELETE FROM t WHERE tag = 2")
+    pipeline.capture("t")
+    assert pipeline.events("t")[-1].key == {"post": 1, "tag": 2}
+    assert pipeline.is_equal("t")
+
+
+def test_a_new_partition_without_an_identity_can_be_updated(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(
+        "CREATE TABLE t (id int) PARTITION BY LIST (id); ALTER TABLE t REPLICA IDENTITY FULL"
+    )
+    database.run(*advised_sql(pipeline.capture("t", status=1)))
+    assert "each new partition" in pipeline.capture("t")
+
+    database.run("CREATE TABLE p PARTITION OF t DEFAULT; INSERT INTO t VALUES (1)")
+    output = pipeline.capture("t", status=1)
+    assert "ALTER TABLE public.p REPLICA IDENTITY FULL" in output
+    database.run("UPDATE t SET id = 2")
+    assert pipeline.definition("t").status == "stopped"
+
+    database.run(*dict.fromkeys(advised_sql(pipeline.capture("t", status=1))))
+    pipeline.capture("t")
+    assert [(each.op, each.after) for each in pipeline.events("t")[-2:]] == [
+        ("t", None),
+        ("r", {"id": 2}),
+    ]
+
+
+@pytest.mark.parametrize("published", ["TABLES IN SCHEMA public", "TABLE orders"])
+def test_a_user_that_owns_no_table(pipeline: Pipeline, published: str) -> None:
+    database = pipeline.database
+    user = f"{database.name}_user"
+    publication = f"PUBLICATION raftlog_{database.name}"
+    generated = ", publish_generated_columns = stored" if database.server.version >= 18 else ""
+    database.run(
+        f"{ORDERS}; CREATE ROLE {user} LOGIN REPLICATION IN ROLE pg_read_all_data",
+        f"CREATE {publication} FOR {published} WITH (publish_via_partition_root{generated})",
+    )
+    if published == "TABLE orders":  # The user could now remove the table, but not add it again.
+        database.run(f"ALTER {publication} OWNER TO {user}")
+    pipeline.capture("public.*", user=user)
+    database.run("ALTER TABLE orders RENAME TO sales")
+    pipeline.capture("public.*", user=user)
+    database.run("UPDATE sales SET n = 1")
+    pipeline.capture("public.*", user=user)
+    assert (pipeline.ops("orders"), pipeline.ops("sales")) == ("r", "ru")
+
+
+@pytest.mark.long
+def test_it_never_becomes_the_synchronous_standby(
+    version: int, pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.postgres.stream.UNCONFIRMED_S_MAX", 1)
+    # The test's own commits must not wait for the standby, which does not exist.
+    with PostgresServer(version, {"synchronous_commit": "local"}) as server:
+        server.create_database(pipeline.database.name)
+        database = Database(server, pipeline.database.name)
+        own = Pipeline(database, pipeline.servers)
+        database.run(ORDERS)
+        with own.running("orders") as capture:
+            capture.wait_until_caught_up()
+            database.run(
+                "ALTER SYSTEM SET synchronous_standby_names = '*'", "SELECT pg_reload_conf()"
+            )
+            standbys = "SELECT FROM pg_stat_replication WHERE flush_lsn IS NOT NULL"
+            capture.wait_for(lambda: not database.run(standbys))
+            end = database.run("UPDATE orders SET n = 1", "SELECT pg_current_wal_lsn()")[0][0]
+
+            def has_slot_moved() -> bool:
+                assert not database.run("SELECT FROM pg_stat_replication WHERE sync_state = 'sync'")
+                return database.value(
+                    f"SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots"
+                )
+
+            capture.wait_for(has_slot_moved)
+            database.run("UPDATE orders SET n = 2")
+            capture.wait_for(lambda: own.ops("orders") == "ruu")
+
+
+@pytest.mark.skipif(not Pooler.is_installed(), reason="PgBouncer is not installed")
+def test_it_leaves_no_settings_in_the_sessions_of_a_pooler(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS)
+    with Pooler(database.server, port=free_ports(1)[0]) as pooler:
+        url = pooler.url(database.name)
+        output = pipeline.command("capture", url, "orders", "--until-end", status=1)
+        assert "a pooler in transaction mode" in output
+        with psycopg.connect(url) as first, psycopg.connect(url) as second:
+            for connection in (first, second):  # Their open transactions hold both sessions.
+                changed = "SELECT name FROM pg_settings WHERE source = 'session'"
+                assert {name for (name,) in connection.execute(changed)} <= {"application_name"}
+    assert database.value(SLOTS) == database.value("SELECT count(*) FROM pg_publication") == 0
+
+
+def test_an_error_has_the_reason_of_each_host(pipeline: Pipeline) -> None:
+    (closed,) = free_ports(1)
+    url = f"postgresql://postgres@{HOST}:{pipeline.database.server.port},{HOST}:{closed}/nowhere"
+    output = pipeline.command("capture", url, "orders", status=1)
+    assert '"nowhere" does not exist' in output
+    assert f"port {closed} failed" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("role", "advice"),
+    [("rds_replication", "GRANT rds_replication TO"), ("neon_superuser", "Neon's console")],
+)
+def test_advice_fits_a_hosted_service(pipeline: Pipeline, role: str, advice: str) -> None:
+    database = pipeline.database
+    user = f"{database.name}_user"
+    database.run(ORDERS, f"CREATE ROLE {user} LOGIN; CREATE ROLE {role}")
+    try:
+        output = pipeline.capture("orders", user=user, status=1)
+    finally:
+        database.run(f"DROP ROLE {role}")
+    assert advice in output
+    assert "ALTER ROLE" not in output
 
 
 def test_a_pattern_leaves_out_such_tables(pipeline: Pipeline) -> None:

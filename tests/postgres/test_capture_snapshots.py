@@ -149,13 +149,13 @@ def test_tables_are_added_and_copied_again_while_it_runs(pipeline: Pipeline) -> 
 
         database.run("INSERT INTO later VALUES (2)")
         pipeline.command("jobs", "snapshot", database.name, "orders")
-        capture.wait_for(lambda: pipeline.ops("orders") == "rrtrr")
+        capture.wait_for(lambda: pipeline.ops("orders") == "rrrr")
 
         database.run(
             "DROP TABLE orders; CREATE TABLE orders (id int PRIMARY KEY, n int); "
             "INSERT INTO orders VALUES (7, 7)"
         )
-        capture.wait_for(lambda: pipeline.ops("orders") == "rrtrrtr")
+        capture.wait_for(lambda: pipeline.ops("orders") == "rrrrtr")
     assert pipeline.ops("later") == "rc"
     assert pipeline.is_equal("orders")
     assert "does not follow" in pipeline.command("jobs", "snapshot", database.name, "x", status=2)
@@ -244,9 +244,10 @@ def long(*values: object) -> object:
     ],
 )
 def test_a_change_without_events_warns_until_the_next_snapshot(
-    pipeline: Pipeline, table: str, statement: str, warning: str
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, table: str, statement: str, warning: str
 ) -> None:
-    """Traps 12 and 14."""
+    """Traps 12 and 14. A smaller table would be read again unasked."""
+    monkeypatch.setattr("raftlog.postgres.rereads.TABLE_BYTES_MAX", -1)
     pipeline.database.run(table)
     pipeline.capture("orders")
     pipeline.database.run(statement)
@@ -277,7 +278,7 @@ def test_changes_take_their_columns_from_the_stream(pipeline: Pipeline) -> None:
         "INSERT INTO orders VALUES (4, 'soon')",
     )
     pipeline.capture("orders")
-    assert [each.after for each in pipeline.events("orders")[2:]] == [
+    assert [each.after for each in pipeline.events("orders") if each.op == "c"] == [
         {"id": 3, "n": 1, "c": "2026-01-02Z"},
         {"id": 4, "c": "soon"},
     ]
@@ -329,7 +330,7 @@ def test_a_snapshot_names_the_transaction_that_blocks_it(
             database.run("INSERT INTO orders VALUES (3, 0)")
             capture.wait_for(lambda: pipeline.ops("orders") == "rrc")
             blocker.execute("COMMIT")
-            capture.wait_for(lambda: pipeline.ops("orders") == "rrcutrrr")
+            capture.wait_for(lambda: pipeline.ops("orders") == "rrcurrr")
 
 
 def test_the_publication_precedes_the_slot(

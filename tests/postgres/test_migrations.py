@@ -103,7 +103,10 @@ def random_migration(chance: random.Random, columns: list[str]) -> str:
         old = chance.choice(columns)
         retype = f"TYPE {kind} USING {value_of(kind, 'id + 1')}"
         choices += [f'ALTER TABLE t ALTER "{old}" DROP DEFAULT, ALTER "{old}" {retype}'] * 3
-        choices += [f'ALTER TABLE t DROP "{old}"', f'ALTER TABLE t DROP "{old}", ADD "{old}" {kind}']
+        choices += [
+            f'ALTER TABLE t DROP "{old}"',
+            f'ALTER TABLE t DROP "{old}", ADD "{old}" {kind}',
+        ]
         choices += [f'ALTER TABLE t RENAME "{old}" TO "{new}"'] * 3 if new else []
     return chance.choice(choices)
 
@@ -116,7 +119,7 @@ def random_writes(chance: random.Random, types: dict[str, str], ids: Iterator[in
         f"INSERT INTO t ({listed}) SELECT {values} FROM generate_series({first}, {first + 4}) n",
         f"DELETE FROM t WHERE id % 7 = {chance.randrange(7)}",
         *(
-            f"UPDATE t SET \"{name}\" = {value_of(kind, f'id + {first}')} WHERE id % 3 = 0"
+            f'UPDATE t SET "{name}" = {value_of(kind, f"id + {first}")} WHERE id % 3 = 0'
             for name, kind in types.items()
             if name != "id"
         ),
@@ -190,7 +193,10 @@ def test_a_dumped_copy_allows_null_when_its_source_does(pipeline: Pipeline) -> N
     sink = ("sink", pipeline.topic("t"), "--postgres", database.url, "--table", "copy")
     database.run("CREATE TABLE t (id int PRIMARY KEY, a int NOT NULL, b int NOT NULL)")
     database.run("CREATE TABLE copy (LIKE t INCLUDING ALL)", "INSERT INTO t VALUES (1, 1, 1)")
-    for statement in ("SELECT", "ALTER TABLE t ALTER a DROP NOT NULL, DROP b; UPDATE t SET a = NULL"):
+    for statement in (
+        "SELECT",
+        "ALTER TABLE t ALTER a DROP NOT NULL, DROP b; UPDATE t SET a = NULL",
+    ):
         database.run(statement)
         pipeline.capture("t")
         pipeline.command(*sink, "--upsert", "--until-end")

@@ -53,7 +53,9 @@ class Source:
         if truncates:
             headers = {SNAPSHOT_HEADER: str(number)}
             value = change("t").value
-            self.copy.produce(*(Record(value, key="{}", headers=headers, partition=n) for n in (0, 1)))
+            self.copy.produce(
+                *(Record(value, key="{}", headers=headers, partition=n) for n in (0, 1))
+            )
 
     def define(self, columns: dict[str, str] = COLUMNS, **more: Any) -> None:
         for name in columns:
