@@ -38,7 +38,8 @@ MIGRATIONS = {
     "Django AddField RunPython": (
         NOTHING,
         [
-            f"{ALTER} ADD slug text; UPDATE users SET slug = 's' || id; {ALTER} ALTER slug SET NOT NULL"
+            f"{ALTER} ADD slug text; UPDATE users SET slug = 's' || id; "
+            f"{ALTER} ALTER slug SET NOT NULL"
         ],
     ),
     "Django AlterField longer": (NOTHING, [f"{ALTER} ALTER name TYPE varchar(150)"]),
