@@ -285,6 +285,10 @@ class Store(ABC):
             if schema.names:
                 yield from self._tables(schema)
 
+    def schema(self) -> pa.Schema:
+        with self._errors():
+            return self._schema()
+
     def row_count(self) -> int:
         with self._errors():
             return self._row_count()
