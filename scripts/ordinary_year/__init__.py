@@ -6,6 +6,8 @@ except that a slow node is not taken for dead. Only time and sizes are compresse
 
     run.py           the command: chooses the events, runs them, and prints a verdict for each
     parts/           the events, in one module for each part of the year
+    verdicts.py      prints the verdict of each event
+    database_year.py runs the part "database"; database/ has all that it uses
     event.py         what an event is
     world.py         all that an event can use
     shop.py          the part of it that needs only a cluster's address

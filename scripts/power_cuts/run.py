@@ -15,8 +15,8 @@ from typing import Final
 from clusters.local_cluster import remove_later, running_cluster
 from ordinary_year import power
 from ordinary_year.programs import BILLING, INVOICES, WEB
-from ordinary_year.run import FAILURES
 from ordinary_year.shop import REPEATED_JOBS_MAX, Shop, frozen
+from ordinary_year.verdicts import FAILURES
 
 from raftlog import ClientError
 from raftlog.local.ports import free_ports
