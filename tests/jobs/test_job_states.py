@@ -17,11 +17,12 @@ from raftlog.jobs.health import STUCK_AFTER_S, Health
 from raftlog.jobs.job_file import Job
 from raftlog.jobs.redaction import Redaction
 from raftlog.jobs.status import JobStatus, StatusWriter, as_seen_at, list_jobs, read_status
-from raftlog.jobs.work import WorkReport
+from raftlog.jobs.work import Difference, WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.testing import Cluster
 
 LATE_S = STUCK_AFTER_S + 1
+DIFFERENCES = (Difference("orders", "it lacks a row"),)
 RUNNING = JobStatus(name="a", kind="sink", state="running", host="h", reported_ms=0, lag_records=3)
 
 
@@ -34,6 +35,8 @@ RUNNING = JobStatus(name="a", kind="sink", state="running", host="h", reported_m
         (WorkReport(lag_records=5, copied_count=1), "running"),
         (WorkReport(lag_records=5, is_idle=True), "running"),
         (WorkReport(lag_records=0, error="no leader"), "retrying"),
+        (WorkReport(lag_records=0, differences=DIFFERENCES), "differs"),
+        (WorkReport(lag_records=5, differences=DIFFERENCES), "stuck"),
         (WorkReport(lag_records=0, losses=("a gap",)), "stopped"),
     ],
 )
@@ -58,6 +61,18 @@ def test_a_new_attempt_is_healthy_only_after_progress() -> None:
     assert health.state(now_s=2) == ("retrying", "disk full")
     health.note_report(WorkReport(lag_records=4, copied_count=1), now_s=3)
     assert health.state(now_s=3) == ("running", "disk full")
+
+
+def test_a_difference_outlasts_a_failure_and_the_end() -> None:
+    health = Health(now_s=0)
+    health.note_report(WorkReport(differences=DIFFERENCES), now_s=0)
+    health.note_failure("disk full", now_s=1)
+    health.note_end()
+    assert health.report(now_s=1).differences == DIFFERENCES
+
+
+def test_an_earlier_release_reads_a_job_that_differs_as_unhealthy() -> None:
+    assert json.loads(status.encode(replace(RUNNING, state="differs")))["state"] == "retrying"
 
 
 @pytest.mark.parametrize("now_ms", [46_000, -46_000])

@@ -22,12 +22,13 @@ from raftlog import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
+from raftlog.doctor.findings import Level
 from raftlog.jobs import status
 from raftlog.jobs.metrics import JobMetricsServer
 from raftlog.local.monitoring.prometheus import ALERTS
 from raftlog.registry.web import listen
 from raftlog.testing import Cluster
-from raftlog.types import JobStatus
+from raftlog.types import Difference, JobStatus
 from tests.waiting import eventually
 
 MARKUP: Final = "<script>alert(1)</script>"
@@ -96,6 +97,42 @@ def test_the_doctor_does_not_call_a_job_dead_that_the_user_may_not_read() -> Non
         output(cluster, "acls", "allow", "ANONYMOUS", "describe", "--topic", "_jobs.lake")
         eventually(lambda: all(job.state != "running" for job in admin.list_jobs()))
         assert [each for each in admin.diagnose() if each.check == "jobs"] == []
+
+
+def test_each_place_names_the_tables_that_differ() -> None:
+    differences = (
+        Difference("orders", MARKUP),
+        Difference("orders", "b"),
+        Difference("items", "c"),
+    )
+    job = JobStatus(
+        name="lake", kind="sink", state="differs", host="a", reported_ms=1, differences=differences
+    )
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+        session = session_of(cluster)
+        with Brokers(session) as brokers:
+            status.StatusWriter(brokers).write(job)
+        (found,) = admin.list_jobs()
+        findings = [each for each in admin.diagnose() if each.check == "jobs"]
+        listed = output(cluster, "jobs")
+        with TestClient(make_app(session), base_url="http://localhost:8080") as browser:
+            page = browser.get("/jobs").text
+        metrics = scrape_once(session, []).splitlines()
+
+    assert (found.state, found.differences) == ("differs", differences)
+    assert {(each.level, each.text) for each in findings} == {
+        (Level.PROBLEM, "job lake: orders differs from its source"),
+        (Level.PROBLEM, "job lake: items differs from its source"),
+    }
+    assert "lake: items differs from its source: c" in listed
+    assert MARKUP not in page
+    assert "<bdi>items</bdi> differs from its source: <bdi>c</bdi>" in page
+    assert '<span class="bad">differs</span>' in page
+    assert 'raftlog_job_state{kind="sink",name="lake",state="differs"} 1.0' in metrics
+    assert [line for line in metrics if line.startswith("raftlog_job_table_differs")] == [
+        'raftlog_job_table_differs{kind="sink",name="lake",table="orders"} 1.0',
+        'raftlog_job_table_differs{kind="sink",name="lake",table="items"} 1.0',
+    ]
 
 
 def test_the_console_shows_reports_as_text(cluster: Cluster) -> None:
@@ -170,6 +207,7 @@ def test_when_the_alerts_fire(tmp_path: Path) -> None:
         'raftlog_job_state{name="well",state="dead"}': "0x6",
         'raftlog_job_state{name="over",state="ended"}': "1x6",
         'raftlog_job_state{name="lost",state="stopped"}': "1x6",
+        'raftlog_job_state{name="copy",state="differs"}': "1x6",
         # A change between two bad states must not delay the alert.
         'raftlog_job_state{name="edge",state="retrying"}': "1 1 1 0 0 0 0",
         'raftlog_job_state{name="edge",state="dead"}': "0 0 0 1 1 1 1",
@@ -183,6 +221,7 @@ def test_when_the_alerts_fire(tmp_path: Path) -> None:
         '{alertname="JobStatusUnknown"}',
         '{alertname="JobStopped",name="lost"}',
         '{alertname="JobFails",name="edge"}',
+        '{alertname="JobFails",name="copy"}',
         '{alertname="JobLosesRecordsSoon",name="slow"}',
         '{alertname="JobLosesRecordsSoon",name="edge"}',
     )

@@ -42,6 +42,7 @@ from raftlog.doctor.findings import Level, listed
 from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
 from raftlog.jobs.status import JobStatus
+from raftlog.jobs.work import Difference
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
@@ -727,6 +728,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 job("c", "stuck"),
                 job("d", lag_s=9000, retention_left_s=0),
                 job("e", "retrying", retention_left_s=HOUR_S),
+                job("f", "differs", differences=(Difference("orders", "it lacks a row"),)),
                 job("over", "ended"),
                 job("short-retention", lag_s=1, retention_left_s=HOUR_S),
                 job("long-retention", lag_s=99 * HOUR_S, retention_left_s=48 * HOUR_S),
@@ -737,6 +739,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "job b has stopped at a possible loss",
             "job c is stuck",
             "retention may overtake job d now",
+            "job f: orders differs from its source",
             "job e is retrying after an error",
             "retention may overtake job e in 1h 0m",
         ],
