@@ -14,9 +14,10 @@ from clusters.local_cluster import cpu_s
 from benchmarks.measures import Measure
 from benchmarks.postgres_setup import DATABASE, Program, Shop
 from raftlog.local.processes import raftlog_command
+from raftlog.tables.sinks.pattern_sink import THREAD_COUNT
 
 TABLE_COUNT: Final = 200  # With `orders` and `marks`, which each shop has.
-SMALL_TABLES: Final = [f"small{number}" for number in range(TABLE_COUNT - 2)]
+OTHER_TABLES: Final = [f"other{number:03}" for number in range(TABLE_COUNT - 2)]
 SMALL_ROWS: Final = 100
 IDLE_SAMPLE_S: Final = 10
 LOOK_S: Final = 0.25
@@ -39,7 +40,7 @@ class Watch:
 
 
 def whole_database(shop: Shop, form: str, *, runs: int, row_count: int) -> Iterator[Measure]:
-    """`orders` has `row_count` rows. The other tables are small."""
+    """Each thread of the sink begins with a table of `row_count` rows. The others are small."""
     memory = Measure(f"{TABLE_COUNT} tables with --{form} --upsert: peak memory", "MiB", "< 500")
     connections = Measure("  connections to PostgreSQL", "connections", "< 5")
     change = Measure("  CPU time for an update in each table", "s")
@@ -53,10 +54,12 @@ def whole_database(shop: Shop, form: str, *, runs: int, row_count: int) -> Itera
     capturing = ("capture", shop.url, "public.*", "-b", shop.servers)
     options = (f"--{form}", place, "--upsert", "--interval", "1", "--json", "-b", shop.servers)
     with shop.connect() as connection:
-        for table in SMALL_TABLES:
+        written = row_count + 2  # `marks` has two rows.
+        for number, table in enumerate(OTHER_TABLES, start=1):
+            count = row_count if number < THREAD_COUNT else SMALL_ROWS
             connection.execute(f"CREATE TABLE {table} (LIKE orders INCLUDING ALL)")
-            connection.execute(f"INSERT INTO {table} SELECT * FROM orders LIMIT {SMALL_ROWS}")
-        written = row_count + 2 + len(SMALL_TABLES) * min(SMALL_ROWS, row_count)
+            insert = f"INSERT INTO {table} SELECT * FROM orders LIMIT {count}"
+            written += connection.execute(insert).rowcount
         with shop.running("capture", raftlog_command(*capturing)) as capture:
             capture.run_until(lambda: capture.output().count("following its") == TABLE_COUNT)
             with shop.running("sink", raftlog_command("sink", f"{DATABASE}.*", *options)) as sink:
@@ -72,7 +75,7 @@ def whole_database(shop: Shop, form: str, *, runs: int, row_count: int) -> Itera
 
 def update_each_table(connection: psycopg.Connection[Any]) -> int:
     """Update one row of each table, and return their number."""
-    for table in ("orders", "marks", *SMALL_TABLES):
+    for table in ("orders", "marks", *OTHER_TABLES):
         connection.execute(f"UPDATE {table} SET id = id WHERE id = (SELECT min(id) FROM {table})")
     return TABLE_COUNT
 
