@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from msgspec.structs import replace
 
+from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.extras import needed_for
-from raftlog.ids import TopicPartition
+from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.job_file import NAME
 from raftlog.jobs.removal import delete_topic, has_job, refuse_if_running
 from raftlog.jobs.rights import may_use_topic
@@ -22,7 +24,7 @@ from raftlog.protocol.batches import Compression, Record
 from .definitions import definitions_topic, encode_definition, key_of
 from .options import slot_of
 from .state import Identity, state_partition
-from .topics import partition_count_of, read_state
+from .topics import has_records_after, partition_count_of, read_state
 
 
 def is_capture(brokers: Brokers, name: str) -> bool:
@@ -94,7 +96,7 @@ def _mark_definitions(brokers: Brokers, name: str) -> list[str]:
             status="removed",
             difference="its capture was removed, so the topic gets no more changes",
             is_repairing=False,
-            final_offsets=state.end_offsets(table.topic),
+            final_offsets=_final_offsets(brokers, table.topic, state.end_offsets(table.topic)),
         )
         key = key_of(prefix, table.topic)
         records.append(Record(0, now_ms, key, encode_definition(removed)))
@@ -107,6 +109,18 @@ def _mark_definitions(brokers: Brokers, name: str) -> list[str]:
     except NotAuthorized:
         return [f"readers are not told that the capture is gone: that needs WRITE on {topic}"]
     return []
+
+
+def _final_offsets(
+    brokers: Brokers, topic: TopicName, ends: dict[int, Offset]
+) -> dict[int, Offset]:
+    """Move the ends of the capture's events past the markers and aborted records that follow."""
+    with suppress(NotAuthorized):
+        keys = [TopicPartition(topic, n) for n in range(partition_count_of(brokers, topic))]
+        if keys and not has_records_after(brokers, topic, ends):
+            bounds = bounds_of(brokers, keys, is_committed=False)
+            return {key.partition: end for key, (_, end) in bounds.items()}
+    return {number: end + 1 for number, end in ends.items()}
 
 
 def _drop_slot(

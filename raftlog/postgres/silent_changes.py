@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from .catalog import Table
 from .state import Shape
+
+# The OIDs of smallint, integer and bigint, as pairs of a type and a wider one.
+WIDENINGS: Final = frozenset({(21, 23), (21, 20), (23, 20)})
 
 
 class SilentChange(NamedTuple):
@@ -70,7 +73,10 @@ def _column_changes(
         # With USING, a column can get new values and keep its type.
         elif now.type_oid != before.type_oid or (is_rewritten and now.xmin != before.xmin):
             text = f"the type of the column {now.name} was changed"
-            yield SilentChange(text, removes_keys=is_rewritten and now.name in key)
+            # Widening an id is an ordinary migration, and a `t` stops some consumers. If USING has
+            # also changed the keys, sinks are still right: they keep only the new snapshot.
+            is_widened = (before.type_oid, now.type_oid) in WIDENINGS
+            yield SilentChange(text, is_rewritten and now.name in key and not is_widened)
     for number, added in columns.items():
         is_new = number not in old.columns and added.name not in hidden
         if is_new and (is_rewritten or added.name in table.filled):

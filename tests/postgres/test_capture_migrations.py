@@ -48,7 +48,7 @@ MIGRATIONS = {
         [f"UPDATE users SET age = 1 WHERE age IS NULL; {ALTER} ALTER age SET NOT NULL"],
     ),
     "Django AlterField type": (REREAD, [f"{ALTER} ALTER age TYPE boolean USING age::boolean"]),
-    "Django BigAutoField": (TRUNCATION, [f"{ALTER} ALTER id TYPE bigint USING id::bigint"]),
+    "Django BigAutoField": (REREAD, [f"{ALTER} ALTER id TYPE bigint USING id::bigint"]),
     "Django RenameField": (REREAD, [f"{ALTER} RENAME name TO full_name"]),
     "Django RemoveField": (REREAD, [f"{ALTER} DROP age CASCADE"]),
     "Django ForeignKey": (
@@ -86,6 +86,7 @@ MIGRATIONS = {
     "Rails drop and add": (REREAD, [f"{ALTER} DROP age", f"{ALTER} ADD age int"]),
     "Alembic volatile default": (REREAD, [f"{ALTER} ADD token uuid DEFAULT gen_random_uuid()"]),
     "Alembic using": (REREAD, [f"{ALTER} ALTER age TYPE int USING age * 12"]),
+    "Alembic new keys": (TRUNCATION, [f"{ALTER} ALTER id TYPE int USING id + 100"]),
     "Alembic swap names": (
         REREAD,
         [f"{ALTER} RENAME name TO x; {ALTER} RENAME age TO name; {ALTER} RENAME x TO age"],

@@ -87,7 +87,8 @@ def test_a_new_partition_without_an_identity_can_be_updated(pipeline: Pipeline) 
     database.run("UPDATE t SET id = 2")
     assert pipeline.definition("t").status == "stopped"
 
-    database.run(*dict.fromkeys(advised_sql(pipeline.capture("t", status=1))))
+    error = pipeline.capture("t", status=1).splitlines()[-1]
+    database.run(*advised_sql(error))
     pipeline.capture("t")
     assert [(each.op, each.after) for each in pipeline.events("t")[-2:]] == [
         ("t", None),

@@ -218,8 +218,8 @@ def snapshot(
 ) -> None:
     """Let a capture copy tables again.
 
-    Each topic gets an event that truncates the table, and then all rows. A running capture begins
-    within seconds, and a stopped one at its next start.
+    Each topic gets all rows again, after an event that truncates the table if that is needed. A
+    running capture begins within seconds, and a stopped one at its next start.
     """
     from raftlog.postgres.requests import request_snapshots
 
