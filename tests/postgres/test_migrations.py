@@ -81,8 +81,9 @@ class Copies:
 def columns_of(pipeline: Pipeline, table: str) -> dict[str, str]:
     return dict(
         pipeline.database.run(
-            "SELECT attname::text, format_type(atttypid, atttypmod) FROM pg_attribute WHERE "
-            f"attrelid = '{table}'::regclass AND attnum > 0 AND NOT attisdropped AND attname !~ '^_'"
+            "SELECT attname::text, format_type(atttypid, atttypmod) FROM pg_attribute "
+            f"WHERE attrelid = '{table}'::regclass AND attnum > 0 AND NOT attisdropped "
+            "AND attname !~ '^_'"
         )
     )
 

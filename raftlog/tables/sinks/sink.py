@@ -301,11 +301,6 @@ class Sink:
         return is_at_end
 
     @property
-    def pause_s(self) -> float:
-        """The time from the last commit to the next one."""
-        return self._options.interval_s
-
-    @property
     def has_table(self) -> bool:
         return self._store.state is not None
 
@@ -632,7 +627,7 @@ class Sink:
         other.on_loss = self.errors.on_loss
         other.on_recovery = self.errors.on_recovery
         other.load(self._topic_id)
-        if state or other.state or self._client.has_topic(self._topic.name + ERRORS_SUFFIX):
+        if state or other.state or self._client.definitions.of(self._topic.name + ERRORS_SUFFIX):
             self._use_errors(other)
 
     def _use_errors(self, errors: Store) -> None:
@@ -942,7 +937,7 @@ class Sink:
         # After an accepted loss, the count also rises without rows.
         self.repaired.added += min(row_count, self._repaired_count - before.repaired_count)
         self._is_loaded = True
-        self._due_s = time.monotonic() + self.pause_s
+        self._due_s = time.monotonic() + self._options.interval_s
         self._copied_count += row_count + len(bad)
         self._delivered_s = self._read_s or self._delivered_s
 

@@ -34,7 +34,7 @@ from .partitions import PartitionField
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
-OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a topic or a main table has the usual name.
+OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a source table or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
 # The sink commits when its buffered rows reach this size.
 BUFFER_BYTES: Final = 64 * 2**20
@@ -44,6 +44,9 @@ _COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")  # Delta's errors have such codes
 # Small files are merged after the first commit of a process, and then once in this many commits.
 TIDY_COMMITS: Final = 20
 SMALL_FILES_MIN: Final = 10  # Fewer small files are not worth merging.
+# New tables keep replaced files for this long, for running queries. With upserts, each commit may
+# replace all files.
+HISTORY_S: Final = 3600
 
 
 def wall_ms() -> int:
@@ -297,7 +300,7 @@ class Store(ABC):
         """Store that a loss was accepted, so that the next start does not stop at it."""
 
     def tidy(self, warn: Callable[[str], None]) -> None:
-        """Merge small files from time to time.
+        """Merge small files from time to time, and delete files that were replaced long ago.
 
         Call it after a commit. A failure loses nothing, so it is only a warning.
         """
