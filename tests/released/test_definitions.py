@@ -1,0 +1,57 @@
+"""Version 1 of the tables' definitions. The sample never changes: later releases must read it."""
+
+from pathlib import Path
+
+import pytest
+
+from raftlog.client.errors import ClientError
+from raftlog.postgres.definitions import ColumnDefinition, Snapshot, decode_definition, places_of
+from raftlog.postgres.state import decode_state
+
+TOPIC = "shop.public.orders"
+
+
+def values_in(name: str) -> dict[bytes, bytes]:
+    lines = (Path(__file__).with_name("definitions-1") / name).read_bytes().splitlines()
+    return dict(line.split(b"\t") for line in lines)
+
+
+VALUES = values_in("records.tsv")
+
+
+def test_a_followed_table():
+    assert places_of(TOPIC) == [("shop._definitions", b"public.orders")]
+    orders = decode_definition(TOPIC, VALUES[b"public.orders"])
+    assert (orders.name, orders.key, orders.omitted) == ("public.orders", ("id",), ("card",))
+    assert orders.columns[1:] == (
+        ColumnDefinition("zip code", "zip_u0020code", "text", "text", False, 2),
+        ColumnDefinition("total", "total", "numeric(8,2)", "numeric(8,2)", True, 4),
+    )
+    assert orders.snapshot == Snapshot(1798669574704, False, {0: 4, 1: 0}, {0: 7})
+    assert orders.checked_offsets == {0: 4, 1: 0}
+
+
+def test_tables_that_are_renamed_removed_or_differ():
+    users, people, parent = (
+        decode_definition(TOPIC, VALUES[b"public." + name])
+        for name in (b"users", b"people", b"parent")
+    )
+    assert (users.status, users.renamed_to) == ("renamed", "public.people")
+    assert (people.status, people.final_offsets) == ("removed", {0: 0, 1: 0})
+    assert "x.child" in parent.difference
+    assert parent.snapshot.is_complete
+
+
+def test_the_state_of_the_capture_gives_the_same_definition():
+    state = decode_state("_capture.shop", values_in("state.tsv"))
+    assert state.follows_migrations
+    found = state.definition_of(state.tables["public.orders"], capture="shop")
+    assert found == decode_definition(TOPIC, VALUES[b"public.orders"])
+
+
+@pytest.mark.parametrize(
+    ("value", "problem"), [(b'{"version":2}', "newer raftlog"), (b"[", "not written by")]
+)
+def test_an_unknown_value_is_refused(value, problem):
+    with pytest.raises(ClientError, match=problem):
+        decode_definition(TOPIC, value)
