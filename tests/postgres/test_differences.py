@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
+from raftlog.jobs.work import WorkReport
+from raftlog.tables.sinks import sink
 from tests.tables.envelopes import change, tombstone
 
 from .databases import Database
@@ -25,6 +29,20 @@ def test_a_bad_record_counts_until_a_later_one_has_its_key(
     assert "it lacks 1 row " in target.sink(change("u", 1, n=5), options=UPSERT, status=1)
     assert "differs" not in target.sink(change("d", 2), tombstone(2), options=UPSERT)
     assert database.value("SELECT count(*) FROM orders_errors") == 2
+
+
+def test_a_sink_that_starts_never_reports_a_resolved_record(
+    target: Target, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int CHECK (n >= 0))")
+    target.sink(change("c", 1, n=-1), options=UPSERT, status=1)
+    target.sink(change("u", 1, n=1), options=UPSERT)
+
+    reports = mock.Mock(wraps=WorkReport)
+    monkeypatch.setattr(sink, "WorkReport", reports)
+    monkeypatch.setattr(sink, "REPORT_INTERVAL_S", 0)
+    target.sink(options=UPSERT)
+    assert {call.kwargs["differences"] for call in reports.call_args_list} == {()}
 
 
 @pytest.mark.long

@@ -441,7 +441,7 @@ class ChangeSink(Sink, ABC):
         self._unresolved = UnresolvedRecords(self._client, self._parser, errors)
 
     def _reasons(self) -> list[str]:
-        return list(filter(None, [self._unresolved.reason()]))
+        return list(filter(None, [self._unresolved.reason]))
 
     def _review(self, scanner: Scanner) -> None:
         if self._is_upsert and self._store.state is not None:

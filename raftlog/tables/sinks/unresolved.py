@@ -64,6 +64,8 @@ class UnresolvedRecords:
     """The unresolved records of one sink. The methods raise ClientError."""
 
     def __init__(self, client: TableClient, parser: ChangeParser, errors: Store) -> None:
+        # Why the table differs. It stays as it is during a search, which may resolve any record.
+        self.reason: str | None = None
         self._client = client
         self._parser = parser
         self._errors = errors
@@ -72,8 +74,7 @@ class UnresolvedRecords:
         self._known: tuple[str, int, int] | None = None
         self._reload_due_s = 0.0
 
-    def reason(self) -> str | None:
-        """Return why the table differs, or None."""
+    def _current_reason(self) -> str | None:
         count = sum(len(each.records) for each in self._partitions.values())
         for number, partition in self._partitions.items():
             for key, bad in partition.records.items():
@@ -100,6 +101,7 @@ class UnresolvedRecords:
             topic_id, bad_count, repaired_count = self._known
             self._known = topic_id, bad_count + len(bad), repaired_count
             self._add(bad)
+            self.reason = self._current_reason()
 
     def update(self, scanner: Scanner, topic: Topic, ends: dict[int, int]) -> None:
         """Search the topic up to the main table's offsets, which are `ends`."""
@@ -113,12 +115,13 @@ class UnresolvedRecords:
                 self._add(rows)
             self._known = known
             self._reload_due_s = time.monotonic() + RELOAD_S
-        elif self.reason() is not None and time.monotonic() >= self._reload_due_s:
+        elif self.reason is not None and time.monotonic() >= self._reload_due_s:
             self._forget_deleted(topic)
             self._reload_due_s = time.monotonic() + RELOAD_S
         for number, partition in self._partitions.items():
             if partition.records and partition.end < ends.get(number, 0):
                 self._search(scanner, topic, number, ends[number])
+        self.reason = self._current_reason()
 
     def _rows(self, topic: Topic, columns: list[str] | None) -> Iterable[pa.Table]:
         if self._errors.state is None:
