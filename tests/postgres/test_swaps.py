@@ -18,6 +18,7 @@ from raftlog.postgres.definitions import (
     encode_definition,
     places_of,
 )
+from raftlog.postgres.topics import identity_of
 from raftlog.tables.sinks.change_sink import ChangeSink
 from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.lake_stage import LakeStage
@@ -60,7 +61,11 @@ class Source:
     def define(self, columns: dict[str, str] = COLUMNS, **more: Any) -> None:
         for name in columns:
             self._numbers.setdefault(name, len(self._numbers) + 1)
+        identity = identity_of(self.copy.admin._brokers, self.copy.topic)
+        assert identity is not None
         definition = Definition(
+            cluster_id=identity.cluster_id,
+            topic_id=identity.topic_id,
             capture="shop",
             schema="public",
             table="orders",
@@ -74,6 +79,7 @@ class Source:
             **more,
         )
         ((topic, key),) = places_of(self.copy.topic)
+        self.copy.admin.create_topic(topic, partitions=1, if_not_exists=True)
         self.copy.admin.produce(topic, [Record(encode_definition(definition), key=key)])
 
     def complete(self, *records: Record, columns: dict[str, str] = COLUMNS) -> None:
