@@ -172,6 +172,23 @@ def test_random_migrations(pipeline: Pipeline, tmp_path: Path, seed: int) -> Non
     late.check()
 
 
+@long
+def test_copies_have_the_names_of_an_empty_table_and_then_its_new_types(
+    pipeline: Pipeline, tmp_path: Path
+) -> None:
+    copies = Copies(pipeline, tmp_path)
+    for statement in (
+        'CREATE TABLE t (id integer PRIMARY KEY, "zip code" float8, "größe" date)',
+        # No decimal type holds this remainder.
+        "INSERT INTO t VALUES (1, 0.1::float8 + 0.2::float8 - 0.3::float8, '2026-02-01')",
+        'ALTER TABLE t ALTER "zip code" TYPE numeric(10,2), ALTER "größe" TYPE timestamptz',
+    ):
+        pipeline.database.run(statement)
+        pipeline.capture("t", "--format", "avro", "--registry", "local")
+        copies.follow()
+        copies.check()
+
+
 def test_a_copy_follows_a_rename_with_its_views(pipeline: Pipeline) -> None:
     database = pipeline.database
     sink = ("sink", pipeline.topic("t"), "--postgres", database.url, "--table", "copy")

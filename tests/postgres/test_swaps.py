@@ -296,6 +296,7 @@ def test_a_source_table_may_have_the_name_of_the_bad_records(
     place = table.place if isinstance(table.place, Database) else table.place.errors
     other = Table(table.form, table.admin, place)
     other.topic = f"{table.topic}_errors"
+    table.admin.create_topic(other.topic, partitions=2)
     other.produce(change("c", 7, n=7))
     if is_first:
         other.follow()
