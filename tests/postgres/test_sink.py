@@ -79,7 +79,8 @@ def test_names_and_values_stay_data(target: Target, database: Database, options:
         options=f'{options} --table public.a"%b',
         status=1 if options else 0,
     )
-    first, _ = database.run('SELECT * FROM "a""%b" ORDER BY _offset')
+    first, *others = database.run('SELECT * FROM "a""%b" ORDER BY _offset')
+    assert len(others) == (2 if options else 1)  # With upserts, a NUL costs only its value.
     assert first[: len(names)] == tuple(row.values())
     assert database.run('SELECT _offset FROM "a""%b_errors" ORDER BY 1') == [(1,), (2,)]
 
@@ -95,7 +96,11 @@ def test_a_table_of_the_user_keeps_its_constraints_and_rounds_nothing(
     notes = target.sink(*swap, *bad, options="--upsert", status=1)
     assert "violates check constraint" in notes
     assert "would round it" in notes
-    assert database.run("SELECT id, n FROM orders ORDER BY 1") == [(1, 2), (2, 1)]
+    assert database.run("SELECT id, n, _unavailable FROM orders ORDER BY 1") == [
+        (1, 2, None),
+        (2, 1, None),
+        (4, None, ["n"]),
+    ]
     assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(5,), (6,)]
 
 
