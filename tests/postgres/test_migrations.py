@@ -227,7 +227,7 @@ def test_the_copy_of_a_renamed_table_stays_beside_the_new_one(
 ) -> None:
     sink = ("sink", pipeline.topic("public.*"), "--delta", str(tmp_path), "--upsert", "--until-end")
     pipeline.database.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
-    for statement in ("SELECT", "ALTER TABLE t RENAME TO u; INSERT INTO u VALUES (2)"):
+    for statement in ("SELECT", "ALTER TABLE t RENAME TO u", "INSERT INTO u VALUES (2)"):
         pipeline.database.run(statement)
         pipeline.capture("public.*")
         notes = pipeline.command(*sink)
