@@ -57,10 +57,13 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
     ARRAY(
         SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing
     ) AS filled,
+    relnatts,
+    ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped) AS dropped,
     pg_has_role(relowner, 'USAGE') AS is_owned,
     has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
     relrowsecurity AND row_security_active(c.oid) AS hides_rows,
     coalesce(member.oid, schema_member.oid) AS membership_oid,
+    member.oid IS NOT NULL AS is_listed,
     prqual IS NOT NULL OR prattrs IS NOT NULL AS is_filtered,
     CASE WHEN c.oid = root AND relispartition THEN (
         SELECT min(relid::text) FROM pg_partition_ancestors(c.oid) JOIN pg_class a ON a.oid = relid
@@ -159,6 +162,7 @@ class Table:
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
     unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
+    dropped_numbers: tuple[int, ...]  # The `attnum` of each column that it once had.
     shape: Shape
     base_types: dict[str, str]  # The type of each column for SQL, without domains.
     operator_schemas: tuple[str, ...]  # Where the operators are that compare its keys.
@@ -168,6 +172,7 @@ class Table:
     # The row that publishes it or its schema, in `pg_publication_rel` or
     # `pg_publication_namespace`. None if it is not published.
     membership_oid: int | None
+    is_listed: bool  # True if the publication names the table itself.
     published_ancestor: str | None  # The stream sends the changes of a partition as this table's.
     children: tuple[str, ...]  # The tables that inherit from it, and are no partitions.
     usable_index: str | None  # A unique index that could be its key, quoted.
@@ -230,6 +235,7 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         {part.oid: part.relfilenode for part in with_rows},
         {int(oid): label for each in sent for oid, label in (each.labels or {}).items()},
         {part.oid: int(part.link_xid) for part in parts if part is not root},
+        root.relnatts,
     )
     return Table(
         schema=root.nspname,
@@ -248,6 +254,7 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         unpublished=tuple(each.attname for each in columns if each.attgenerated not in streamed),
         unreadable=tuple(each.attname for each in sent if not each.may_read),
         filled=frozenset(name for part in parts for name in part.filled),
+        dropped_numbers=tuple(root.dropped),
         shape=shape,
         base_types={each.attname: each.base_type for each in sent},
         operator_schemas=tuple(root.operator_schemas),
@@ -255,6 +262,7 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         may_use_schema=root.may_use_schema,
         hides_rows=root.hides_rows,
         membership_oid=root.membership_oid,
+        is_listed=root.is_listed,
         published_ancestor=root.published_ancestor,
         children=tuple(root.children or ()),
         usable_index=root.usable_index,

@@ -57,6 +57,10 @@ SELECT EXISTS (
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 )
 """
+LOCKED_QUERY: Final = """
+SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND granted
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+"""
 SLOT_QUERY: Final = """
 SELECT database, plugin, confirmed_flush_lsn::text, active_pid,
     wal_status = 'lost' OR to_jsonb(slot) ->> 'invalidation_reason' IS NOT NULL AS is_lost,
@@ -130,6 +134,14 @@ class Survey(NamedTuple):
     tables: dict[str, Table]
     all_names: dict[str, int]  # The OID of each table and view.
     publication: Publication | None
+    locked_oids: frozenset[int] = frozenset()  # What migrations had locked after `start_lsn`.
+
+    def is_current(self, table: Table) -> bool:
+        """True if the survey has seen each migration of the table that commits before `start_lsn`.
+
+        The stream has a commit before queries see it. A migration keeps its lock until they do.
+        """
+        return table.root.oid not in self.locked_oids
 
 
 class Database:
@@ -271,10 +283,11 @@ class Database:
 
     def survey(self) -> Survey:
         start_lsn = self.wal_lsn()
+        locked_oids = frozenset(oid for (oid,) in self.connection.execute(LOCKED_QUERY))
         with self.connection.transaction():
             self.connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             tables, names = self._wanted_tables(self.connection)
-        return Survey(start_lsn, self.wal_lsn(), tables, names, self.publication())
+        return Survey(start_lsn, self.wal_lsn(), tables, names, self.publication(), locked_oids)
 
     def survey_of_snapshot(self, session: Connection, lsn: Lsn) -> Survey:
         return Survey(lsn, lsn, *self._wanted_tables(session), self.publication())

@@ -62,8 +62,11 @@ class Descriptions:
         if sent != [(each.name, each.type) for each in known.description.columns]:
             self._checks_left[known.name] = SURVEYS_TO_CHECK
 
-    def review(self, table: Table, *, has_changed: bool) -> None:
-        """Bring the description of a followed table up to date with a survey."""
+    def review(self, table: Table, *, has_changed: bool, is_current: bool) -> None:
+        """Bring the description of a followed table up to date with a survey.
+
+        Unless the survey `is_current`, the events from before it may be newer than its columns.
+        """
         name = table.name
         if not self._state.follows_migrations:
             return
@@ -73,7 +76,7 @@ class Descriptions:
         if has_changed or name not in self._described:
             self._describe(table)
             self._checks_left[name] = SURVEYS_TO_CHECK
-        if checks_left := self._checks_left.pop(name, 0):
+        if is_current and (checks_left := self._checks_left.pop(name, 0)):
             ends = self._surveyed_ends.get(known.topic, {})
             self._state.describe(name, checked_offsets=ends)
             if checks_left > 1 and ends != self._state.end_offsets(known.topic):

@@ -34,9 +34,13 @@ def silent_changes(
     # A new partition's `relfilenode` equals its OID until it is rewritten.
     rewritten = {oid for oid, file in new.files.items() if old.files.get(oid, oid) != file}
     # A column may have been altered after the TRUNCATE, so that explains no change of a column.
-    yield from _column_changes(old, table, hidden, is_rewritten=bool(rewritten))
+    column_changes = list(_column_changes(old, table, hidden, is_rewritten=bool(rewritten)))
+    yield from column_changes
     if was_truncated:
         rewritten = set()
+    # PostgreSQL refuses SET UNLOGGED only for a table that a publication names itself.
+    if table.root.oid in rewritten and not table.is_listed and not column_changes:
+        yield SilentChange("it was rewritten or unlogged for a time", removes_keys=True)
 
     has_enum_key = any(
         table.declarations[name].has_enum for name in table.root.key if name in table.declarations
@@ -79,5 +83,9 @@ def _column_changes(
             yield SilentChange(text, is_rewritten and now.name in key and not is_widened)
     for number, added in columns.items():
         is_new = number not in old.columns and added.name not in hidden
-        if is_new and (is_rewritten or added.name in table.filled):
+        was_generated = number <= old.last_number  # The stream has it since DROP EXPRESSION.
+        if is_new and (is_rewritten or was_generated or added.name in table.filled):
             yield SilentChange(f"the column {added.name} was added with a value")
+    # Its values are in events, and would pass for those of a later column with its name.
+    if old.last_number and any(number > old.last_number for number in table.dropped_numbers):
+        yield SilentChange("a column was added and dropped again")

@@ -72,6 +72,7 @@ class Shape(Struct, frozen=True):
     files: dict[int, int] = {}  # The `relfilenode` of the table or of each partition, by OID.
     labels: dict[int, str] = {}  # The labels of its enums, by OID.
     links: dict[int, int] = {}  # The transaction that attached each partition, by OID.
+    last_number: int = 0  # The highest `attnum`, even if it was dropped. 0.3.0 did not store it.
 
 
 class Description(Struct, frozen=True):

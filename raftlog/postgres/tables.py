@@ -7,7 +7,7 @@ the table stays followed, and has a warning until it is read again (rereads.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -64,6 +64,7 @@ class FollowedTables:
         self._advised: set[str] = set()
         self._rereads = Rereads(database, waits=not options.until_end)
         self._surveyed: dict[str, Table] = {}
+        self._before_survey: dict[str, TableState] = {}
         self._new_events = partial(
             TableEvents,
             prefix=options.prefix,
@@ -78,6 +79,7 @@ class FollowedTables:
 
     def note_survey_start(self) -> None:
         """Call this when the stream is at the LSN at which the survey began."""
+        self._before_survey = dict(self._state.tables)
         self._descriptions.note_survey_start()
 
     def surveyed(self, known: TableState) -> Table | None:
@@ -149,7 +151,11 @@ class FollowedTables:
                 self._opt_in(known, table)
             if table.shape != known.shape or known.truncated_lsn:
                 self._compare(name, known, table, survey)
-            self._descriptions.review(table, has_changed=table.shape != known.shape)
+            is_current = survey.is_current(table)
+            if is_current and _has_lost_column(self._before_survey[name], table.columns):
+                self.note_other_columns(known)
+            has_changed = table.shape != known.shape
+            self._descriptions.review(table, has_changed=has_changed, is_current=is_current)
 
     def _opt_in(self, known: TableState, table: Table) -> None:
         """Note what an earlier release may have left wrong in the topic."""
@@ -174,7 +180,7 @@ class FollowedTables:
                 self._state.change_table(name, needs_truncation=True)
         self._rereads.note_change(name)
         # Keep the TRUNCATE until a survey has begun after it, and so shows the new files.
-        is_truncation_seen = known.truncated_lsn < survey.start_lsn
+        is_truncation_seen = known.truncated_lsn < survey.start_lsn and survey.is_current(table)
         truncated_lsn = 0 if is_truncation_seen else known.truncated_lsn
         self._state.change_table(name, shape=table.shape, truncated_lsn=truncated_lsn)
 
@@ -288,7 +294,8 @@ class FollowedTables:
         """A column that is renamed and gets its name back between two surveys shows only here."""
         sent = {(each.name, each.type_oid) for each in relation.columns}
         surveyed = [each for each in known.shape.columns.values() if each.name not in known.hidden]
-        if any((each.name, each.type_oid) not in sent for each in surveyed):
+        lacks_surveyed = any((each.name, each.type_oid) not in sent for each in surveyed)
+        if lacks_surveyed or _has_lost_column(known, relation.columns):
             self.note_other_columns(known)
 
     def note_truncation(self, oid: int, lsn: Lsn) -> None:
@@ -325,6 +332,14 @@ class FollowedTables:
                 f"{name}: updates have a placeholder for large values that they do not change; "
                 "they have the values with --follow-migrations, or with REPLICA IDENTITY FULL"
             )
+
+
+def _has_lost_column(known: TableState, columns: Iterable[Column]) -> bool:
+    """True if the latest events have a column that is not among these later ones.
+
+    Two surveys can't tell a new column that was filled and then renamed from an empty one.
+    """
+    return bool(set(known.columns).difference(known.hidden, (each.name for each in columns)))
 
 
 def _has_same_keys(old: TableState, key_form: str, table: Table, new: TableState) -> bool:

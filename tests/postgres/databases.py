@@ -20,7 +20,7 @@ class Database(NamedTuple):
         with self.server.connect(self.name) as connection:
             for statement in statements:
                 cursor = connection.execute(statement)
-            return cursor.fetchall() if cursor.description else []
+            return cursor.fetchall() if cursor.description is not None else []
 
     def value(self, query: str) -> Any:
         """Return the only value of a query."""

@@ -6,17 +6,20 @@ import json
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
+from clusters.postgres_server import PostgresServer
 
 from raftlog.postgres import rereads
 from raftlog.testing import Cluster
 from tests.released.releases import python_of
-from tests.waiting import PATIENT
+from tests.waiting import PATIENT, eventually
 
 from .captures import Event, Pipeline, replay
+from .databases import Database
 
 RELEASE_WITHOUT_DEFINITIONS = "775b18c8"
 USERS = (
@@ -40,6 +43,17 @@ MIGRATIONS = {
         [
             f"{ALTER} ADD slug text; UPDATE users SET slug = 's' || id; "
             f"{ALTER} ALTER slug SET NOT NULL"
+        ],
+    ),
+    "Django AddField RunPython RenameField": (
+        REREAD,
+        [f"{ALTER} ADD tmp int", "UPDATE users SET tmp = id", f"{ALTER} RENAME tmp TO rank"],
+    ),
+    "Django AddField RunPython RenameField save": (
+        REREAD,
+        [
+            f"{ALTER} ADD tmp int; UPDATE users SET tmp = id; {ALTER} RENAME tmp TO rank",
+            "UPDATE users SET age = 1 WHERE id = 1",
         ],
     ),
     "Django AlterField longer": (NOTHING, [f"{ALTER} ALTER name TYPE varchar(150)"]),
@@ -82,6 +96,10 @@ MIGRATIONS = {
             "UPDATE users SET title = 'Dr' WHERE id = 1",
             f"{ALTER} RENAME title TO name",
         ],
+    ),
+    "Rails redo": (
+        REREAD,
+        [f"{ALTER} ADD n int", "UPDATE users SET n = id", f"{ALTER} DROP n", f"{ALTER} ADD n int"],
     ),
     "Rails drop and add": (REREAD, [f"{ALTER} DROP age", f"{ALTER} ADD age int"]),
     "Alembic volatile default": (REREAD, [f"{ALTER} ADD token uuid DEFAULT gen_random_uuid()"]),
@@ -187,6 +205,58 @@ def test_migrations_arrive_by_themselves(pipeline: Pipeline) -> None:
         costs[name] = "r" * (ops.count("r") > 3) + "t" * ("t" in ops)
     assert costs == {name: cost for name, (cost, _) in MIGRATIONS.items()}
     assert "again" not in pipeline.capture("*.users")
+
+
+def test_a_migration_that_the_stream_has_before_queries_see_it(
+    version: int, pipeline: Pipeline
+) -> None:
+    """The commit waits for a standby that does not exist."""
+    settings = {"synchronous_commit": "local", "synchronous_standby_names": "absent"}
+    waiting = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+    backfill = f"{ALTER} ADD rank int; UPDATE users SET rank = id"
+    with PostgresServer(version, settings) as server, ThreadPoolExecutor() as threads:
+        server.create_database(pipeline.database.name)
+        database = Database(server, pipeline.database.name)
+        own = Pipeline(database, pipeline.servers)
+        database.run(USERS)
+        own.capture("users")
+        migration = threads.submit(database.run, "SET synchronous_commit = on", backfill)
+        try:
+            eventually(lambda: database.run(f"SELECT {waiting}"), "the commit to wait")
+            own.capture("users")
+        finally:
+            database.run(f"SELECT pg_cancel_backend(pid) {waiting}")
+        migration.result()
+
+        # A sink would take these events for older ones, and leave out their new column.
+        assert own.ops("users") == "rrruuu"
+        definition = own.definition("users")
+        assert "rank" not in [each.name for each in definition.columns]
+        assert definition.checked_offsets[0] <= own.events("users")[3].offset
+        own.capture("users")
+        check_equal(own, "users")
+        assert own.ops("users") == "rrruuu"
+
+
+def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    generated = ", publish_generated_columns = stored" if database.server.version >= 18 else ""
+    database.run(
+        f"{USERS}; {ALTER} ADD months int GENERATED ALWAYS AS (age * 12) STORED",
+        "CREATE TABLE loaded (id int PRIMARY KEY); INSERT INTO loaded VALUES (1)",
+        f"CREATE PUBLICATION raftlog_{database.name} FOR TABLES IN SCHEMA public "
+        f"WITH (publish_via_partition_root{generated})",
+    )
+    pipeline.capture("*")
+    database.run(
+        f"{ALTER} ALTER months DROP EXPRESSION",
+        "ALTER TABLE loaded SET UNLOGGED",
+        "UPDATE loaded SET id = 2",
+        "ALTER TABLE loaded SET LOGGED",
+    )
+    pipeline.capture("*")
+    check_equal(pipeline, "users")
+    check_equal(pipeline, "loaded")
 
 
 def test_tables_that_are_empty_renamed_and_dropped(pipeline: Pipeline) -> None:
