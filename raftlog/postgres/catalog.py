@@ -6,7 +6,7 @@ All functions raise psycopg.Error.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -103,10 +103,6 @@ SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::tex
     format_type(atttypid, atttypmod) AS declared_type,
     has_column_privilege(attrelid, attnum, 'SELECT') AS may_read,
     (
-        SELECT json_object_agg(e.oid, enumlabel) FROM pg_enum e
-        WHERE enumtypid IN (t.oid, typelem, typbasetype)
-    ) AS labels,
-    (
         WITH RECURSIVE base AS (
             SELECT t.oid, t.typbasetype
             UNION ALL
@@ -117,6 +113,25 @@ SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::tex
 FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid
 WHERE attrelid = ANY(%s::oid[]) AND attnum > 0 AND NOT attisdropped
 ORDER BY attnum
+"""
+# The enums and composite types that each of some types is, or has within it at any depth.
+CONTENTS_QUERY: Final = """
+WITH RECURSIVE used (root, oid) AS (
+    SELECT oid, oid FROM unnest(%s::oid[]) AS oid
+    UNION
+    SELECT root, part FROM used JOIN pg_type t USING (oid), LATERAL (
+        VALUES (typelem), (typbasetype)
+        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+        UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)
+    ) AS parts (part)
+)
+SELECT root, oid,
+    (SELECT json_object_agg(e.oid, enumlabel) FROM pg_enum e WHERE enumtypid = t.oid) AS labels,
+    ARRAY(
+        SELECT attnum FROM pg_attribute
+        WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped ORDER BY attnum
+    ) AS attributes
+FROM used JOIN pg_type t USING (oid) WHERE typtype IN ('e', 'c')
 """
 TYPE_QUERY: Final = """
 SELECT typname, format_type(oid, %s) AS sql_name, typbasetype, typtypmod, typelem, typdelim,
@@ -144,7 +159,7 @@ class Declaration(NamedTuple):
     number: int
     type: str
     is_nullable: bool
-    has_enum: bool
+    has_alterable_type: bool  # True if it has an enum or a composite type within it.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -214,8 +229,10 @@ def read_tables(connection: Connection, oids: list[int], publication: str) -> di
         lambda row: row.root,
     )
     columns = _grouped(cursor.execute(COLUMNS_QUERY, [oids]).fetchall(), lambda row: row.attrelid)
+    types = list({column.atttypid for rows in columns.values() for column in rows})
+    contents = _grouped(cursor.execute(CONTENTS_QUERY, [types]).fetchall(), lambda row: row.root)
     streamed = ("", "s") if connection.info.server_version >= GENERATED_VERSION else ("",)
-    tables = [_table_of(parts[oid], columns[oid], streamed) for oid in sorted(parts)]
+    tables = [_table_of(parts[oid], columns[oid], contents, streamed) for oid in sorted(parts)]
     return {table.name: table for table in tables}
 
 
@@ -226,16 +243,23 @@ def _grouped(rows: list[Any], key: Callable[[Any], int]) -> defaultdict[int, lis
     return groups
 
 
-def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -> Table:
+def _table_of(
+    parts: list[Any],
+    columns: list[Any],
+    contents: Mapping[int, list[Any]],
+    streamed: tuple[str, ...],
+) -> Table:
     root = next(part for part in parts if part.oid == part.root)
     with_rows = [part for part in parts if part.relkind != "p"]
     sent = [column for column in columns if column.attgenerated in streamed]
+    types = [each for column in sent for each in contents.get(column.atttypid, ())]
     shape = Shape(
         {each.attnum: ColumnShape(each.attname, each.atttypid, int(each.xmin)) for each in sent},
         {part.oid: part.relfilenode for part in with_rows},
-        {int(oid): label for each in sent for oid, label in (each.labels or {}).items()},
+        {int(oid): label for each in types for oid, label in (each.labels or {}).items()},
         {part.oid: int(part.link_xid) for part in parts if part is not root},
         root.relnatts,
+        {each.oid: tuple(each.attributes) for each in types if each.attributes},
     )
     return Table(
         schema=root.nspname,
@@ -247,7 +271,7 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         columns=tuple(Column(each.attname, each.atttypid, each.atttypmod) for each in sent),
         declarations={
             each.attname: Declaration(
-                each.attnum, each.declared_type, not each.attnotnull, bool(each.labels)
+                each.attnum, each.declared_type, not each.attnotnull, each.atttypid in contents
             )
             for each in sent
         },

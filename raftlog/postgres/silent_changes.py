@@ -42,12 +42,13 @@ def silent_changes(
     if table.root.oid in rewritten and not table.is_listed and not column_changes:
         yield SilentChange("it was rewritten or unlogged for a time", removes_keys=True)
 
-    has_enum_key = any(
-        table.declarations[name].has_enum for name in table.root.key if name in table.declarations
-    )
+    key = [table.declarations[name] for name in table.root.key if name in table.declarations]
+    may_be_in_key = any(column.has_alterable_type for column in key)
     for oid, label in old.labels.items():
         if new.labels.get(oid, label) != label:
-            yield SilentChange(f"the enum value {label} was renamed", removes_keys=has_enum_key)
+            yield SilentChange(f"the enum value {label} was renamed", removes_keys=may_be_in_key)
+    if any(new.attributes.get(oid, numbers) != numbers for oid, numbers in old.attributes.items()):
+        yield SilentChange("a composite type has other attributes", removes_keys=may_be_in_key)
     is_attached_again = any(new.links.get(oid, xid) != xid for oid, xid in old.links.items())
     if is_attached_again or old.files.keys() - new.files.keys():
         yield SilentChange("a partition was detached or dropped", removes_keys=True)

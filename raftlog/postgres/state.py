@@ -73,6 +73,7 @@ class Shape(Struct, frozen=True):
     labels: dict[int, str] = {}  # The labels of its enums, by OID.
     links: dict[int, int] = {}  # The transaction that attached each partition, by OID.
     last_number: int = 0  # The highest `attnum`, even if it was dropped. 0.3.0 did not store it.
+    attributes: dict[int, tuple[int, ...]] = {}  # The `attnum`s of its composite types, by OID.
 
 
 class Description(Struct, frozen=True):

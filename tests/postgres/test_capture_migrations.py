@@ -259,6 +259,23 @@ def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
     check_equal(pipeline, "loaded")
 
 
+def test_types_that_change_within_a_column(pipeline: Pipeline) -> None:
+    pipeline.database.run(
+        "CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN feeling AS mood; "
+        "CREATE TYPE address AS (city text); "
+        "CREATE TABLE moods (id int PRIMARY KEY, value feeling[]); "
+        "CREATE TABLE homes (id int PRIMARY KEY, value address); "
+        "INSERT INTO moods VALUES (1, '{sad}'); INSERT INTO homes VALUES (1, '(Rome)')"
+    )
+    pipeline.capture("*")
+    pipeline.database.run(
+        "ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'; ALTER TYPE address ADD ATTRIBUTE zip text"
+    )
+    pipeline.capture("*")
+    assert replay(pipeline.events("moods")) == [{"id": 1, "value": ["blue"]}]
+    assert replay(pipeline.events("homes")) == [{"id": 1, "value": "(Rome,)"}]
+
+
 def test_tables_that_are_empty_renamed_and_dropped(pipeline: Pipeline) -> None:
     database = pipeline.database
     database.run(USERS, "CREATE TABLE empty (id int PRIMARY KEY, price numeric(8, 2) NOT NULL)")
