@@ -163,6 +163,18 @@ def test_an_excluded_column_needs_no_right_and_is_not_compared(
     assert (orders["excluded_columns"], orders["source_rows"]) == (["note"], 2000)
 
 
+def test_it_says_what_the_capture_has_left_out_unasked(copies: Copies) -> None:
+    copies.source.run(*ORDERS)
+    copies.fill("postgres", "--exclude-column=orders.note")
+    copies.source.run("ALTER TABLE orders RENAME note TO remark")
+    copies.pipeline.capture("public.*")
+    assert copies.verify(status=0)["orders"]["excluded_columns"] == ["remark"]
+
+    copies.source.run("UPDATE orders SET remark = NULL WHERE id = 1")
+    copies.pipeline.capture("public.*")
+    assert "the column remark is left out" in copies.verify(status=0)["orders"]["reason"]
+
+
 def test_partitions_and_odd_names_and_keys_are_compared(copies: Copies) -> None:
     copies.source.run(
         """CREATE TABLE visits (day date, "who's %s" text, "A b" int, PRIMARY KEY (day, "who's %s"))

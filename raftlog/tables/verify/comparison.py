@@ -165,6 +165,7 @@ class Comparison:
         self.result = replace(
             self._blank,
             result=verdict,
+            reason=f"its capture says: {described.difference}" if described.difference else None,
             source_rows=self._row_counts[SOURCE],
             copy_rows=self._row_counts[COPY],
             missing_columns=plan.missing_columns,

@@ -36,6 +36,7 @@ class SourceTable(NamedTuple):
     types: dict[str, ValueType]  # Of the columns that a copy must have.
     fields: dict[str, str]  # The name in events of each of those columns.
     excluded: list[str]
+    difference: str  # Why the capture says that the topic differs from it, if it does.
 
 
 class Source:
@@ -85,6 +86,8 @@ class Source:
         known = self.tables[topic]
         definition = self._definitions.of(topic)
         fields = {} if definition is None else {one.name: one.field for one in definition.columns}
+        # The state learns the new name of an excluded column only from an event.
+        hidden = {*known.hidden, *(() if definition is None else definition.omitted)}
         with database_errors(), reading(self.connection):
             table = self._catalog_table(known)
             if table is None:
@@ -93,7 +96,7 @@ class Source:
             types = {
                 name: type_of(oid, modifier)
                 for name, oid, modifier in table.columns
-                if name not in known.hidden
+                if name not in hidden
             }
         excluded = [column.name for column in table.columns if column.name not in types]
         return SourceTable(
@@ -101,6 +104,7 @@ class Source:
             types,
             {name: fields.get(name, name) for name in types},
             [*excluded, *table.unpublished],
+            "" if definition is None else definition.difference,
         )
 
     def _catalog_table(self, known: TableState) -> Table | None:
@@ -141,6 +145,8 @@ class Source:
             return False
         if not known.is_followed:
             return True
+        if known.description is None:  # It follows no migrations, and 0.3.0 stores other shapes.
+            return known.snapshot == "done"
         with database_errors(), reading(self.connection):
             table = self._catalog_table(known)
         return known.snapshot == "done" and table is not None and table.shape == known.shape
