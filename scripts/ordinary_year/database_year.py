@@ -9,10 +9,10 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from clusters.pooler import Pooler
 from clusters.postgres_server import installations
 
 from .costs import amounts_of
-from .database.pooler import Pooler
 from .database.world import DatabaseWorld
 from .parts import database
 from .parts.database import DatabaseEvent

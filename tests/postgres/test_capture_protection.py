@@ -8,8 +8,8 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from clusters.pooler import Pooler
 from clusters.postgres_server import HOST, PostgresServer
-from ordinary_year.database.pooler import Pooler
 from prometheus_client import CollectorRegistry
 
 from raftlog import Admin

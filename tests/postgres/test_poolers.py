@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 
 import psycopg
 import pytest
-from clusters.postgres_server import HOST, UNPRIVILEGED
+from clusters.pooler import Pooler
 
 from raftlog.local.ports import free_ports
 from raftlog.tables.sinks.postgres_database import Database as SinkDatabase
 from tests.in_process import run_here
 from tests.tables.envelopes import change
-from tests.waiting import eventually
 
 from .databases import Database
 from .targets import Target
@@ -41,30 +36,10 @@ def leftovers(url: str) -> list[tuple[Any, ...]]:
 @pytest.fixture
 def pool(database: Database) -> Iterator[str]:
     """The URL of a pool that gives the same session to all its clients."""
-    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-    if program is None:
+    if not Pooler.is_installed():
         pytest.skip("PgBouncer is not installed")
-    server = database.server
-    (port,) = free_ports(1)
-    settings = server.directory / "pgbouncer.ini"
-    settings.write_text(
-        f"[databases]\n{database.name} = host={HOST} port={server.port} user={server.superuser}\n"
-        f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
-        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
-    )
-    url = f"postgresql://{server.superuser}@{HOST}:{port}/{database.name}"
-
-    def is_ready() -> bool:
-        with suppress(psycopg.OperationalError), psycopg.connect(url):
-            return True
-        return False
-
-    with subprocess.Popen([program, str(settings)], **UNPRIVILEGED) as process:
-        try:
-            eventually(is_ready, "PgBouncer")
-            yield url
-        finally:
-            process.kill()
+    with Pooler(database.server, port=free_ports(1)[0], session_count=1) as pooler:
+        yield pooler.url(database.name)
 
 
 def test_the_settings_of_a_sink_end_with_its_transaction(database: Database) -> None:

@@ -6,6 +6,5 @@ The events are in ../parts/database.py.
     django_site.py applies the migrations of Django's own applications
     migrations.py  seeded random migrations
     load.py        writes to whichever tables there are
-    pooler.py      PgBouncer, through which the copy in PostgreSQL is written
     checker.py     compares the copies with the source; it shares no code with raftlog
 """

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import psutil
 import psycopg
+from clusters.pooler import Pooler
 from clusters.postgres_server import PostgresServer, installations
 
 import raftlog
@@ -24,7 +25,6 @@ from ..health import Cause, Health
 from ..machines import NODES, Machines
 from . import checker
 from .load import Load
-from .pooler import Pooler
 
 SOURCE: Final = "shop"
 COPY: Final = "reports"
@@ -185,6 +185,12 @@ class DatabaseWorld:
             differences = checker.differences(self.source_url, copies)
             findings = [f"doctor says: {finding}" for finding in self.health.diagnose()]
             raise GaveUp("\n          ".join([str(error), *differences, *findings])) from None
+
+    def settle_and_verify(self) -> None:
+        """`raftlog jobs verify` must agree with the checker."""
+        self.settle()
+        for job in SINKS:
+            self.verify(job, status=0)
 
     def verify(self, job: str, *, status: int) -> dict[str, Any]:
         """Run `raftlog jobs verify`, and return the tables that are not equal, by their names."""

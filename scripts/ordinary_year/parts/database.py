@@ -73,6 +73,7 @@ def random_migrations(world: DatabaseWorld) -> None:
                     print(*applied, sep="; ", file=record, flush=True)
                     world.wait_for_writes()
             world.settle()
+    world.settle_and_verify()
 
 
 def tables_come_and_go(world: DatabaseWorld) -> None:
@@ -91,6 +92,7 @@ def tables_come_and_go(world: DatabaseWorld) -> None:
             f"DROP TABLE drafts; CREATE TABLE drafts ({ID}, code uuid, day date)",
             "TRUNCATE imports",
         )
+    world.settle_and_verify()
 
 
 def backfill(world: DatabaseWorld) -> None:
@@ -210,15 +212,15 @@ def new_copy_from_an_old_topic(world: DatabaseWorld) -> None:
 def planted_difference(world: DatabaseWorld) -> None:
     """Another program changes one value in each copy. `jobs verify` finds it, and nothing else."""
     with world.under_load(), _planted(world):
+        found = checker.differences(world.source_url, world.copies)
+        assert sum("quiet_prices lacks 1 row" in text for text in found) == len(SINKS)
         for job in SINKS:
             tables = world.verify(job, status=1)
             differing = [name for name, table in tables.items() if table["result"] != "undecided"]
             assert differing == ["public.quiet_prices"], tables
             examples = tables["public.quiet_prices"]["rows"]["examples"]
             assert examples == [{"kind": "changed", "key": {"id": "7"}, "columns": ["amount"]}]
-    world.settle()
-    for job in SINKS:
-        world.verify(job, status=0)
+    world.settle_and_verify()
 
 
 @contextlib.contextmanager

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from contextlib import suppress
 from typing import Final
 
 import psycopg
-from clusters.postgres_server import HOST, UNPRIVILEGED, PostgresServer
 
-from tests.waiting import WAIT_S, eventually
+from .local_cluster import READY_TIMEOUT_S, wait_until
+from .postgres_server import HOST, UNPRIVILEGED, PostgresServer
 
 PROGRAM: Final = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
 CONFIG: Final = """
@@ -21,13 +22,16 @@ listen_port = {port}
 unix_socket_dir =
 auth_type = any
 pool_mode = transaction
-default_pool_size = 2
+default_pool_size = {session_count}
 server_login_retry = 1
 """
 
 
 class Pooler:
-    def __init__(self, server: PostgresServer, *, port: int) -> None:
+    """It runs within a `with` block. The clients of a database share `session_count` sessions."""
+
+    def __init__(self, server: PostgresServer, *, port: int, session_count: int = 2) -> None:
+        self._session_count = session_count
         self._server = server
         self._port = port
 
@@ -43,20 +47,25 @@ class Pooler:
         config = server.directory / "pgbouncer.ini"
         config.write_text(
             CONFIG.format(
-                host=HOST, port=self._port, server_port=server.port, user=server.superuser
+                host=HOST,
+                port=self._port,
+                server_port=server.port,
+                user=server.superuser,
+                session_count=self._session_count,
             )
         )
         self._process = subprocess.Popen([str(PROGRAM), "--quiet", config], **UNPRIVILEGED)
-        eventually(self._answers, "PgBouncer", ignoring=psycopg.OperationalError)
+        wait_until(self._answers, what="PgBouncer", timeout_s=READY_TIMEOUT_S)
         return self
 
     def _answers(self) -> bool:
-        psycopg.connect(self.url("postgres")).close()
-        return True
+        with suppress(psycopg.OperationalError), psycopg.connect(self.url("postgres")):
+            return True
+        return False
 
     def __exit__(self, *_: object) -> None:
         self._process.kill()
-        self._process.wait(WAIT_S)
+        self._process.wait()
 
     def restart(self) -> None:
         self.__exit__()
