@@ -8,7 +8,7 @@ import pytest
 
 from raftlog.jobs.work import WorkReport
 from raftlog.tables.sinks import sink
-from tests.tables.envelopes import change, tombstone
+from tests.tables.envelopes import UNCHANGED, change, tombstone
 
 from .databases import Database
 from .targets import Target
@@ -29,6 +29,21 @@ def test_a_bad_record_counts_until_a_later_one_has_its_key(
     assert "it lacks 1 row " in target.sink(change("u", 1, n=5), options=UPSERT, status=1)
     assert "differs" not in target.sink(change("d", 2), tombstone(2), options=UPSERT)
     assert database.value("SELECT count(*) FROM orders_errors") == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("constraint", ["CHECK (n <> 2 OR id = 2)", "UNIQUE"])
+def test_a_placeholder_does_not_resolve_a_bad_record(
+    target: Target, database: Database, constraint: str
+) -> None:
+    database.run(f"CREATE TABLE orders (id int PRIMARY KEY, n int {constraint})")
+    target.sink(change("c", 1, n=1, big="old"), change("c", 2, n=2), options=UPSERT)
+    target.sink(change("u", 1, n=2, big="new"), options=UPSERT, status=1)
+    target.sink(change("u", 1, n=3, big=UNCHANGED), change("d", 2), options=UPSERT, status=1)
+    target.sink(options="--upsert --repair", status=1)
+    assert database.run("SELECT n, big FROM orders") == [(3, "old")]
+    target.sink(change("u", 1, n=4, big="new"), options="--upsert --repair")
+    assert database.run("SELECT 1 FROM orders_errors") == []
 
 
 def test_a_sink_that_starts_never_reports_a_resolved_record(

@@ -22,6 +22,7 @@ import raftlog
 from raftlog import Admin, Record
 from raftlog.tables.sinks import missed_deletes
 from raftlog.tables.sinks.change_sink import ChangeSink
+from raftlog.tables.sinks.repair import Repair
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
@@ -305,6 +306,23 @@ def test_a_table_differs_until_its_misfits_are_replaced_or_deleted(table: Table)
     for part in ("orders differs", '{"id": 2}', "the column n (", "can't hold 'many'"):
         assert part in difference
     assert table.follow(change("d", 2)).values("_unavailable") == {1: None}
+
+
+@long
+@only_sinks
+def test_an_interrupted_repair_forgets_no_misfit(
+    table: Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def crash(*_: object) -> None:
+        raise raftlog.ClientError("crashed")
+
+    table.follow(change("c", 1, n="many"), change("c", 2, n="many"), status=1)
+    table.follow(change("u", 2, n=2), status=1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Repair, "remove", crash)
+        assert "crashed" in table.follow(options="--repair", status=1).notes
+    assert "differs" in table.follow(options="--repair", status=1).notes
+    assert [row["_offset"] for row in table.rows("_errors")] == [0]
 
 
 @long

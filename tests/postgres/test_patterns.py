@@ -60,7 +60,7 @@ class Copies:
         """Return the column `n` of a table, which is NAME or SCHEMA.NAME."""
         if isinstance(self.place, Database):
             return [n for (n,) in self.place.run(f"SELECT n FROM {table} ORDER BY id")]
-        return sorted(Lake(self.form, self.place.joinpath(*table.split("."))).column())
+        return sorted(Lake(self.form, self.place / table.replace(".", "_")).column())
 
     def write_job(self) -> None:
         keys = {"sink": f"{self.prefix}.*", self.form: self.where, "upsert": True, "interval": 0.05}
@@ -134,6 +134,15 @@ def test_each_topic_gets_its_own_table(copies: Copies) -> None:
     (job,) = [job for job in json.loads(run_here("jobs", "--json")[0]) if job["name"] == name]
     assert (job["state"], job["differences"], job["warnings"]) == ("ended", [], [])
     assert job["destination"]["topics"] == f"{copies.prefix}.*"
+
+
+@long
+def test_a_table_may_be_named_like_a_schema(copies: Copies) -> None:
+    copies.add("sales.orders", change("c", 1, n=1))
+    copies.sink()
+    copies.add("public.sales", change("c", 1, n=2))
+    copies.sink()
+    assert (copies.numbers("sales.orders"), copies.numbers("sales")) == ([1], [2])
 
 
 @long

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from datetime import date
 from decimal import Decimal
 from typing import Any
+from unittest import mock
 
 import pytest
 
 import raftlog
 from raftlog import Record
+from raftlog.jobs.work import WorkReport
 from raftlog.postgres.definitions import (
     SNAPSHOT_HEADER,
     ColumnDefinition,
@@ -19,6 +22,7 @@ from raftlog.postgres.definitions import (
     places_of,
 )
 from raftlog.postgres.topics import identity_of
+from raftlog.tables.sinks import sink
 from raftlog.tables.sinks.change_sink import ChangeSink
 from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.lake_stage import LakeStage
@@ -40,9 +44,9 @@ class Source:
     def __init__(self, copy: Table) -> None:
         self.copy = copy
         self._snapshot = Snapshot(0)
-        self._numbers: dict[str, int] = {}
+        self.numbers: dict[str, int] = {}
 
-    def _ends(self) -> dict[int, int]:
+    def ends(self) -> dict[int, int]:
         ends = {0: 0, 1: 0}
         for record in self.copy.admin.consume(self.copy.topic):
             ends[record.partition] = record.offset + 1
@@ -50,7 +54,7 @@ class Source:
 
     def begin(self, *, truncates: bool = False) -> None:
         number = self._snapshot.number + 1
-        self._snapshot = Snapshot(number, truncates, self._ends())
+        self._snapshot = Snapshot(number, truncates, self.ends())
         if truncates:
             headers = {SNAPSHOT_HEADER: str(number)}
             value = change("t").value
@@ -60,7 +64,7 @@ class Source:
 
     def define(self, columns: dict[str, str] = COLUMNS, **more: Any) -> None:
         for name in columns:
-            self._numbers.setdefault(name, len(self._numbers) + 1)
+            self.numbers.setdefault(name, len(self.numbers) + 1)
         identity = identity_of(self.copy.admin._brokers, self.copy.topic)
         assert identity is not None
         definition = Definition(
@@ -70,11 +74,11 @@ class Source:
             schema="public",
             table="orders",
             columns=tuple(
-                ColumnDefinition(name, name, kind, number=self._numbers[name])
+                ColumnDefinition(name, name, kind, number=self.numbers[name])
                 for name, kind in columns.items()
             ),
-            key=("id",),
-            checked_offsets=self._ends(),
+            key=(next(iter(columns)),),
+            checked_offsets=self.ends(),
             snapshot=self._snapshot,
             **more,
         )
@@ -89,7 +93,7 @@ class Source:
             self._snapshot.number,
             self._snapshot.truncates,
             self._snapshot.start_offsets,
-            self._ends(),
+            self.ends(),
         )
         self.define(columns)
 
@@ -214,6 +218,44 @@ def test_the_copy_of_a_dropped_table_stays(source: Source) -> None:
 
 
 @each_sink
+def test_the_unfinished_snapshot_of_a_dropped_table_is_no_lag(
+    source: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reports = mock.Mock(wraps=WorkReport)
+    monkeypatch.setattr(sink, "WorkReport", reports)
+    source.begin()
+    source.copy.produce(change("r", 1, n=5))
+    source.define(status="dropped")
+    assert source.copy.follow().values() == {1: 1, 2: 2}
+    assert reports.call_args.kwargs["lag_records"] == 0
+    assert reports.call_args.kwargs["lag_s"] is not None
+
+
+@each_sink
+def test_a_copy_differs_if_its_capture_was_removed_during_a_snapshot(source: Source) -> None:
+    source.define(status="removed", difference="removed", final_offsets=source.ends())
+    assert "was removed" in source.copy.follow().notes
+    source.begin()
+    source.copy.produce(change("r", 1, n=5))
+    source.define(status="removed", difference="removed", final_offsets=source.ends())
+    assert "not complete" in source.copy.follow(status=1).notes
+
+
+@each_sink
+def test_a_copy_differs_while_it_lacks_the_start_of_its_snapshot(table: Table) -> None:  # noqa: F811
+    rows = [change("r", 1, n=1), change("r", 2, n=2)]
+    source = Source(table)
+    source.begin()
+    source.complete(*rows)
+    table.admin.delete_records({(table.topic, 0): 1})
+    for _ in range(2):
+        assert "the start of its snapshot was deleted" in table.follow(status=1).notes
+    source.begin()
+    source.complete(*rows)
+    assert table.follow().values() == {1: 1, 2: 2}
+
+
+@each_sink
 def test_a_copy_from_before_definitions_takes_the_sources_types(table: Table) -> None:  # noqa: F811
     table.follow(change("r", 1, n=1, big="a"), dated("r", 2))
     source = Source(table)
@@ -249,6 +291,39 @@ def test_a_snapshot_deletes_only_missing_rows_and_keeps_refused_ones(
     source.complete(change("r", 1, n=3), change("r", 2, n=-1, partition=1))
     assert source.copy.follow(status=1).values() == {1: 3, 2: 2}
     assert database.run("SELECT id FROM notes ORDER BY 1") == [(1,), (2,)]
+
+
+@in_postgres
+def test_a_renamed_key_deletes_nothing_of_the_user(source: Source, database: Database) -> None:
+    database.run(
+        "ALTER TABLE orders ADD UNIQUE (id), ADD note text",
+        "UPDATE orders SET note = 'mine'",
+        "CREATE TABLE notes (id int REFERENCES orders (id) ON DELETE CASCADE)",
+        "INSERT INTO notes VALUES (1), (2)",
+    )
+    columns = {"code": "integer", "n": "integer", "big": "text"}
+    row = {"op": "r", "source": {}, "before": None, "after": {"code": 1, "n": 5, "big": "a"}}
+    headers = {"raftlog.columns": json.dumps(columns)}
+    source.numbers["code"] = source.numbers["id"]
+    source.begin(truncates=True)
+    source.complete(Record(row, key='{"code": 1}', headers=headers, partition=1), columns=columns)
+    source.copy.follow()
+    assert database.run("SELECT code, n, note FROM orders") == [(1, 5, "mine")]
+    assert database.run("SELECT id FROM notes") == [(1,)]
+
+
+@in_postgres
+def test_a_new_type_never_costs_the_values_of_the_users_columns(
+    source: Source, database: Database
+) -> None:
+    database.run(
+        "ALTER TABLE orders ALTER n SET NOT NULL, ADD note text", "UPDATE orders SET note = 'mine'"
+    )
+    source.begin()
+    source.complete(dated("r", 1), columns=RETYPED)
+    assert "such as NOT NULL" in source.copy.follow(status=1).notes
+    database.run("ALTER TABLE orders ALTER n DROP NOT NULL")
+    assert source.copy.follow().values("note") == {1: "mine"}
 
 
 @in_postgres

@@ -164,11 +164,6 @@ def misfit_reason(column: Column, type_name: object, value: Any, detail: str) ->
     return f"the column {column.name} ({type_name}) can't hold {text_of(value)[:60]!r}; {detail}"
 
 
-def names_misfit(reason: str, column_name: str) -> bool:
-    """True if the reason of a bad record has a `misfit_reason` for this column."""
-    return f"the column {column_name} (" in reason
-
-
 def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
     """Return the rows of changes that `convert_rows` has converted."""
     rows = [change.row for change in changes]

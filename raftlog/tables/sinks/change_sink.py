@@ -56,6 +56,9 @@ CHANGE_BYTES: Final = 400
 FIELD_BYTES: Final = 80
 # The guessed kinds that a later value can change.
 CHECKED_TYPES: Final = {BIGINT: pa.int64(), NUMBER: pa.float64(), "boolean": pa.bool_()}
+MAY_BE_OUTDATED: Final = (
+    "it may be outdated: the topic no longer has it, or a later update has left out a large value"
+)
 
 
 def size_as_changes(raw: pa.RecordBatch, field_count: int) -> int:
@@ -456,7 +459,9 @@ class ChangeSink(Sink, ABC):
         """Apply the bad records that fit the current columns. Raises Overtaken."""
         self._is_repairing = True
         repair = Repair(self._store, self.errors, self._topic_id)
-        repair.finish_earlier()
+        # An upsert may be applied twice, and one with misfits is in both tables without a repair.
+        if not self._is_upsert:
+            repair.finish_earlier()
         self.repaired = Repaired(added=self.repaired.added)
         newest = self._newest_of(repair) if self._is_upsert else None
         settled = [self._repair_part(raw, newest) for raw in repair.records()]
@@ -473,7 +478,7 @@ class ChangeSink(Sink, ABC):
             # False means that a later change has replaced the record, so it is discarded.
             is_newest = True if newest is None else newest.get(change.record_id)
             if is_newest is None:
-                change.error = change.error or "the topic no longer has it, so it may be outdated"
+                change.error = change.error or MAY_BE_OUTDATED
             if is_newest is False:
                 continue
             if change.error:

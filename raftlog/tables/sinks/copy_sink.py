@@ -18,8 +18,9 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Mapping
 from contextlib import closing
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
+import msgspec
 import pyarrow as pa
 
 from raftlog.postgres.definitions import Definition
@@ -41,9 +42,14 @@ from .store import State, wall_ms
 
 # The sinks of one process share a look at the definitions for this long.
 DEFINITION_AGE_S_MAX: Final = 1.0
+GONE: Final = ("dropped", "renamed")
 AWAITS_DEFINITION: Final = "the source has changed, and the capture has not described that yet"
 AWAITS_SNAPSHOT: Final = "the snapshot of the source is not complete yet"
 IS_REBUILDING: Final = "it is being built again from a new snapshot"
+IS_PARTIAL: Final = (
+    "the start of its snapshot was deleted before it was in the table, probably by retention; "
+    "`raftlog jobs snapshot` makes a new one"
+)
 KEEPS_ROWS: Final = "until then, it keeps its earlier rows"
 
 
@@ -101,17 +107,31 @@ class CopySink(ChangeSink):
         gone = self._definition and gone_warning(self._definition, holder="the copy")
         return [f"{self._store.place}: {gone}"] if gone else []
 
+    @property
+    def _is_source_gone(self) -> bool:
+        return self._definition is not None and self._definition.status in GONE
+
     def _reasons(self) -> list[str]:
         reasons = super()._reasons()
-        definition = self._definition
-        if definition is None or self._warnings():  # A table that is gone has nothing to equal.
+        if self._is_source_gone:  # The copy has nothing to equal.
+            return reasons
+        if (origin := self._layout.origin) is not None and origin.is_partial:
+            reasons = [IS_PARTIAL, *reasons]
+        if (definition := self._definition) is None:
             return reasons
         own = self._wait or (None if definition.snapshot.is_complete else AWAITS_SNAPSHOT)
-        return [*filter(None, [definition.difference or own]), *reasons]
+        # To remove a capture ends the copy on purpose, so that is only a warning.
+        difference = "" if definition.status == "removed" else definition.difference
+        return [*filter(None, [difference or own]), *reasons]
 
     @property
     def _is_waiting(self) -> bool:
-        return self._wait is not None
+        return self._wait is not None and not self._is_source_gone
+
+    def _lag_records(self) -> int | None:
+        lag = super()._lag_records()
+        # The snapshot of a table that is gone stays incomplete, so the copy never takes its rows.
+        return 0 if lag and self._wait is not None and self._is_source_gone else lag
 
     def _defined(self, definition: Definition) -> Layout:
         return defined_layout(self._layout, definition, self._declared, self.NAMING)
@@ -130,9 +150,10 @@ class CopySink(ChangeSink):
         definition = self._look_up(age_s_max=0 if has_records else DEFINITION_AGE_S_MAX)
         if definition is None:
             return super()._create(scanner)
-        if not has_whole_snapshot(definition, self._topic):
+        is_partial = not has_whole_snapshot(definition, self._topic)
+        if is_partial:
             warn_of_deleted_start(self._topic, self._warn_once)
-        layout = self._defined(definition)
+        layout = _with_origin(self._defined(definition), is_partial=is_partial)
         self._offsets = self._starts_of(definition)
         # In a mirror's copy, the definition can be ahead of the events.
         is_ahead = any(self._offsets[n] > kept.stop for n, kept in self._topic.offsets.items())
@@ -237,11 +258,10 @@ class CopySink(ChangeSink):
 
     def _rebuild(self, scanner: Scanner, definition: Definition, layout: Layout) -> None:
         """Replace the table with the snapshot and the changes since. Raises Overtaken."""
-        if not has_whole_snapshot(definition, self._topic):
-            self._report_loss(
-                f"{self._topic.name}: the start of its snapshot was deleted before it was in the "
-                "table, probably by retention; `raftlog jobs snapshot` makes a new one"
-            )
+        is_partial = not has_whole_snapshot(definition, self._topic)
+        if is_partial:
+            self._report_loss(f"{self._topic.name}: {IS_PARTIAL}")
+        layout = _with_origin(layout, is_partial=is_partial)
         self._commit()
         self._wait = IS_REBUILDING
         self._is_loaded = False  # After any error, the sink continues from the old copy.
@@ -321,7 +341,11 @@ class CopySink(ChangeSink):
 
 def _without_snapshot(layout: Layout) -> Layout:
     """Return the layout of a table that must be built again before it gets any change."""
-    origin = layout.origin and layout.origin._replace(snapshot=None)
+    return _with_origin(layout, snapshot=None)
+
+
+def _with_origin(layout: Layout, **fields: Any) -> Layout:
+    origin = layout.origin and msgspec.structs.replace(layout.origin, **fields)
     return layout._replace(origin=origin)
 
 

@@ -1,9 +1,9 @@
 """Tells which topics a sink copies, and which table each one has. Start with `Tables`.
 
 Under a pattern, a table is named like the last word of its topic. The word before that is its
-schema or subdirectory, unless it is `public`. So `shop.public.orders` becomes `orders`, and
-`shop.sales.orders` becomes `sales.orders` or `sales/orders`. No list of names is stored: each
-table has the name of its topic, and is found by that among the few names that it can have.
+schema, unless it is `public`. So `shop.public.orders` becomes `orders`, and `shop.sales.orders`
+becomes `sales.orders`, or the directory `sales_orders`. No list of names is stored: each table has
+the name of its topic, and is found by that among the few names that it can have.
 """
 
 from __future__ import annotations
@@ -182,7 +182,8 @@ class Tables:
         if destination.catalog is not None:
             namespace = "_".join(filter(None, [destination.place, table.namespace]))
             return self._open(f"{namespace}.{table.name}")
-        return self._open("/".join(filter(None, [destination.place.rstrip("/") or "/", *table])))
+        # A subdirectory for the schema could be another table, whose vacuum would delete this one.
+        return self._open(f"{destination.place.rstrip('/')}/{'_'.join(filter(None, table))}")
 
     def _open(self, place: str) -> Store:
         if self._database is not None:

@@ -5,7 +5,8 @@ The layout is stored in the table, so that every sink decodes records in the sam
 Version 1 of the stored form lacks declared types, partitions, `may_widen`, `rewrite_count`, and the
 types MIXED and list of UNKNOWN. A layout is written as version 1 whenever that can hold it, so that
 earlier releases can still read it. Only a table of changes has version 3, so that the releases that
-would append to it refuse it. Only a copy with an `origin` has version 4, for the same reason.
+would append to it refuse it. Only a table with an `origin` or a `held_as` has version 4, for the
+same reason.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ import base64
 import json
 import re
 from collections import Counter
-from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -152,13 +152,17 @@ class Fields(NamedTuple):
 TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
-class Origin(NamedTuple):
-    """What a copy keeps of its source's definition. It names columns by their fields."""
+class Origin(msgspec.Struct, frozen=True):
+    """What a copy keeps of its source's definition. It names columns by their fields.
+
+    It is stored as a JSON object, so that later releases can add fields.
+    """
 
     snapshot: int | None = None  # The number of the snapshot that its rows come from.
-    numbers: Mapping[str, int] = {}  # The number of each column in the source.
+    numbers: dict[str, int] = {}  # The number of each column in the source.
     key: tuple[str, ...] = ()
     required: tuple[str, ...] = ()  # The columns that are NOT NULL in the source.
+    is_partial: bool = False  # True if the topic had lost the start of that snapshot.
 
 
 class Layout(NamedTuple):
@@ -221,6 +225,7 @@ class Layout(NamedTuple):
             keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
             return json.dumps({"version": 1, "keys": keys, "values": values})
         found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
+        found["origin"] = msgspec.to_builtins(self.origin)
         columns = self.changes.columns if self.changes else ()
         if self.origin is None and not any(column.held_as for column in columns):
             del found["origin"]

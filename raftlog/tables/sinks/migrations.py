@@ -19,7 +19,12 @@ class Migration(NamedTuple):
     added: list[Column]
     dropped: list[Column]
     relaxed: list[Column]  # Those that the source now allows to be null.
-    new_key: list[str]  # The names of the source's key, if it has changed or was not known.
+    key: list[str]  # The names that the columns of the source's key will have.
+    is_key_new: bool  # True if the key has other columns, or was not known.
+
+    @property
+    def new_key(self) -> list[str]:
+        return self.key if self.is_key_new else []
 
     @property
     def renamed(self) -> list[tuple[Column, Column]]:
@@ -54,11 +59,13 @@ def defined_layout(
     A declared kind stays with its column. `declared` has those for new columns, by field.
     """
     assert before.changes is not None
+    old_origin = before.origin or Origin()
     origin = Origin(
         definition.snapshot.number,
         {column.field: column.number for column in definition.columns},
         definition.key_fields,
         tuple(column.field for column in definition.columns if not column.is_nullable),
+        is_partial=old_origin.is_partial,
     )
     earlier = _predecessors(before, origin.numbers)
     # Without a definition, a column was named after its field, which Avro may have garbled.
@@ -87,7 +94,6 @@ def migration_between(before: Layout, after: Layout) -> Migration:
     kept = [(earlier[new.field], new) for new in columns if new.field in earlier]
     new_fields = {old.field: new.field for old, new in kept}
     names = {column.field: column.name for column in columns}
-    has_new_key = tuple(map(new_fields.get, old_origin.key)) != new_origin.key
     return Migration(
         kept,
         added=[new for new in columns if new.field not in earlier],
@@ -97,7 +103,8 @@ def migration_between(before: Layout, after: Layout) -> Migration:
             for old, new in kept
             if old.field in old_origin.required and new.field not in new_origin.required
         ],
-        new_key=[names[field] for field in new_origin.key if has_new_key],
+        key=[names[field] for field in new_origin.key],
+        is_key_new=tuple(map(new_fields.get, old_origin.key)) != new_origin.key,
     )
 
 

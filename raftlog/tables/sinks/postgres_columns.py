@@ -5,7 +5,7 @@ The table is altered, and never replaced, so it keeps its rights, indexes, trigg
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -53,6 +53,11 @@ class Columns:
         is_ours = actual == sql_type(old.kind)
         return (is_ours or new.is_declared) and actual not in (None, sql_type(new.kind))
 
+    def current_name(self, name: str) -> str | None:
+        """Return the name that a column has before the migration, or None if it is new."""
+        current = self._renamed.get(name, name)
+        return current if current in self._actual.keys() - self._dropped else None
+
     def types_after(self, wanted: Mapping[str, str]) -> dict[str, str]:
         """Return the base types that these columns will have. New ones get the wanted type."""
         found = self._store.base_types()
@@ -74,7 +79,7 @@ class Columns:
                 if keeps_values:
                     self._convert(column)
                 else:
-                    self._replace(column)
+                    self._replace(column, wanted)
             self._store.ensure_columns(wanted)
             for column in self._migration.relaxed:
                 self._try(f"ALTER {quote(column.name)} DROP NOT NULL")
@@ -145,7 +150,7 @@ class Columns:
         if reason := self._try(f"ALTER {name} TYPE {wanted} USING {value}"):
             raise self._unchangeable(column, reason)
 
-    def _replace(self, column: Column) -> None:
+    def _replace(self, column: Column, written: Collection[str]) -> None:
         """Change the type of a column whose values are about to be replaced."""
         name = quote(column.name)
         wanted = sql_type(column.kind)
@@ -154,7 +159,9 @@ class Columns:
             return
         reason = self._try(to_null)
         # No old value fits, and the column needs one. So all rows must be inserted again.
-        if reason is not None and not has_cascades(self._store):
+        # That would lose the values of the user's own columns, and the rows that a cascade reaches.
+        has_own_columns = bool(self._store.column_types().keys() - set(written))
+        if reason is not None and not has_own_columns and not has_cascades(self._store):
             self._run(f"DELETE FROM {self._table}")
             reason = self._try(to_null)
         if reason is not None:
@@ -163,8 +170,8 @@ class Columns:
     def _unchangeable(self, column: Column, reason: str) -> ClientError:
         return ClientError(
             f"{self._store.place}: the column {column.name} must become {sql_type(column.kind)}, "
-            f"but PostgreSQL refuses that: {reason}. Drop what prevents it, such as a constraint "
-            "for the old type, and start the sink again"
+            f"but PostgreSQL refuses that: {reason}. Drop what prevents it, such as NOT NULL or a "
+            "constraint for the old type, and start the sink again"
         )
 
 

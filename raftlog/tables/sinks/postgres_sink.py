@@ -231,7 +231,6 @@ class PostgresSink(CopySink):
         self._is_loaded = False
         with self._store.transaction():
             self._store.refresh(self._topic_id)
-            repair.finish_earlier()
             writer = self._new_writer()
             for raw in repair.records():
                 changes = [each for each in self._parser.parse(raw) if each.record_id in records]

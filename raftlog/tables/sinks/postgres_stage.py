@@ -53,6 +53,7 @@ class PostgresStage:
     def prepare(self) -> Mapping[RecordId, Refusal]:
         store = self._store
         store.database.run(f"ANALYZE {TABLE} ({KEY}, {PARTITION})")
+        self._follow_keys()
         # These rows go first, because they may have a unique value that another row takes over.
         store.database.run(
             f"DELETE FROM {store.sql_name} t "
@@ -63,6 +64,28 @@ class PostgresStage:
             writer.merge(TABLE)
             ensure_index(store, self._migration.new_key)
         return self._writer.refused | writer.refused
+
+    def _follow_keys(self) -> None:
+        """Give each row that the source still has its new key and partition.
+
+        Both can change while the row stays, such as when a column of the key is renamed.
+        """
+        names = {name: self._columns.current_name(name) for name in self._migration.key}
+        same = [f"t.{quote(old)}::text = s.{quote(new)}::text" for new, old in names.items() if old]
+        if not same or len(same) < len(names):
+            return
+        table = self._store.sql_name
+        self._store.database.run(
+            f"WITH unmatched AS MATERIALIZED (SELECT {KEY}, {PARTITION} FROM {table} t "
+            f"WHERE NOT EXISTS (SELECT FROM {TABLE} s WHERE {SAME_ROW})), "
+            f"moves AS (SELECT DISTINCT ON (s.{KEY}, s.{PARTITION}) s.{KEY}, s.{PARTITION}, "
+            f"t.{KEY} AS old_key, t.{PARTITION} AS old_partition "
+            f"FROM unmatched JOIN {table} t USING ({KEY}, {PARTITION}) "
+            f"JOIN {TABLE} s ON {' AND '.join(same)} "
+            f"WHERE NOT EXISTS (SELECT FROM {table} t WHERE {SAME_ROW})) "
+            f"UPDATE {table} t SET {KEY} = s.{KEY}, {PARTITION} = s.{PARTITION} FROM moves s "
+            f"WHERE t.{KEY} = s.old_key AND t.{PARTITION} = s.old_partition"
+        )
 
     def commit(self, state: State) -> None:
         self._store.write(state, lambda: None)

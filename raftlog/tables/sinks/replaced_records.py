@@ -16,19 +16,23 @@ RecordId: TypeAlias = tuple[int, int]  # The partition and the offset.
 def are_newest(bad: Collection[RecordId], changes: Iterable[Change]) -> dict[RecordId, bool]:
     """Tell for each bad record among these changes whether it is the last one for its row.
 
-    The result lacks the records that have no key, and those that the topic no longer has.
+    The result lacks the records that have no key, and those that the topic no longer has. It also
+    lacks those whose later changes all have placeholders, which may stand for their values.
     """
-    found = {}
-    newest: dict[RowId, RecordId] = {}
+    found: dict[RecordId, bool] = {}
+    unreplaced: dict[RowId, list[RecordId]] = {}
     for change in changes:
         if change.op == TRUNCATE:
-            for row_id in [each for each in newest if each[0] == change.partition]:
-                found[newest.pop(row_id)] = False
+            for row_id in [each for each in unreplaced if each[0] == change.partition]:
+                found |= dict.fromkeys(unreplaced.pop(row_id), False)
         elif change.key is not None:
             row_id = (change.partition, change.key)
-            if row_id in newest:
-                found[newest.pop(row_id)] = False
+            if change.unavailable:
+                for earlier in unreplaced.get(row_id, ()):
+                    found.pop(earlier, None)
+            else:
+                found |= dict.fromkeys(unreplaced.pop(row_id, ()), False)
             if change.record_id in bad:
-                newest[row_id] = change.record_id
+                unreplaced.setdefault(row_id, []).append(change.record_id)
                 found[change.record_id] = True
     return found

@@ -1,7 +1,8 @@
 """Finds the bad records that make a table with upserts differ from its topic.
 
-A bad record is unresolved while it is the newest record of its key. A later record of that key, a
-truncation or a repair resolves it. So does deleting it from the table of bad records.
+A bad record is unresolved until a later record of its key, a truncation or a repair resolves it, or
+the user deletes it from the table of bad records. A record with a placeholder resolves nothing: it
+may stand for a value that only the bad record had.
 
 Nothing is stored for this. A sink that starts reads its bad records, and then the topic from the
 first one until all are resolved.
@@ -20,7 +21,6 @@ import pyarrow.compute as pc
 from raftlog.client.errors import NotAuthorized
 from raftlog.text.display import counted
 
-from ..changes.arrow_rows import names_misfit
 from ..changes.change import TRUNCATE, Change
 from ..changes.parsing import ChangeParser
 from ..client import TableClient
@@ -38,6 +38,7 @@ class _Bad(NamedTuple):
     offset: int
     timestamp_ms: int
     reason: str
+    is_newest: bool = True  # False once a record with a placeholder has followed it.
 
 
 class _Partition:
@@ -87,12 +88,12 @@ class UnresolvedRecords:
         return None
 
     def with_reason(self, start: str) -> set[tuple[int, int]]:
-        """Return the partitions and offsets of the records whose reasons begin like this."""
+        """Return the partitions and offsets of the newest records whose reasons begin like this."""
         return {
             (number, bad.offset)
             for number, partition in self._partitions.items()
             for bad in partition.records.values()
-            if bad.reason.startswith(start)
+            if bad.is_newest and bad.reason.startswith(start)
         }
 
     def note_committed(self, bad: pa.Table) -> None:
@@ -177,8 +178,9 @@ class UnresolvedRecords:
             bad = partition.records.get(change.key)
             if bad is None or bad.offset >= change.offset:
                 return
-            # A placeholder does not replace a value that its column could not hold.
-            if not any(names_misfit(bad.reason, field) for field in change.unavailable):
+            if change.unavailable:
+                partition.records[change.key] = bad._replace(is_newest=False)
+            else:
                 del partition.records[change.key]
 
     def _is_only_compacted(self, topic: Topic) -> bool:
