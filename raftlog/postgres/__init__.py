@@ -56,5 +56,8 @@ Terms:
     followed table     A table whose changes are written to its topic.
     shape              The parts of a table's definition that can change rows without events.
     hidden column      A column that is left out of events, because it is or may be excluded.
+    doubted column     A hidden column with a new name, which may be a renamed excluded one.
+    description        The part of a table's definition that only its readers need.
+    gap                An event that still lacks a large value, before it is committed.
     key form           A description of how keys are encoded. A change needs a new snapshot.
 """

@@ -125,7 +125,7 @@ class DatabaseTable:
                 yield from self._looked_up(select, keys[len(keys) // 2 :])
 
     def _by_blocks(self, select: sql.Composed, last_block: int) -> Iterator[Batch]:
-        """Read in the order of the disk, which needs no index. Later blocks have only new rows."""
+        """Read in the order of the disk, which needs no index. Later blocks have later writes."""
         start = 0
         count = BLOCKS_FIRST
         while start <= last_block:
