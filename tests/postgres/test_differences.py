@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from raftlog import Record
 from raftlog.jobs.work import WorkReport
 from raftlog.tables.sinks import sink
 from tests.tables.envelopes import UNCHANGED, change, tombstone
@@ -73,6 +74,18 @@ def test_what_else_resolves_a_bad_record(target: Target, database: Database, cur
     else:
         database.run("DELETE FROM orders_errors")
     assert "differs" not in target.sink(options=UPSERT)
+
+
+@pytest.mark.long
+def test_only_a_change_event_with_a_key_makes_a_difference(
+    target: Target, database: Database
+) -> None:
+    database.run("CREATE TABLE orders (id int, n int CHECK (n >= 0))")
+    plain = [Record({"n": 1}, key="1"), Record({"n": -1}, key="1"), Record("{", key="2"), "{"]
+    assert "differs" not in target.sink(*plain, options=UPSERT)
+    assert database.value("SELECT count(*) FROM orders_errors") == 3
+    of_debezium = change("c", 3, n=-1, columns=None)
+    assert "it lacks 1 row " in target.sink(of_debezium, options=UPSERT, status=1)
 
 
 @pytest.mark.long

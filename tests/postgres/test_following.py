@@ -25,7 +25,7 @@ from raftlog.tables.sinks.change_sink import ChangeSink
 from raftlog.tables.sinks.repair import Repair
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
+from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone, unreadable
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import PATIENT, eventually
 
@@ -269,9 +269,9 @@ def test_avro_envelopes_of_debezium(table: Table, tmp_path: Path) -> None:
 @only_sinks
 def test_a_repair_revives_no_old_row(table: Table) -> None:
     table.follow(*(change("r", key, n=0) for key in range(5)))
-    unreadable = Record(b"{", key=json.dumps({"id": 4}), partition=0)
-    table.follow(*(change("u", key, n="many") for key in range(4)), unreadable, status=1)
+    table.follow(*(change("u", key, n="many") for key in range(4)), unreadable(4), status=1)
     assert "keeps its earlier row in" in table.notes
+    assert "5 of 5 records are bad; if" in table.notes
     assert table.values() == dict.fromkeys(range(4)) | {4: 0}
     table.follow(change("u", 1, n=1), change("d", 2), change("d", 3), change("c", 3, n=3), status=1)
     table.follow(options="--types n=string --repair", status=1)

@@ -21,7 +21,7 @@ from raftlog.tables.sinks import destinations, topic_ends
 from raftlog.tables.sinks.destinations import matching, table_name
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.tables.envelopes import change
+from tests.tables.envelopes import change, unreadable
 from tests.tables.lakes import Lake
 from tests.waiting import eventually
 
@@ -146,6 +146,20 @@ def test_a_table_may_be_named_like_a_schema(copies: Copies) -> None:
 
 
 @long
+@pytest.mark.parametrize("copies", ["delta", "iceberg"], indirect=True)
+def test_two_topics_that_want_one_directory_get_two(copies: Copies) -> None:
+    copies.add("sales.orders", change("c", 1, n=1))
+    copies.add("public.sales_orders", change("c", 1, n=2))
+    assert "sales_orders is taken" in copies.sink()
+    first, second = copies.numbers("sales_orders"), copies.numbers("sales_orders_")
+    assert sorted(first + second) == [1, 2]
+    copies.produce("sales.orders", change("u", 1, n=10))
+    copies.produce("public.sales_orders", change("u", 1, n=20))
+    assert "is taken" not in copies.sink()
+    assert copies.numbers("sales_orders") == [10 * first[0]]
+
+
+@long
 def test_the_table_of_one_topic_continues_and_keeps_its_name(copies: Copies) -> None:
     copies.add("sales.orders", change("c", 1, n=1))
     copies.sink("sales.orders", at="orders")
@@ -172,7 +186,7 @@ def test_a_running_sink_follows_new_topics_and_says_which_table_differs(copies: 
         eventually(lambda: "no topic" in "".join(reports[-1].warnings), "a warning")
         copies.add("public.a", change("c", 1, n=1))
         eventually(lambda: reports[-1].copied_count == 1, "the first table")
-        copies.add("public.b", change("c", 1, n=1), Record("{", key='{"id": 2}'))
+        copies.add("public.b", change("c", 1, n=1), unreadable(2))
         (difference,) = eventually(lambda: reports[-1].differences, "a difference")
         assert difference.table.endswith("b")
         copies.produce("public.b", change("u", 2, n=2))

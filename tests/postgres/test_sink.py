@@ -77,7 +77,6 @@ def test_names_and_values_stay_data(target: Target, database: Database, options:
         Record({"n": "\0"}, key="3", headers={"h": b"\0"}),
         change("c", 4, columns=lying),
         options=f'{options} --table public.a"%b',
-        status=1 if options else 0,
     )
     first, *others = database.run('SELECT * FROM "a""%b" ORDER BY _offset')
     assert len(others) == (2 if options else 1)  # With upserts, a NUL costs only its value.

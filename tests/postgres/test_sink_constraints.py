@@ -161,7 +161,7 @@ def test_no_cast_cuts_or_pads_a_value(target: Target, database: Database) -> Non
     database.run("CREATE TABLE orders (c char(3), b bit(3), v tsvector, a varchar(2)[])")
     rows = [{"c": 'a"\\', "b": "101"}, {"b": "10"}, {"v": "'"}, {"a": "{abc}"}, {"c": "NUL"}]
     records = [Record(row, key=str(key)) for key, row in enumerate(rows)]
-    target.sink(*records, options=UPSERT, status=1)
+    target.sink(*records, options=UPSERT)
     assert database.run("SELECT c, b, v, a FROM orders WHERE num_nonnulls(c, b, v, a) > 0") == [
         ('a"\\', "101", None, None),
         ("NUL", None, None, None),

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 from datetime import date
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import pytest
+from deltalake import DeltaTable, Field
 
 import raftlog
 from raftlog import Record
@@ -255,6 +257,32 @@ def test_a_copy_differs_while_it_lacks_the_start_of_its_snapshot(table: Table) -
     assert table.follow().values() == {1: 1, 2: 2}
 
 
+def delete_definitions(copy: Table) -> str:
+    ((topic, _),) = places_of(copy.topic)
+    copy.admin.delete_topic(topic)
+    return topic
+
+
+@each_sink
+def test_a_copy_waits_while_it_lacks_its_definition(source: Source) -> None:
+    topic = delete_definitions(source.copy)
+    source.begin(truncates=True)
+    assert (
+        f"no longer finds the table's definition in {topic}" in source.copy.follow(status=1).notes
+    )
+    assert source.copy.values() == {1: 1, 2: 2}
+    source.complete(change("r", 1, n=5))
+    assert source.copy.follow().values() == {1: 5}
+
+
+@each_sink
+def test_a_copy_needs_no_definition_once_another_producer_has_its_topic(source: Source) -> None:
+    source.define(status="removed", difference="removed", final_offsets=source.ends())
+    source.copy.follow(change("u", 1, n=5, columns=None))
+    delete_definitions(source.copy)
+    assert source.copy.follow(change("u", 1, n=6, columns=None)).values() == {1: 6, 2: 2}
+
+
 @each_sink
 def test_a_copy_from_before_definitions_takes_the_sources_types(table: Table) -> None:  # noqa: F811
     table.follow(change("r", 1, n=1, big="a"), dated("r", 2))
@@ -310,6 +338,43 @@ def test_a_renamed_key_deletes_nothing_of_the_user(source: Source, database: Dat
     source.copy.follow()
     assert database.run("SELECT code, n, note FROM orders") == [(1, 5, "mine")]
     assert database.run("SELECT id FROM notes") == [(1,)]
+
+
+@in_postgres
+@pytest.mark.parametrize("step", ["add", "rename"])
+def test_a_new_name_never_costs_the_values_of_the_users_column(
+    source: Source, database: Database, step: str
+) -> None:
+    database.run("ALTER TABLE orders ADD note text", "UPDATE orders SET note = 'mine'")
+    columns = COLUMNS | {"note": "text"}
+    if step == "rename":
+        source.numbers["note"] = source.numbers["big"]
+        del columns["big"]
+    source.begin()
+    source.complete(change("r", 1, note="theirs", columns=columns), columns=columns)
+    assert "your own column of that name" in source.copy.follow(status=1).notes
+    # A column without values may be one that the user has added for the source's.
+    database.run("ALTER TABLE orders RENAME note TO mine", "ALTER TABLE orders ADD note text")
+    source.copy.follow()
+    assert database.run("SELECT note, mine FROM orders") == [("theirs", "mine")]
+
+
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_a_lake_table_loses_no_values_of_the_user_silently(source: Source, tmp_path: Path) -> None:
+    copy = source.copy
+    DeltaTable(tmp_path / "orders").alter.add_columns([Field("note", "string")])
+    DeltaTable(tmp_path / "orders").update(new_values={"note": "mine"})
+    assert "your own column note becomes null" in copy.follow(change("u", 2, partition=1)).notes
+    source.begin()
+    source.complete(change("r", 1, n=5))
+    assert "would lose the values in your own column note" in copy.follow(status=1).notes
+    assert copy.values("note") == {1: "mine", 2: None}
+    DeltaTable(tmp_path / "orders").update({"note": "NULL"})
+    assert copy.follow().values() == {1: 5}
+
+    source.numbers["note"] = source.numbers["n"]
+    source.define({"id": "integer", "note": "integer", "big": "text"})
+    assert copy.follow().values("note") == {1: 5}
 
 
 @in_postgres

@@ -23,7 +23,7 @@ from raftlog.records.schemas.codec import Schema
 from raftlog.tables.changes.layout import ChangeLayout, Column
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.iceberg import IcebergStore
-from raftlog.tables.sinks.layout import Fields, Layout, Origin
+from raftlog.tables.sinks.layout import Fields, Layout, Provenance
 from raftlog.tables.sinks.partitions import PartitionField
 from raftlog.tables.sinks.postgres_store import Database, PostgresStore
 from raftlog.tables.sinks.store import State
@@ -56,7 +56,7 @@ RESCALED = Column("share", "share", "numeric", held_as="numeric(38,20)")
 FOURTH_LAYOUT = Layout(
     may_widen=True,
     changes=ChangeLayout(is_upsert=True, columns=(*COLUMNS, RESCALED)),
-    origin=Origin(7, {"n": 1, "_key": 3, "share": 4}, key=("n",), required=("n",)),
+    origin=Provenance(7, {"n": 1, "_key": 3, "share": 4}, key=("n",), required=("n",)),
 )
 STATES = {
     "sink-1": STATE,

@@ -32,5 +32,11 @@ def change(
     )
 
 
+def unreadable(key: int) -> Record:
+    """Return an event of a capture whose value can't be parsed."""
+    headers = {"raftlog.columns": json.dumps(COLUMNS)}
+    return Record(b"{", key=json.dumps({"id": key}), headers=headers, partition=0)
+
+
 def tombstone(key: int, *, partition: int = 0) -> Record:
     return Record(None, key=json.dumps({"id": key}), partition=partition)

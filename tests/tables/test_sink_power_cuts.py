@@ -97,8 +97,7 @@ def test_every_kind_of_commit_is_flushed(
     # The creation, an append and a merge, a rewrite for a wider type, and a bad record.
     for values in (numbered(1, 2), numbered(3), numbered(4.5), ["{"]):
         produce(admin, topic, *values)
-        differs = "--upsert" in options and values == ["{"]
-        lake.refusal(topic, *options, status=int(differs))
+        lake.sink(topic, *options)
         assert flushes.at_risk(lake) == set()
     assert 4.5 in lake.column()
     assert len(lake.errors.read()) == 1

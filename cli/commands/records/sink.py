@@ -220,7 +220,7 @@ def _opened(
 def _opened_pattern(
     session: CommandSession, destination: Destination, options_of: Callable[[str], Options]
 ) -> Iterator[Work]:
-    tables = Tables(destination, on_recovery=_warn)
+    tables = Tables(destination, warn=_warn)
     tables.check_place()
     options = options_of(destination.topics)
 
@@ -342,12 +342,11 @@ def _print_commit(
             "or has a null for each value that does not fit"
         )
     if commit.has_many_errors:
-        share = (
-            f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, "
-            f"and are missing in {place}"
-        )
+        share = f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad"
+        missing = "" if upserts else f", and are missing in {place}"
         print_error(
-            f"warning: {share}; if a type is wrong, add them with --types COLUMN=TYPE --repair"
+            f"warning: {share}{missing}; "
+            "if a type is wrong, add them with --types COLUMN=TYPE --repair"
         )
 
 

@@ -7,7 +7,7 @@ The kinds of a row come from the first of these that it has: the user's declarat
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, Literal
@@ -31,7 +31,7 @@ from ..formats.types import VALUE
 from ..origin import kind_of
 from ..scan import Topic
 from ..table import NO_TIME, TIMES_MS
-from .change import DELETE, TOMBSTONE, TRUNCATE, Change, Form, Horizon
+from .change import DELETE, PLAIN, TOMBSTONE, TRUNCATE, Change, Form, Horizon
 from .encodings import (
     GUESSED,
     PLACEHOLDERS,
@@ -348,6 +348,14 @@ class ChangeParser:
             kinds[name] = kind
         form = Form(kinds, frozenset(guessed - self._declared.keys()))
         return Plan(form, tuple(conversions), suspects)
+
+
+def are_events(raw: pa.RecordBatch, changes: Sequence[Change]) -> list[bool]:
+    """Tell for each record whether it is a database's change event, with or without an error."""
+    return [
+        header is not None or change.op not in (PLAIN, TOMBSTONE)
+        for change, header in zip(changes, _last_headers(raw, COLUMNS_HEADER), strict=True)
+    ]
 
 
 def _take_placeholders(change: Change, row: dict[str, Any], plan: Plan | None) -> None:

@@ -9,7 +9,8 @@ the changes since.** So:
 - If it has only other columns, the capture vouches that no value has changed. The sink alters the
   table in place.
 
-Readers have the old copy meanwhile. A stage is never stored, so a crash begins it again. Without a
+Readers have the old copy meanwhile. A stage is never stored, so a crash begins it again. A copy
+that has followed a definition waits while it can't read one. For any other table without a
 definition, this class adds nothing to change_sink.py.
 """
 
@@ -23,7 +24,8 @@ from typing import Any, Final, Protocol
 import msgspec
 import pyarrow as pa
 
-from raftlog.postgres.definitions import Definition
+from raftlog.client.errors import ClientError
+from raftlog.postgres.definitions import Definition, places_of
 
 from ..changes.captured import by_field, gone_warning, has_other_producer, has_whole_snapshot
 from ..changes.change import Change, Refusal
@@ -79,10 +81,18 @@ class CopySink(ChangeSink):
     _followed: tuple[Definition, Layout] | None = None
     _wait: str | None = None  # Why the sink does not read on.
     _stage: Stage | None = None
+    _has_other_producer = False  # True if another program continues a removed capture's topic.
 
     @abstractmethod
     def _new_stage(self, migration: Migration) -> Stage:
         """Return an empty stage with the columns of `_changes_layout`."""
+
+    @abstractmethod
+    def _has_column(self, name: str) -> bool: ...
+
+    @abstractmethod
+    def _has_values(self, name: str) -> bool:
+        """True if this column of the table is not null in some row."""
 
     def _take(self, raw: pa.RecordBatch) -> bool:
         """Buffer records that the definition describes."""
@@ -94,7 +104,10 @@ class CopySink(ChangeSink):
         if not self._is_upsert:
             return None
         found = self._client.definitions.of(self._topic.name, age_s_max=age_s_max)
-        if found is not None and has_other_producer(found, self._topic):
+        self._has_other_producer = found is not None and has_other_producer(found, self._topic)
+        if self._has_other_producer:
+            if age_s_max and self._layout.origin:  # The capture may just have started again.
+                return self._look_up(age_s_max=0)
             found = None
         if found != self._definition:
             self._definition = found
@@ -118,7 +131,7 @@ class CopySink(ChangeSink):
         if (origin := self._layout.origin) is not None and origin.is_partial:
             reasons = [IS_PARTIAL, *reasons]
         if (definition := self._definition) is None:
-            return reasons
+            return [*filter(None, [self._wait]), *reasons]
         own = self._wait or (None if definition.snapshot.is_complete else AWAITS_SNAPSHOT)
         # To remove a capture ends the copy on purpose, so that is only a warning.
         difference = "" if definition.status == "removed" else definition.difference
@@ -167,8 +180,11 @@ class CopySink(ChangeSink):
 
     def _declare(self) -> None:
         definition = self._look_up()
+        if self._has_other_producer:
+            self._migrate(self._layout._replace(origin=None))
         if definition is None:
-            super()._declare()
+            if self._layout.origin is None:
+                super()._declare()
         elif not self._is_declared:
             for field in sorted(self._declared.keys() - {c.field for c in definition.columns}):
                 self._warn_once(
@@ -183,7 +199,7 @@ class CopySink(ChangeSink):
 
     def _grown(self, changes: list[Change]) -> ChangeLayout:
         """Keep the columns of the definition. Older records lose the fields that it lacks."""
-        if self._definition is None:
+        if self._definition is None and self._layout.origin is None:
             return super()._grown(changes)
         layout = self._changes_layout
         fields = {column.field for column in layout.columns}
@@ -201,6 +217,8 @@ class CopySink(ChangeSink):
             self._use(layout)
 
     def _start_empty(self) -> None:
+        if self._look_up(age_s_max=0) is None:  # No capture may describe the new records.
+            self._use(self._layout._replace(origin=None))
         self._use(_without_snapshot(self._layout))
         self._outdated = None
         super()._start_empty()
@@ -208,8 +226,13 @@ class CopySink(ChangeSink):
     # --- reading ---
 
     def _scan(self, scanner: Scanner) -> bool:
-        definition = self._definition
-        self._wait = None if definition is None else self._follow(scanner, definition)
+        if self._definition is not None:
+            self._wait = self._follow(scanner, self._definition)
+        elif self._layout.origin is not None:
+            # Only the definition tells a snapshot's truncation from one of the source.
+            self._wait = _lacks_definition(self._topic.name)
+        else:
+            self._wait = None
         return self._wait is not None or super()._scan(scanner)
 
     def _add(self, raw: pa.RecordBatch) -> bool:
@@ -234,10 +257,12 @@ class CopySink(ChangeSink):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
         ends = {partition: kept.stop for partition, kept in self._topic.offsets.items()}
         if has_snapshot:
+            self._protect_own_columns(migration, rebuilds=False)
             self._migrate(layout)
         elif not definition.snapshot.is_read_at(ends):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
         else:
+            self._protect_own_columns(migration, rebuilds=True)
             try:
                 self._rebuild(scanner, definition, layout)
             except _NewerRecord:
@@ -253,6 +278,15 @@ class CopySink(ChangeSink):
             return origin.snapshot == definition.snapshot.number
         # The table has read it without a definition. Its start may be gone from the topic by now.
         return definition.snapshot.is_read_at(self._offsets) and not migration.retyped
+
+    def _protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
+        """Raise ClientError if values in a column of the user would be lost. Raises Overtaken."""
+        for name in filter(self._has_values, migration.taken_names(self._has_column)):
+            self._store.refresh(self._topic_id)  # Another sink may have added the column.
+            raise ClientError(
+                f"{self._store.place}: the source now has a column {name}, which would overwrite "
+                "the values in your own column of that name; rename or drop yours"
+            )
 
     # --- building again ---
 
@@ -337,6 +371,15 @@ class CopySink(ChangeSink):
                     self._commit_bad(rows)
                     reasons = (reasons + reasons_of(rows))[:REASONS_MAX]
         return reasons
+
+
+def _lacks_definition(topic: str) -> str:
+    places = " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
+    return (
+        f"the sink no longer finds the table's definition in {places}. Let its user read that "
+        f"topic, and in a mirror, copy that topic and allow DESCRIBE_CONFIGS on {topic}; "
+        f"{KEEPS_ROWS}. If the definitions are gone for good, fill a new table"
+    )
 
 
 def _without_snapshot(layout: Layout) -> Layout:

@@ -104,14 +104,16 @@ class Tables:
     """The tables of one sink. They share their connections. All methods raise ClientError."""
 
     def __init__(
-        self, destination: Destination, *, on_recovery: Callable[[str], None] | None = None
+        self, destination: Destination, *, warn: Callable[[str], None] | None = None
     ) -> None:
-        """With `on_recovery`, the search for a table may repair what a power cut has left."""
-        self._on_recovery = on_recovery
+        """With `warn`, the search for a table may also repair what a power cut has left."""
+        self._warn = warn
         self._destination = destination
         self.is_pattern = is_pattern(destination.topics)
         self._database: Database | None = None
         self._catalogs: dict[str, Any] = {}
+        # The topic that each free place was given to. Its table may not exist yet.
+        self._claims: dict[str, str] = {}
         if destination.format == "postgres":
             _require_postgres()
             with needed_for("--postgres", extra="tables"):
@@ -162,13 +164,17 @@ class Tables:
             if store.state is not None and store.state.topic_name == topic:
                 return self.named(each)
         for each in own:
-            if _is_free(self._loaded(each)):
+            store = self._loaded(each)
+            if _is_free(store) and self._claims.setdefault(store.place, topic) == topic:
+                if each != own[0] and self._warn is not None:
+                    taken = self.named(own[0]).place
+                    self._warn(f"{topic} gets the table {store.place}, because {taken} is taken")
                 return self.named(each)
         raise ClientError(f"{topic}: other topics have the table {self.named(own[0]).place}")
 
     def _loaded(self, name: TableName) -> Store:
         store = self.named(name)
-        store.on_recovery = self._on_recovery
+        store.on_recovery = self._warn
         store.load("")
         return store
 

@@ -17,6 +17,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from raftlog.client.errors import ClientError
+
 from ..changes.arrow_rows import arrow_type, convert_rows, retyped, table_of
 from ..changes.change import (
     DELETE,
@@ -87,6 +89,29 @@ class LakeUpsertSink(CopySink):
     def _new_stage(self, migration: Migration) -> LakeStage:
         return LakeStage(self._store, lambda: self._changes_layout, migration)
 
+    def _has_column(self, name: str) -> bool:
+        return self._store.column_name(name) in self._store.schema().names
+
+    def _has_values(self, name: str) -> bool:
+        return any(rows.column(0).null_count < len(rows) for rows in self._store.tables([name]))
+
+    def _own_columns(self, written: pa.Schema) -> list[str]:
+        """Return the columns that the user has added. The sink writes those of `written`."""
+        ours = set(map(self._store.column_name, written.names))
+        return [name for name in self._store.schema().names if name not in ours]
+
+    def _protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
+        super()._protect_own_columns(migration, rebuilds=rebuilds)
+        if not rebuilds:
+            return
+        written = table_of([], self._changes_layout).schema
+        for name in filter(self._has_values, self._own_columns(written)):
+            self._store.refresh(self._topic_id)
+            raise ClientError(
+                f"{self._store.place} must be built again, which would lose the values in your own "
+                f"column {name}; keep them in another table, and drop the column or set it to null"
+            )
+
     def _commit_layout(self, migration: Migration) -> None:
         has_new_types = any(
             arrow_type(old.arrow_kind) != arrow_type(new.arrow_kind)
@@ -111,6 +136,8 @@ class LakeUpsertSink(CopySink):
         name_of = self._store.column_name
         gone = [name_of(old.name) for old in migration.dropped]
         names = {name_of(old.name): name_of(new.name) for old, new in migration.renamed}
+        # A column of the user that has a new name has no values. See `_protect_own_columns`.
+        gone += [new for old, new in names.items() if old in rows.schema.names and new not in names]
         rows = rows.select([name for name in rows.schema.names if name not in gone])
         rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
         for _, column in migration.retyped:
@@ -123,6 +150,11 @@ class LakeUpsertSink(CopySink):
     def _commit_changes(self, changes: list[Change]) -> None:
         net = NetChanges(changes, horizon=self._changes_layout.horizon)
         schema = table_of([], self._changes_layout).schema
+        for name in self._own_columns(schema) if net.rows else ():
+            self._warn_once(
+                f"{self._store.place}: your own column {name} becomes null in each row that "
+                "changes; keep such values in another table"
+            )
         self._store.replace_files(self._state(), schema, partial(self._replacement, net))
 
     def _replacement(self, net: NetChanges, files: Sequence[DataFile]) -> Replacement:

@@ -152,7 +152,7 @@ class Fields(NamedTuple):
 TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
-class Origin(msgspec.Struct, frozen=True):
+class Provenance(msgspec.Struct, frozen=True):
     """What a copy keeps of its source's definition. It names columns by their fields.
 
     It is stored as a JSON object, so that later releases can add fields.
@@ -179,7 +179,7 @@ class Layout(NamedTuple):
     partition_by: tuple[PartitionField, ...] = ()
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
     changes: ChangeLayout | None = None  # A table of changes has this instead of keys and values.
-    origin: Origin | None = None  # Only a copy that has followed a definition has it.
+    origin: Provenance | None = None  # Only a copy that has followed a definition has it.
 
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
@@ -249,7 +249,7 @@ class Layout(NamedTuple):
             tuple(PartitionField(*field) for field in found.get("partition_by", ())),
             found.get("rewrite_count", 0),
             ChangeLayout.parse(found["changes"]) if "changes" in found else None,
-            msgspec.convert(found.get("origin"), Origin | None),
+            msgspec.convert(found.get("origin"), Provenance | None),
         )
 
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from raftlog.postgres.definitions import Definition
 
 from ..changes.kinds import known
 from ..changes.layout import Column, Naming
-from .layout import Layout, Origin
+from .layout import Layout, Provenance
 
 
 class Migration(NamedTuple):
@@ -42,6 +42,13 @@ class Migration(NamedTuple):
     def only_adds(self) -> bool:
         return not (self.dropped or self.renamed or self.retyped)
 
+    def taken_names(self, exists: Callable[[str], bool]) -> list[str]:
+        """Return the new names that the user's own columns have. `exists` asks the table."""
+        ours = {old.name for old in (*self.dropped, *dict(self.kept))}
+        # Without its old name, the user has renamed the column already.
+        columns = [*self.added, *(new for old, new in self.renamed if exists(old.name))]
+        return [new.name for new in columns if new.name not in ours and exists(new.name)]
+
     def warnings(self) -> Iterator[str]:
         for old in self.dropped:
             yield f"the column {old.name} is dropped, as in the source"
@@ -59,8 +66,8 @@ def defined_layout(
     A declared kind stays with its column. `declared` has those for new columns, by field.
     """
     assert before.changes is not None
-    old_origin = before.origin or Origin()
-    origin = Origin(
+    old_origin = before.origin or Provenance()
+    origin = Provenance(
         definition.snapshot.number,
         {column.field: column.number for column in definition.columns},
         definition.key_fields,
@@ -85,8 +92,8 @@ def defined_layout(
 
 def migration_between(before: Layout, after: Layout) -> Migration:
     assert after.changes is not None
-    old_origin = before.origin or Origin()
-    new_origin = after.origin or Origin()
+    old_origin = before.origin or Provenance()
+    new_origin = after.origin or Provenance()
     columns = after.changes.columns
     earlier = _predecessors(
         before, {each.field: new_origin.numbers.get(each.field, 0) for each in columns}
@@ -101,7 +108,9 @@ def migration_between(before: Layout, after: Layout) -> Migration:
         relaxed=[
             new
             for old, new in kept
-            if old.field in old_origin.required and new.field not in new_origin.required
+            if old.field in old_origin.required
+            and after.origin is not None
+            and new.field not in after.origin.required
         ],
         key=[names[field] for field in new_origin.key],
         is_key_new=tuple(map(new_fields.get, old_origin.key)) != new_origin.key,
@@ -113,7 +122,7 @@ def _predecessors(before: Layout, numbers: Mapping[str, int]) -> dict[str, Colum
 
     The name counts first, because migrations often replace a column with another of its name.
     """
-    old_numbers = (before.origin or Origin()).numbers
+    old_numbers = (before.origin or Provenance()).numbers
     by_field = {column.field: column for column in _columns_of(before)}
     by_number = {
         old_numbers[field]: column

@@ -35,7 +35,7 @@ from .postgres_columns import Columns, ensure_index
 from .postgres_constraints import refuse_foreign_keys, refuse_unfilled_columns
 from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
-from .postgres_store import NAMING, PostgresStore
+from .postgres_store import NAMING, PostgresStore, quote
 from .postgres_text import Unfit
 from .postgres_writer import CONFLICTING, Writer
 from .repair import Repair
@@ -132,6 +132,15 @@ class PostgresSink(CopySink):
 
     def _new_stage(self, migration: Migration) -> PostgresStage:
         return PostgresStage(self._store, self._changes_layout, migration, self._events.warn)
+
+    def _has_column(self, name: str) -> bool:
+        with self._store.transaction():
+            return name in self._store.column_types()
+
+    def _has_values(self, name: str) -> bool:
+        query = f"SELECT 1 FROM {self._store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
+        with self._store.transaction():
+            return bool(self._store.database.run(f"{query} LIMIT 1"))
 
     def _rebuild(self, scanner: Scanner, definition: Definition, layout: Layout) -> None:
         super()._rebuild(scanner, definition, layout)

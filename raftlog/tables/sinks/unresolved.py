@@ -1,8 +1,11 @@
-"""Finds the bad records that make a table with upserts differ from its topic.
+"""Finds the bad records that make a table with upserts differ from its source.
 
 A bad record is unresolved until a later record of its key, a truncation or a repair resolves it, or
 the user deletes it from the table of bad records. A record with a placeholder resolves nothing: it
 may stand for a value that only the bad record had.
+
+Only a database's change event makes the table differ, because other topics have no source table to
+equal. A record without a key belongs to no row, and is left out.
 
 Nothing is stored for this. A sink that starts reads its bad records, and then the topic from the
 first one until all are resolved.
@@ -22,7 +25,7 @@ from raftlog.client.errors import NotAuthorized
 from raftlog.text.display import counted
 
 from ..changes.change import TRUNCATE, Change
-from ..changes.parsing import ChangeParser
+from ..changes.parsing import ChangeParser, are_events
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..scan import Scanner, Topic
@@ -38,6 +41,7 @@ class _Bad(NamedTuple):
     offset: int
     timestamp_ms: int
     reason: str
+    is_event: bool
     is_newest: bool = True  # False once a record with a placeholder has followed it.
 
 
@@ -45,13 +49,12 @@ class _Partition:
     """The unresolved records of one partition."""
 
     def __init__(self) -> None:
-        self.records: dict[str | int, _Bad] = {}  # By key, or by offset if there is no key.
+        self.records: dict[str, _Bad] = {}  # By key.
         self.end = 0  # The topic was searched for later records up to this offset.
 
-    def add(self, key: str | None, bad: _Bad) -> None:
-        name = bad.offset if key is None else key
-        if name not in self.records or self.records[name].offset < bad.offset:
-            self.records[name] = bad
+    def add(self, key: str, bad: _Bad) -> None:
+        if key not in self.records or self.records[key].offset < bad.offset:
+            self.records[key] = bad
 
     def keep(self, offsets: Iterable[int]) -> None:
         kept = set(offsets)
@@ -76,16 +79,20 @@ class UnresolvedRecords:
         self._reload_due_s = 0.0
 
     def _current_reason(self) -> str | None:
-        count = sum(len(each.records) for each in self._partitions.values())
-        for number, partition in self._partitions.items():
-            for key, bad in partition.records.items():
-                row = f"the key {key[:KEY_CHARS_MAX]}" if isinstance(key, str) else "no key"
-                return (
-                    f"it lacks {counted(count, 'row')} whose newest record is bad, or values of "
-                    f"theirs. {self._errors.place} has the records, such as one with {row} in "
-                    f"partition {number}, offset {bad.offset}: {bad.reason}"
-                )
-        return None
+        events = [
+            (number, key, bad)
+            for number, partition in self._partitions.items()
+            for key, bad in partition.records.items()
+            if bad.is_event
+        ]
+        if not events:
+            return None
+        number, key, bad = events[0]
+        return (
+            f"it lacks {counted(len(events), 'row')} whose newest record is bad, or values of "
+            f"theirs. {self._errors.place} has the records, such as one with the key "
+            f"{key[:KEY_CHARS_MAX]} in partition {number}, offset {bad.offset}: {bad.reason}"
+        )
 
     def with_reason(self, start: str) -> set[tuple[int, int]]:
         """Return the partitions and offsets of the newest records whose reasons begin like this."""
@@ -135,8 +142,14 @@ class UnresolvedRecords:
         reasons = rows[ERROR].to_pylist()
         # `records_of` leaves out the records with certain errors.
         plain = rows.set_column(rows.column_names.index(ERROR), ERROR, pa.repeat("", len(rows)))
-        for change, reason in zip(self._parser.parse(records_of(plain)), reasons, strict=True):
-            bad = _Bad(change.offset, change.timestamp_ms, reason[:REASON_CHARS_MAX])
+        raw = records_of(plain)
+        changes = self._parser.parse(raw)
+        for change, reason, is_event in zip(
+            changes, reasons, are_events(raw, changes), strict=True
+        ):
+            if change.key is None:
+                continue
+            bad = _Bad(change.offset, change.timestamp_ms, reason[:REASON_CHARS_MAX], is_event)
             self._partitions.setdefault(change.partition, _Partition()).add(change.key, bad)
 
     def _forget_deleted(self, topic: Topic) -> None:
