@@ -284,6 +284,15 @@ def test_a_copy_needs_no_definition_once_another_producer_has_its_topic(source: 
 
 
 @each_sink
+def test_a_copy_needs_no_definition_once_it_starts_again_with_a_new_topic(source: Source) -> None:
+    copy = source.copy
+    copy.admin.delete_topic(copy.topic)
+    copy.admin.create_topic(copy.topic, partitions=2)
+    assert copy.follow(change("c", 3, n=3), options="--accept-loss").values() == {3: 3}
+    assert copy.follow(change("u", 3, n=4)).values() == {3: 4}
+
+
+@each_sink
 def test_a_copy_from_before_definitions_takes_the_sources_types(table: Table) -> None:  # noqa: F811
     table.follow(change("r", 1, n=1, big="a"), dated("r", 2))
     source = Source(table)
