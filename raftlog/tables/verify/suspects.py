@@ -159,7 +159,7 @@ class Suspects:
 
     def summary(self, name: str, *, key: list[str], columns: list[str]) -> Rows:
         """Count the verdicts of a table, whose compared columns have these names."""
-        counts: Counter[Kind] = Counter()
+        counts: Counter[str] = Counter()
         shown: Counter[Kind] = Counter()
         changed_columns: Counter[str] = Counter()
         examples = []

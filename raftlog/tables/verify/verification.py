@@ -89,7 +89,7 @@ def _first_round(tables: Sequence[Comparison], on_progress: OnProgress) -> None:
     # Each row is read on both sides.
     estimates = [2 * table.source.estimated_rows(table.topic) + 1 for table in tables]
     total = sum(estimates)
-    done = 0
+    done = read = 0
 
     def on_rows(count: int) -> None:
         nonlocal read
