@@ -106,6 +106,15 @@ async def require_whole(cluster: Cluster, name: TopicPartition) -> None:
         assert name == COMPACTED or view.records == right.records
 
 
+async def stop_compacting(cluster: Cluster) -> None:
+    config = {"name": "cleanup.policy", "value": "delete", "config_operation": 0}
+    resources = [{"resource_type": 2, "resource_name": COMPACTED.topic, "configs": [config]}]
+    await cluster.broker(1).channel.request(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
+    )
+    await until(lambda: not cluster.log(3, COMPACTED).config.compacts)
+
+
 def old_messages(offsets: range) -> bytes:
     """Return messages of the format v1, without keys."""
     body = struct.pack(">bbqii", 1, 0, 1_500_000_000_000, -1, 60) + bytes(60)
@@ -903,12 +912,7 @@ def test_a_gap_that_all_replicas_have_is_no_loss(
     """A new replica of a formerly compacted topic has gaps, but no checksum of them yet."""
 
     async def scenario(cluster: Cluster) -> None:
-        config = {"name": "cleanup.policy", "value": "delete", "config_operation": 0}
-        resources = [{"resource_type": 2, "resource_name": COMPACTED.topic, "configs": [config]}]
-        await cluster.broker(1).channel.request(
-            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
-        )
-        await until(lambda: not cluster.log(3, COMPACTED).config.compacts)
+        await stop_compacting(cluster)
         await cluster.kill(3)
         cluster.disks[3].remove("/node-3/cleaner-offset-checkpoint")
         for file in cluster.disks[3].list(f"/node-3/{COMPACTED}"):
@@ -932,6 +936,35 @@ def test_a_gap_that_all_replicas_have_is_no_loss(
         await require_whole(cluster, COMPACTED)
 
     with_cluster(scenario)
+
+
+def test_a_batch_that_late_sources_have_compacted_away_is_no_loss(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def write_segment(cluster: Cluster, *, compacted_on: tuple[int, ...]) -> None:
+        for _ in range(5):  # Only the last of these batches survives a compaction.
+            records = [Record(0, cluster.clocks[1].wall_ms(), b"key", b"value")]
+            await cluster.broker(1).replicas.append_internal(COMPACTED, encode_batch(records))
+        await until(cluster.is_in_sync)
+        for node_id in cluster.node_ids:
+            cluster.log(node_id, COMPACTED).roll()
+        for node_id in compacted_on:
+            assert await cluster.broker(node_id).replicas.cleaner.clean_dirtiest()
+
+    async def scenario(cluster: Cluster) -> None:
+        await write_segment(cluster, compacted_on=(1, 2, 3))
+        await write_segment(cluster, compacted_on=(1, 2))
+        await stop_compacting(cluster)
+
+        harm(cluster, 3, COMPACTED, "records of the middle batch", segment=-2)
+        with monkeypatch.context() as patch:
+            patch.setattr(ReplicaReads, "can_ask", lambda *_: False)
+            await cluster.scrub(3)
+        await asyncio.sleep(60)
+        assert not open_damage(cluster, 3)
+        assert (await cluster.view(3, COMPACTED)).table == (await cluster.view(1, COMPACTED)).table
+
+    with_cluster(scenario, settings={**COMPACTING, "log.cleaner.enable": "false"})
 
 
 def test_a_gap_of_all_other_replicas_in_a_removed_first_segment_is_reported() -> None:

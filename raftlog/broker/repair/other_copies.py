@@ -71,8 +71,13 @@ class RepairSources:
             offset = next_offset
 
     async def has_any(self, offsets: range) -> bool:
-        async for piece in self.pieces(offsets):
-            if isinstance(piece, Salvaged):
+        """True if a source has some of these offsets: as batches, or as a gap from compaction."""
+        offset: Offset = offsets.start
+        while offset < offsets.stop:
+            batches, offset = await self._first_batches(
+                range(offset, offsets.stop), takes_gaps=True
+            )
+            if batches is not None:
                 return True
         return False
 
