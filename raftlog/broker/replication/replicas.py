@@ -139,8 +139,8 @@ class ReplicaManager:
         # Called when a log directory goes offline and the node continues with the others.
         self.on_directory_failure: Callable[[], None] = lambda: None
         self._disk_failed = False
-        # A write can outlive its connection, for example while a thread opens its batch. It must
-        # not reach a log that is closing, whose refusal would count as a disk failure.
+        # A write can outlive its connection, while a thread opens its batch or the fast path holds
+        # it. It must not reach a log that is closing, whose refusal would count as a disk failure.
         self._is_stopped = False
         self._hosted = HostedPartitions(node_id)
         self._isr_changes = IsrChanges(
@@ -473,6 +473,8 @@ class ReplicaManager:
 
         Raises NotLeaderOrFollower, KafkaStorageError.
         """
+        if self._is_stopped:
+            raise NotLeaderOrFollower("this broker is stopping")
         try:
             return partition.append_gathered(
                 batches, now_ms, now_wall_ms, self._hosted.image.brokers

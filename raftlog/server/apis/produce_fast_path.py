@@ -384,6 +384,7 @@ class ProduceFastPath:
         self.answer(request, FRAME_LENGTH.pack(len(response)) + response)
 
     def _end_turn(self) -> None:
+        """Append the gathered batches, unless more can join them without delaying a response."""
         if self._answered:  # A response that is ready is never delayed.
             if self._is_holding:
                 self._release()

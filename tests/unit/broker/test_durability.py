@@ -229,3 +229,28 @@ def test_a_write_behind_a_stuck_follower_gets_its_error(
             assert second.answers() == [[(error, -1)]]
 
     asyncio.run(main())
+
+
+@needs_source
+@pytest.mark.parametrize("stop", ["close", "kill"])
+def test_a_held_write_does_not_reach_the_log_of_a_stopped_broker(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, stop: str
+) -> None:
+    monkeypatch.setattr(produce_fast_path, "HOLD_S_MAX", 600.0)
+
+    async def main() -> None:
+        async with brokers(tmp_path, 2, DURABLE) as (controller, (leader, follower)):
+            controller.create_topic("t", (1, 2))
+            await leader.manager.wait_until_created()
+            await follower.kill()
+            first, second = Wire(leader), Wire(leader)
+            first.send(first.produce({0: batch("a")}))
+            await until(leader.values)
+            second.send(second.produce({0: batch("b")}))
+            await turns(5)
+            await getattr(leader, stop)()
+            leader.fast_path.finish()  # As at the end of the hold.
+            assert not leader.disk_failures
+            assert second.answers() == [[(ErrorCode.not_leader_or_follower, -1)]]
+
+    asyncio.run(main())

@@ -190,7 +190,8 @@ class Partition:
 
         # Batches that have already arrived. They must be appended before any other batch.
         self.gathered: PendingAppend | None = None
-        # The end of the last gathered batches that were appended, and then waited with acks=all.
+        # The end offset of the last append of gathered batches with acks=all. While the high
+        # watermark is below it, responses are due, and the fast path may hold new batches.
         self.gathered_end_offset: Offset = 0
         self.ack_waits = MarkWaits()  # Produce requests that wait for the high watermark.
         self.disk_waits = MarkWaits()  # With acks=1, for topics with flush.messages.
