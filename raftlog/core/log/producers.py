@@ -496,9 +496,10 @@ class ProducerStates:
             self._changes_start = changes.popleft()[0] + 1
 
     def knows_markers_from(self, offset: Offset) -> bool:
-        """Return whether the transactions that ended at or after `offset` are known.
+        """Return whether all transactions whose markers are at or after `offset` are known.
 
-        A snapshot does not have those that ended before it.
+        A snapshot has only the open transactions. So after a start, the known markers begin at the
+        snapshot's offset.
         """
         return self._changes_start <= offset
 
@@ -565,6 +566,7 @@ class ProducerStates:
         """Undo the changes that transactional batches have made at and after `end_offset`."""
         while self.changes and self.changes[-1][0] >= end_offset:
             self.changes.pop()
+        self._changes_start = min(self._changes_start, end_offset)
         for producer_id, before in restored.items():
             if before is None:
                 self._states.pop(producer_id, None)

@@ -362,3 +362,12 @@ def test_compaction_finds_a_last_batch_while_a_snapshot_ends() -> None:
             return super().__hash__()
 
     assert states.is_last(header(0)._replace(producer_id=SwitchingId(PRODUCER)))
+
+
+def test_a_truncation_below_a_snapshot_does_not_keep_compaction_waiting() -> None:
+    states = ProducerStates()
+    appended(states, header(0), 0)
+    states = at_once(ProducerStates.from_snapshot(snapshot_of(states), end_offset=10, now_ms=0))
+    assert not states.knows_markers_from(7)
+    assert states.truncate(7)
+    assert states.knows_markers_from(7)
