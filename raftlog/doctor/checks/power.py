@@ -8,7 +8,7 @@ from typing import Final
 
 from raftlog.admin.queries.partitions import partitions_text
 from raftlog.ids import SCHEMAS_TOPIC
-from raftlog.text.addresses import is_one_machine
+from raftlog.text.addresses import is_loopback, is_one_machine
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command, with_options
 
@@ -26,8 +26,15 @@ def power_notes(facts: Facts) -> list[str]:
     This is not a finding, because the owner may have chosen speed.
     """
     brokers = facts.brokers or {}
-    hosts = (broker.host for broker in brokers.values())
-    if not (is_one_machine(hosts) or facts.machine_count(brokers) == 1):
+    hosts = [broker.host for broker in brokers.values()]
+    if facts.machine_count(brokers) == 1 or (hosts and all(map(is_loopback, hosts))):
+        reason = "because all brokers are on one machine"
+    elif is_one_machine(hosts):
+        # A load balancer also gives all brokers one host. Only `broker.machine` can tell.
+        if len(set(facts.machines.values())) > 1:
+            return []
+        reason = "if all brokers are on one machine, as their addresses suggest"
+    else:
         return []
     unflushed = {
         topic: settings[FLUSH]
@@ -44,8 +51,8 @@ def power_notes(facts: Facts) -> list[str]:
     else:
         fix = "raftlog configs set broker default log.flush.interval.messages=1"
     return [
-        f"{POWER_NOTE} about the last 30 s of {some(topics, 'topic')}, and parts of transactions: "
-        f"all brokers are on one machine, and do not flush each record; `{fix}` prevents that"
+        f"{POWER_NOTE} about the last 30 s of {some(topics, 'topic')}, and parts of transactions, "
+        f"{reason}: they do not flush each record; `{fix}` prevents that"
     ]
 
 

@@ -996,6 +996,16 @@ def test_the_note_on_power_cuts_is_for_unflushed_topics_on_one_machine() -> None
         check_command(note.split("`")[1])
 
 
+def test_brokers_behind_a_load_balancer_are_not_said_to_be_on_one_machine() -> None:
+    settings = {"orders": {"flush.messages": Setting("9")}}
+    behind = {node: Broker(node, "balancer", 9090 + node) for node in (1, 2, 3)}
+    (note,) = power_notes(changed(topic_settings=settings, brokers=behind))
+    assert "if all brokers are on one machine, as their addresses suggest" in note
+
+    machines = {node: f"box{node}" for node in behind}
+    assert power_notes(changed(topic_settings=settings, brokers=behind, machines=machines)) == []
+
+
 def test_every_check_has_a_case() -> None:
     assert WRONG.keys() == CHECKS.keys()
 
