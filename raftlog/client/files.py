@@ -42,8 +42,6 @@ def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
         raise file_error(path, error) from None
     try:
         sync_directory(target.parent)
-    except PermissionError:
-        pass  # This user may write to the directory, but not open it.
     except OSError as error:
         raise ClientError(
             f"{path} was written, but a power cut could undo that: "

@@ -15,7 +15,8 @@ pread_cached                    Reads into buffers without waiting for the disk:
 duplicate(fd)                   Another descriptor of the same file, for use in a thread.
 sync_data(fd), sync_file(fd)    Flush a file to disk, including the drive's cache. `sync_data` may
                                 skip the file's timestamps.
-sync_directory(path)            Flushes the entries of a directory to disk, if its file system can.
+sync_directory(path)            Flushes the entries of a directory to disk. It does nothing if the
+                                file system can't, or if this user may not open the directory.
 is_busy(error)                  True if the error may be temporary, because the file is open
                                 somewhere. Only Windows has such errors.
 is_held(path)                   True if another program has locked a file against renaming and

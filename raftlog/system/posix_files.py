@@ -65,8 +65,11 @@ else:
 
 
 def sync_directory(path: str | os.PathLike[str]) -> None:
-    """Flush a directory, unless its file system can't, like some network drives."""
-    fd = os.open(path, os.O_RDONLY)
+    """Flush a directory, if that is possible. Some network drives can't."""
+    try:
+        fd = os.open(path, os.O_RDONLY)
+    except PermissionError:
+        return  # This user may write to the directory, but not open it.
     try:
         sync_file(fd)
     except OSError as error:

@@ -5,7 +5,6 @@ After a power cut, a file that nobody has flushed may be missing, or keep its na
 
 from __future__ import annotations
 
-import errno
 import io
 import os
 from collections.abc import Iterable
@@ -15,8 +14,6 @@ from typing import BinaryIO, Final
 
 from raftlog.system import files
 
-# Some network drives and shared folders can't flush a directory, and some users may not open it.
-_CANNOT_FLUSH: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EACCES})
 _CHUNK_BYTES: Final = 1024 * 1024
 _ZERO_END: Final = bytes(4)  # No Parquet, ORC or Avro file ends like this.
 
@@ -37,11 +34,7 @@ def is_incomplete(path: Path, size_bytes: int) -> bool:
 
 def flush_directory(directory: Path) -> None:
     """Flush the names in a directory, if that is possible here."""
-    try:
-        files.sync_directory(directory)
-    except OSError as error:
-        if error.errno not in _CANNOT_FLUSH:
-            raise
+    files.sync_directory(directory)
 
 
 def make_directory(directory: Path) -> None:
@@ -70,7 +63,8 @@ def flush_files(paths: Iterable[Path], *, top: Path) -> None:
 def _write_again(file: BinaryIO, path: Path) -> None:
     """Write the same bytes again, so that the next flush includes them.
 
-    After a failed flush, Linux counts the pages as written, and a second flush skips them.
+    After a failed flush, Linux counts the pages as written, and a second flush skips them. That
+    flush may have been another process's, so every file is written again.
     """
     before = path.stat()
     while chunk := file.read(_CHUNK_BYTES):

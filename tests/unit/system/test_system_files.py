@@ -181,14 +181,20 @@ def test_a_failed_flush_of_a_replaced_files_directory_is_an_error(
         replace_file(tmp_path / "settings", "new")
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows opens directories differently")
 def test_a_file_is_replaced_in_a_directory_that_may_not_be_opened(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(_directory: Path) -> None:
-        raise PermissionError(errno.EACCES, "Permission denied")
+    open_path = os.open
 
-    monkeypatch.setattr("raftlog.client.files.sync_directory", refuse)
+    def refuse_directory(path: Path, *arguments: int) -> int:
+        if path == tmp_path:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return open_path(path, *arguments)
+
+    monkeypatch.setattr(os, "open", refuse_directory)
     replace_file(path := tmp_path / "settings", "new")
+    monkeypatch.undo()
     assert path.read_text() == "new"
 
 
