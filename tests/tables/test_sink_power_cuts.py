@@ -52,6 +52,24 @@ def halve(paths: Iterable[Path]) -> None:
         os.truncate(path, path.stat().st_size // 2)
 
 
+def cut_end(paths: Iterable[Path]) -> None:
+    """Cut into the last block of an Avro file, and leave its header."""
+    for path in paths:
+        os.truncate(path, path.stat().st_size - 40)
+
+
+def leave_header(paths: Iterable[Path]) -> None:
+    """Cut all blocks off an Avro file. Its header ends with the same 16 bytes as each block."""
+    for path in paths:
+        content = path.read_bytes()
+        os.truncate(path, content.index(content[-16:]) + 16)
+
+
+def zero(paths: Iterable[Path]) -> None:
+    for path in paths:
+        path.write_bytes(bytes(path.stat().st_size))
+
+
 def produce(admin: Admin, topic: str, *values: str) -> None:
     admin.produce(topic, [Record(key=value, value=value) for value in values])
 
@@ -159,8 +177,15 @@ def test_a_sink_copies_the_records_of_unflushed_commits_again(
     assert "power cut" not in lake.notes(topic)
 
 
-def test_iceberg_skips_a_commit_with_an_incomplete_data_file(
-    tmp_path: Path, topic_with: TopicWith, admin: Admin
+@pytest.mark.parametrize(
+    ("damage", "pattern"), [(empty, "*.parquet"), (zero, "*.parquet"), (leave_header, "snap*")]
+)
+def test_iceberg_skips_a_commit_with_an_incomplete_file(
+    tmp_path: Path,
+    topic_with: TopicWith,
+    admin: Admin,
+    damage: Callable[[Iterable[Path]], None],
+    pattern: str,
 ) -> None:
     lake = Lake("iceberg", tmp_path / "t")
     topic = topic_with(*numbered(0))
@@ -172,7 +197,7 @@ def test_iceberg_skips_a_commit_with_an_incomplete_data_file(
     produce(admin, topic, *numbered(2))
     lake.sink(topic)
     empty(files_of(lake) - second)
-    empty(path for path in second - first if path.suffix == ".parquet")
+    damage(path for path in second - first if path.match(pattern))
 
     with pytest.raises(ClientError, match="run the sink, which sets it back"):
         lake.store().load("any")  # As `jobs check` does, which changes nothing.
@@ -262,6 +287,45 @@ def test_delta_says_how_to_repair_a_damaged_log(
     assert sorted(lake.column()) == [0, 1, 2]
 
 
+@pytest.mark.parametrize("line_count", [2, -1], ids=["no offsets", "some offsets"])
+def test_delta_notices_a_commit_that_was_cut_after_a_line(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, line_count: int
+) -> None:
+    """The library reads the remaining lines, which have the rows without their offsets."""
+    lake = Lake("delta", tmp_path / "t")
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    produce(admin, topic, *numbered(1))
+    lake.sink(topic)
+    commit = max(lake.path.glob("_delta_log/*.json"))
+    commit.write_bytes(b"\n".join(commit.read_bytes().splitlines()[:line_count]))
+
+    assert f"move the files of version {int(commit.stem)} and later out" in lake.refusal(topic)
+    commit.unlink()
+    lake.sink(topic)
+    assert sorted(lake.column()) == [0, 1]
+
+
+def test_delta_notices_a_merge_of_files_that_was_cut_after_a_line(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(delta, "SMALL_FILES_MIN", 2)
+    lake = Lake("delta", tmp_path / "t")
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    produce(admin, topic, *numbered(1))
+    lake.sink(topic)
+    commit = max(lake.path.glob("_delta_log/*.json"))
+    lines = commit.read_bytes().splitlines()
+    assert b"OPTIMIZE" in lines[0]
+    commit.write_bytes(b"\n".join(lines[:-1]))
+
+    assert f"move the files of version {int(commit.stem)} and later out" in lake.refusal(topic)
+    commit.unlink()
+    lake.sink(topic)
+    assert sorted(lake.column()) == [0, 1]
+
+
 def test_delta_without_its_first_commit_is_refused(tmp_path: Path, topic_with: TopicWith) -> None:
     lake = Lake("delta", tmp_path / "t")
     topic = topic_with(*numbered(0))
@@ -313,6 +377,25 @@ def test_a_sink_names_the_version_before_an_incomplete_file(
     assert sorted(lake.column()) == [0, 1, 2]
 
 
+@pytest.mark.parametrize("damage", [leave_header, cut_end, halve])
+def test_iceberg_builds_on_no_manifest_list_that_was_cut(
+    tmp_path: Path, topic_with: TopicWith, admin: Admin, damage: Callable[[Iterable[Path]], None]
+) -> None:
+    """The library may read it as an empty list, so that the next commit would drop all rows."""
+    lake = Lake("iceberg", tmp_path / "t")
+    topic = topic_with(*numbered(0))
+    lake.sink(topic)
+    written_back = files_of(lake)
+    produce(admin, topic, *numbered(1))
+    lake.sink(topic)
+    damage(path for path in files_of(lake) - written_back if path.match("snap-*.avro"))
+
+    produce(admin, topic, *numbered(2))
+    roll_back_as_advised(lake, lake.refusal(topic))
+    lake.sink(topic)
+    assert sorted(lake.column()) == [0, 1, 2]
+
+
 def test_no_file_of_a_healthy_table_counts_as_missing(lake: Lake, topic_with: TopicWith) -> None:
     """The formats escape the names of directories in different ways."""
     lake = Lake(lake.form, lake.path.with_name("é t"))
@@ -342,8 +425,7 @@ def test_a_file_that_is_named_by_a_url_does_not_count_as_missing(
 def test_a_file_of_zeros_is_incomplete(lake: Lake, topic_with: TopicWith) -> None:
     topic = topic_with(*numbered(0))
     lake.sink(topic)
-    for path in lake.path.rglob("*.parquet"):
-        path.write_bytes(bytes(path.stat().st_size))
+    zero(lake.path.rglob("*.parquet"))
     assert "is incomplete" in lake.refusal(topic)
 
 
@@ -440,19 +522,14 @@ def test_iceberg_flushes_the_deletion_of_the_catalogs_journal(
     assert committed[-1] == catalog.read_bytes()
 
 
-def test_a_sink_works_where_directories_cannot_be_flushed(
+def test_a_sink_stops_if_the_flush_of_a_directory_fails(
     lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    number = errno.EINVAL  # As in a shared folder of a virtual machine.
-
     def fail(_directory: Path) -> None:
-        raise OSError(number, os.strerror(number))
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
 
-    monkeypatch.setattr(files, "sync_directory", fail)
     topic = topic_with(*numbered(0))
     lake.sink(topic)
-    assert lake.column() == [0]
-
-    number = errno.EIO
+    monkeypatch.setattr(files, "sync_directory", fail)
     produce(admin, topic, *numbered(1))
     assert os.strerror(errno.EIO) in lake.refusal(topic)

@@ -50,7 +50,14 @@ from deltalake.transaction import AddAction, RemoveAction
 from raftlog.ids import NO_LEADER_EPOCH
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP
-from .delta_damage import LAST_CHECKPOINT, VERSION_PATTERN, commit_name, describe_damage
+from .delta_damage import (
+    LAST_CHECKPOINT,
+    TXN_COUNT,
+    VERSION_PATTERN,
+    commit_name,
+    describe_damage,
+    refuse_cut_commit,
+)
 from .flushing import flush_files, is_incomplete, make_directory
 from .layout import Layout
 from .partitions import days_of
@@ -114,8 +121,9 @@ class DeltaStore(LakeStore):
     def _load(self, topic_id: str) -> State | None:
         if "://" not in self.place and not os.path.exists(self.place):
             return None
-        if self._flushed is None:
+        if self._flushed is None and self._directory is not None:
             self._remove_empty_files()
+            refuse_cut_commit(self._directory / LOG_DIRECTORY)
         try:
             self._table = table = DeltaTable(self.place)
         except TableNotFoundError:
@@ -451,7 +459,11 @@ class DeltaStore(LakeStore):
             )
         actions = [Transaction(f"{APPLICATION}:{name}", number) for name, number in numbers.items()]
         # A retry by the library could add rows that another sink has just committed.
-        return CommitProperties(max_commit_retries=0, app_transactions=actions)
+        return CommitProperties(
+            max_commit_retries=0,
+            app_transactions=actions,
+            custom_metadata={TXN_COUNT: str(len(actions))},
+        )
 
     def _tidy(self) -> None:
         sizes = pa.table(self._table.get_add_actions())["size_bytes"].to_numpy()

@@ -16,6 +16,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from pyiceberg.avro.decoder import StreamingBinaryDecoder
+from pyiceberg.avro.file import META_SCHEMA, AvroFileHeader
+from pyiceberg.avro.resolver import construct_reader
 from pyiceberg.catalog.sql import IcebergTables
 from pyiceberg.table import StaticTable
 from pyiceberg.table.snapshots import ancestors_of
@@ -132,10 +135,8 @@ def _is_intact(path: Path, directory: Path) -> bool:
     """Return whether a metadata file is this table's, and all files of its rows are complete."""
     try:
         table = StaticTable.from_metadata(location_of(path))
-        return table.location() == location_of(directory) and all(
-            len(table.io.new_input(location)) >= size_bytes
-            for location, size_bytes in _files_of(table, table.current_snapshot())
-        )
+        is_own = table.location() == location_of(directory)
+        return is_own and _incomplete_file_of(table, table.current_snapshot()) is None
     except Exception as error:  # Each reader has its own errors for a file that ends too early.
         if _is_of_machine(error):
             raise  # The commit may be intact, so it must not be skipped.
@@ -152,9 +153,30 @@ def _incomplete_file_of(table: Any, snapshot: Any) -> Path | None:
     for location, size_bytes in _files_of(table, snapshot):
         path = Path(location.removeprefix(SCHEME))
         # Other programs may add files with other kinds of URLs. These give no absolute path.
-        if path.is_absolute() and is_incomplete(path, size_bytes):
+        if not path.is_absolute():
+            continue
+        if is_incomplete(path, size_bytes):
+            return path
+        if location == snapshot.manifest_list and _is_list_cut(path, snapshot):
             return path
     return None
+
+
+def _is_list_cut(path: Path, snapshot: Any) -> bool:
+    """Return whether a manifest list ends too early. The library may read it as an empty list.
+
+    In an Avro file, the header and each block end with the same sync marker.
+    """
+    content = path.read_bytes()
+    # Unlike the library's default decoder, this one notices the end of its input.
+    decoder = StreamingBinaryDecoder(content)
+    try:
+        marker = construct_reader(META_SCHEMA, {-1: AvroFileHeader}).read(decoder).sync
+    except (EOFError, ValueError):
+        return True
+    has_blocks = content.count(marker) > 1
+    has_files = snapshot.summary is not None and int(snapshot.summary["total-data-files"] or 0) > 0
+    return not content.endswith(marker) or (has_files and not has_blocks)
 
 
 def _files_of(table: Any, snapshot: Any) -> Iterator[tuple[str, int]]:
