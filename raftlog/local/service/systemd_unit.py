@@ -143,7 +143,7 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
         arguments.append("--insecure")
     own_directories = dict.fromkeys(_own_directories(config, settings, logs))
     return UNIT.format(
-        title=f"{name.capitalize()} of raftlog",
+        title=f"{name[0].upper()}{name[1:]} of raftlog",
         name=name.replace("%", "%%"),
         steps=_steps(_handover(user, own_directories)),
         mounts=_words(map(str, directories)),
