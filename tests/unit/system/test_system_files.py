@@ -181,6 +181,23 @@ def test_a_failed_flush_of_a_replaced_files_directory_is_an_error(
         replace_file(tmp_path / "settings", "new")
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows opens directories differently")
+def test_a_file_is_replaced_in_a_directory_that_may_not_be_opened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    open_path = os.open
+
+    def refuse_directory(path: Path, *arguments: int) -> int:
+        if path == tmp_path:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return open_path(path, *arguments)
+
+    monkeypatch.setattr(os, "open", refuse_directory)
+    replace_file(path := tmp_path / "settings", "new")
+    monkeypatch.undo()
+    assert path.read_text() == "new"
+
+
 def test_only_the_owner_can_read_a_secret(tmp_path: Path) -> None:
     replace_file(path := tmp_path / "secret", "password")
     replace_file(path, "another", keeps_access=True)
