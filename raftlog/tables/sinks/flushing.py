@@ -32,17 +32,12 @@ def is_incomplete(path: Path, size_bytes: int) -> bool:
         return False
 
 
-def flush_directory(directory: Path) -> None:
-    """Flush the names in a directory, if that is possible here."""
-    files.sync_directory(directory)
-
-
 def make_directory(directory: Path) -> None:
     """Create a directory and its parents, so that they survive a power cut."""
     if not directory.is_dir():
         make_directory(directory.parent)
         directory.mkdir(exist_ok=True)
-        flush_directory(directory.parent)
+        files.sync_directory(directory.parent)
 
 
 def flush_files(paths: Iterable[Path], *, top: Path) -> None:
@@ -57,7 +52,7 @@ def flush_files(paths: Iterable[Path], *, top: Path) -> None:
             files.sync_file(file.fileno())
             directories.update(each for each in path.parents if each.is_relative_to(top))
     for directory in sorted(directories, reverse=True):
-        flush_directory(directory)
+        files.sync_directory(directory)
 
 
 def _write_again(file: BinaryIO, path: Path) -> None:
@@ -92,4 +87,4 @@ class FlushedFile(io.BufferedWriter):
             files.sync_file(self.fileno())
         finally:
             super().close()
-        flush_directory(self._directory)
+        files.sync_directory(self._directory)

@@ -46,9 +46,10 @@ from pyiceberg.utils.truncate import truncate_upper_bound_text_string
 from sqlalchemy.exc import IntegrityError, OperationalError
 
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.system import files
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
-from .flushing import FlushedFile, flush_directory, make_directory
+from .flushing import FlushedFile, make_directory
 from .iceberg_history import (
     AGE_PROPERTY,
     KEPT_PROPERTY,
@@ -303,7 +304,7 @@ class IcebergStore(LakeStore):
         journal could come back and undo the commit. Source: SQLite's `PRAGMA synchronous`.
         """
         if self._local is not None:
-            flush_directory(self._local.parent)
+            files.sync_directory(self._local.parent)
 
     def _read_state(self, topic_id: str) -> State:
         """Return the state of the loaded table for this topic."""
