@@ -530,10 +530,10 @@ class IcebergStore(LakeStore):
         return [DataFile(task.file.file_path, partial(read, task), task.file) for task in tasks]
 
     def _replace(self, state: State, replacement: Replacement) -> None:
-        files = []
+        data_files = []
         last_row = None if replacement.removed else self._last_row
         for rows in replacement.added:
-            files += _dataframe_to_data_files(self._table.metadata, rows, self._table.io)
+            data_files += _dataframe_to_data_files(self._table.metadata, rows, self._table.io)
             last_row = _last_row_of(rows)
         with self._transaction() as transaction:
             offsets = self._set_state(transaction, state, last_row)
@@ -544,7 +544,7 @@ class IcebergStore(LakeStore):
             ) as snapshot:
                 for removed in replacement.removed:
                     snapshot.delete_data_file(removed.handle)
-                for file in files:
+                for file in data_files:
                     snapshot.append_data_file(file)
 
     def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
