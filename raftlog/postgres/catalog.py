@@ -135,10 +135,11 @@ FROM used JOIN pg_type t USING (oid) WHERE typtype IN ('e', 'c')
 """
 TYPE_QUERY: Final = """
 SELECT typname, format_type(oid, %s) AS sql_name, typbasetype, typtypmod, typelem, typdelim,
-    typinput = 'array_in'::regproc AS is_array,
+    typinput = 'array_in'::regproc AS is_array, typtype = 'e' AS is_enum,
     typnamespace = 'pg_catalog'::regnamespace AND typtype <> 'c' AND typname !~ '^reg' AS is_common
 FROM pg_type WHERE oid = %s::oid
 """
+LABELS_QUERY: Final = "SELECT enumlabel, oid FROM pg_enum WHERE enumtypid = %s::oid"
 
 
 class Part(NamedTuple):
@@ -308,6 +309,14 @@ class Types:
     def __init__(self, connection: Connection) -> None:
         self._cursor = connection.cursor(row_factory=namedtuple_row)
         self._known: dict[tuple[int, int], ValueType] = {}
+        self._labels: dict[int, dict[str, int]] = {}
+
+    def label_oid(self, enum_oid: int, label: str) -> int | None:
+        """Return the OID of an enum's value that has this label, or had it at an earlier call."""
+        if label not in self._labels.get(enum_oid, ()):
+            rows: Any = self._cursor.execute(LABELS_QUERY, [enum_oid]).fetchall()
+            self._labels[enum_oid] = dict(rows)
+        return self._labels[enum_oid].get(label)
 
     def of(self, oid: int, modifier: int) -> ValueType:
         if (oid, modifier) not in self._known:
@@ -324,5 +333,7 @@ class Types:
             element = self.of(row.typelem, modifier)
             if element.delimiter is not None:  # It is a domain over another array.
                 element = TEXT
-            return ValueType(f"{element.name}[]", element.kind, row.typdelim)
+            return ValueType(f"{element.name}[]", element.kind, row.typdelim, element.enum_oid)
+        if row.is_enum:
+            return TEXT._replace(enum_oid=oid)
         return ValueType(row.sql_name, row.typname) if row.is_common else TEXT

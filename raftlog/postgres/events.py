@@ -76,6 +76,7 @@ class TableEvents:
     `columns` has all columns in their order, with None for those that are left out.
     `on_placeholder` is called for each event that lacks a value, with True if its key is new.
     With `notes_gaps`, such an event first becomes a gap of the batch.
+    `on_label` is called for the values of enums. See `converter_of`.
     """
 
     def __init__(
@@ -88,6 +89,7 @@ class TableEvents:
         encodings: Encodings,
         batch: Batch,
         on_placeholder: Callable[[bool], object],
+        on_label: Callable[[int, str], object],
         notes_gaps: bool = False,
     ) -> None:
         shown = {name: each for name, each in columns.items() if each is not None}
@@ -103,7 +105,9 @@ class TableEvents:
         self._on_placeholder = on_placeholder
         fields = self._encoding.fields
         self.fields: Fields = [
-            (None, None) if each is None else (fields[name], converter_of(each, encodings.format))
+            (None, None)
+            if each is None
+            else (fields[name], converter_of(each, encodings.format, on_label))
             for name, each in columns.items()
         ]
         self._types = {fields[name]: each for name, each in shown.items()}

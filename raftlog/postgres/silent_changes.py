@@ -42,13 +42,11 @@ def silent_changes(
     if table.root.oid in rewritten and not table.is_listed and not column_changes:
         yield SilentChange("it was rewritten or unlogged for a time", removes_keys=True)
 
-    key = [table.declarations[name] for name in table.root.key if name in table.declarations]
-    may_be_in_key = any(column.has_alterable_type for column in key)
     for oid, label in old.labels.items():
         if new.labels.get(oid, label) != label:
-            yield SilentChange(f"the enum value {label} was renamed", removes_keys=may_be_in_key)
+            yield renamed_label(label, table)
     if any(new.attributes.get(oid, numbers) != numbers for oid, numbers in old.attributes.items()):
-        yield SilentChange("a composite type has other attributes", removes_keys=may_be_in_key)
+        yield SilentChange("a composite type has other attributes", _has_alterable_key(table))
     is_attached_again = any(new.links.get(oid, xid) != xid for oid, xid in old.links.items())
     if is_attached_again or old.files.keys() - new.files.keys():
         yield SilentChange("a partition was detached or dropped", removes_keys=True)
@@ -59,6 +57,15 @@ def silent_changes(
             yield SilentChange(text, removes_keys=True)
         elif part.oid not in old.files and part.was_attached and not is_empty(part.oid):
             yield SilentChange(f"the partition {part.quoted} was attached and has rows")
+
+
+def renamed_label(label: str, table: Table) -> SilentChange:
+    return SilentChange(f"the enum value {label} was renamed", _has_alterable_key(table))
+
+
+def _has_alterable_key(table: Table) -> bool:
+    key = [table.declarations[name] for name in table.root.key if name in table.declarations]
+    return any(column.has_alterable_type for column in key)
 
 
 def _column_changes(

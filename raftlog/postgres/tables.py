@@ -25,7 +25,7 @@ from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
 from .requirements import Requirements, lacks_identity
 from .rereads import Rereads
-from .silent_changes import silent_changes
+from .silent_changes import SilentChange, renamed_label, silent_changes
 from .state import State, TableState
 from .verdicts import NEEDS_SNAPSHOT, OTHER_COLUMNS, Verdict, judge_followed, judge_unfollowed
 
@@ -175,14 +175,17 @@ class FollowedTables:
             was_truncated=bool(known.truncated_lsn),
             is_empty=self._database.is_empty,
         ):
-            self._state.warn(name, f"{change.text}, which can change rows without events")
-            if change.removes_keys:
-                self._state.change_table(name, needs_truncation=True)
+            self._note_silent_change(name, change)
         self._rereads.note_change(name)
         # Keep the TRUNCATE until a survey has begun after it, and so shows the new files.
         is_truncation_seen = known.truncated_lsn < survey.start_lsn and survey.is_current(table)
         truncated_lsn = 0 if is_truncation_seen else known.truncated_lsn
         self._state.change_table(name, shape=table.shape, truncated_lsn=truncated_lsn)
+
+    def _note_silent_change(self, name: str, change: SilentChange) -> None:
+        self._state.warn(name, f"{change.text}, which can change rows without events")
+        if change.removes_keys:
+            self._state.change_table(name, needs_truncation=True)
 
     def _give_up(self, name: str, reason: str) -> None:
         self._state.change_table(name, is_followed=False)
@@ -314,7 +317,24 @@ class FollowedTables:
             for each, oid, modifier in columns
         }
         self._descriptions.note_events(known, types)
-        return self._new_events(known, types, on_placeholder=partial(self._note_placeholder, name))
+        return self._new_events(
+            known,
+            types,
+            on_placeholder=partial(self._note_placeholder, name),
+            on_label=partial(self._note_label, name),
+        )
+
+    def _note_label(self, name: str, enum_oid: int, label: str) -> None:
+        """Surveys miss an enum value that is added and renamed between two of them."""
+        known = self._state.tables[name]
+        oid = self._types.label_oid(enum_oid, label)
+        if oid is None:
+            if known.is_followed and (table := self.surveyed(known)) is not None:
+                self._note_silent_change(name, renamed_label(label, table))
+                self._judge(name)
+        elif oid not in known.shape.labels:  # The next survey compares it.
+            shape = msgspec.structs.replace(known.shape, labels=known.shape.labels | {oid: label})
+            self._state.change_table(name, shape=shape)
 
     def _note_columns(self, name: str, columns: tuple[str, ...]) -> None:
         hidden, doubted = hidden_among(self._options, self._state.tables[name], columns)

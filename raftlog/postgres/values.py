@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Callable, Mapping
+from functools import cache, partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from .options import Format
@@ -37,6 +37,7 @@ class ValueType(NamedTuple):
     name: str  # As in SQL, such as `numeric(12,2)[]`. It is `text` for types that users define.
     kind: str  # The name in `pg_type` of the type or its elements, such as `numeric`.
     delimiter: str | None = None  # What separates the elements, if this is an array.
+    enum_oid: int = 0  # It is 0 unless the type, or that of its elements, is an enum.
 
     @property
     def avro_name(self) -> str:
@@ -53,9 +54,16 @@ class ValueType(NamedTuple):
         return [PLACEHOLDER] if self.avro_name == "string" else PLACEHOLDER
 
 
-def converter_of(value_type: ValueType, format: Format) -> Convert | None:
-    """Return the function that converts the text of a type, or None if the text is the value."""
+def converter_of(
+    value_type: ValueType, format: Format, on_label: Callable[[int, str], object] | None = None
+) -> Convert | None:
+    """Return the function that converts the text of a type, or None if the text is the value.
+
+    `on_label` gets the OID of an enum, and each of its labels when that first occurs.
+    """
     convert = CONVERTERS.get(value_type.kind)
+    if value_type.enum_oid and on_label is not None:
+        convert = cache(partial(_label, on_label, value_type.enum_oid))
     if format == "avro" and convert is _json_float:
         convert = float
     if value_type.delimiter is None:
@@ -100,6 +108,11 @@ def _array(
             open_lists[-1].append(None if word == "NULL" else convert(word))
     whole: list[Any] = open_lists[0][0]
     return whole
+
+
+def _label(on_label: Callable[[int, str], object], enum_oid: int, text: str) -> str:
+    on_label(enum_oid, text)
+    return text
 
 
 def _json_float(text: str) -> float | str:

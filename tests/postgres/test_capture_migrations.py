@@ -276,6 +276,27 @@ def test_types_that_change_within_a_column(pipeline: Pipeline) -> None:
     assert replay(pipeline.events("homes")) == [{"id": 1, "value": "(Rome,)"}]
 
 
+def test_an_enum_value_that_no_survey_has_seen(pipeline: Pipeline) -> None:
+    columns = {
+        "plain": ("mood", "'ok'"),
+        "nested": ("feeling[]", "'{ok}'"),
+        "kept": ("mood", "'new'"),
+    }
+    database = pipeline.database
+    database.run("CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN feeling AS mood")
+    for name, (kind, _) in columns.items():
+        database.run(f"CREATE TABLE {name} (id int PRIMARY KEY, value {kind})")
+    pipeline.capture("*")
+    database.run(
+        "ALTER TYPE mood ADD VALUE 'ok'; ALTER TYPE mood ADD VALUE 'new'",
+        *(f"INSERT INTO {name} VALUES (1, {value})" for name, (_, value) in columns.items()),
+        "ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'",
+    )
+    pipeline.capture("*")
+    assert [pipeline.is_equal(name) for name in columns] == [True] * 3
+    assert [pipeline.ops(name) for name in columns] == ["cr", "cr", "c"]
+
+
 def test_tables_that_are_empty_renamed_and_dropped(pipeline: Pipeline) -> None:
     database = pipeline.database
     database.run(USERS, "CREATE TABLE empty (id int PRIMARY KEY, price numeric(8, 2) NOT NULL)")
