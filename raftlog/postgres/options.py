@@ -48,8 +48,12 @@ class CaptureOptions:
         return any(matches(f"{table}.{column}", pattern) for pattern in self.excluded)
 
     def topic_of(self, table: str) -> str:
-        """Return the topic of SCHEMA.TABLE, as Debezium names it."""
-        return NOT_IN_TOPICS.sub("_", f"{self.prefix}.{table}")
+        return topic_of(self.prefix, table)
+
+
+def topic_of(prefix: str, table: str) -> str:
+    """Return the topic of SCHEMA.TABLE, as Debezium names it."""
+    return NOT_IN_TOPICS.sub("_", f"{prefix}.{table}")
 
 
 def slot_of(name: str) -> str:

@@ -195,6 +195,7 @@ class Starter:
             publication_xmin=publication.xmin if publication else 0,
             publication_owner_oid=publication.owner_oid if publication else 0,
             database=database.connection.info.dbname,
+            tables=tuple(options.tables),
             follows_migrations=follows_migrations,
         )
         writer.commit()

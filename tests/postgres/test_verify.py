@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from raftlog import Admin, Record
 from raftlog.local.processes import raftlog_command, start_process
 from raftlog.tables.verify import catching_up, comparison, database_table
 from tests.in_process import outcome_of
@@ -278,6 +279,33 @@ def test_a_migration_does_not_wait_for_the_comparison(
     assert locks
 
 
+def test_a_table_without_a_topic_is_reported_if_both_jobs_want_it(copies: Copies) -> None:
+    copies.source.run(*ORDERS, "CREATE TABLE offers (n int)", "CREATE TABLE unwanted (n int)")
+    copies.pipeline.capture("o*")
+    copies.pipeline.command(*copies.arguments("postgres"), "--until-end", "--upsert")
+    tables = copies.verify(status=1)
+    assert {name: each["result"] for name, each in tables.items()} == {
+        "offers": "differs",
+        "orders": "equal",
+    }
+    assert "PRIMARY KEY" in tables["offers"]["reason"].upper()
+    copies.pipeline.command(*copies.arguments("postgres", "or*"), "--until-end", "--upsert")
+    assert list(copies.verify(status=0)) == ["orders"]
+
+
+def test_the_unreadable_state_of_another_capture_does_not_matter(copies: Copies) -> None:
+    copies.source.run(*ORDERS)
+    copies.fill("postgres")
+    junk = [Record("{", key="identity", partition=0)]
+    with Admin(copies.pipeline.servers) as admin:
+        admin.create_topic("_capture.other", partitions=2)
+        admin.produce("_capture.other", junk)
+        copies.verify(status=0)
+        admin.produce(f"_capture.{copies.source.name}", junk)
+    status, _, error = copies.outcome()
+    assert (status, f"_capture.{copies.source.name} is missing" in error) == (1, True)
+
+
 def test_bad_input_gets_one_clear_error(copies: Copies) -> None:
     copies.source.run(*ORDERS)
     status, _, error = copies.outcome()
@@ -285,6 +313,9 @@ def test_bad_input_gets_one_clear_error(copies: Copies) -> None:
 
     copies.fill("postgres", mode="")
     assert "only --upsert" in copies.verify(status=1)["orders"]["reason"]
+    copies.verify(f"--source={copies.source.url}", status=1)
+    # A copy that was made from a dump of the source's schema has its publication.
+    copies.target.run(f"CREATE PUBLICATION raftlog_{copies.source.name}")
     status, _, error = copies.outcome(f"--source={copies.target.url}")
     assert (status, "is not the source of the capture" in error) == (2, True)
     error = copies.pipeline.command("jobs", "verify", copies.source.name, status=2)

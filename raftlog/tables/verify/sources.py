@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.postgres.catalog import Table, Types, read_tables, table_names
-from raftlog.postgres.connections import Connection, address_of, database_errors, open_connection
+from raftlog.postgres.connections import (
+    Connection,
+    address_of,
+    database_errors,
+    open_connection,
+    parse_url,
+)
 from raftlog.postgres.definition_reader import DefinitionReader
-from raftlog.postgres.options import slot_of
+from raftlog.postgres.options import matches, slot_of, topic_of
 from raftlog.postgres.pgoutput import Lsn, parse_lsn
 from raftlog.postgres.state import TOPIC_PREFIX, TableState
 from raftlog.postgres.topics import read_state
@@ -23,6 +28,12 @@ from .database_table import APPLICATION, reading
 FLUSH_WAIT_S_MAX: Final = 1.0
 FLUSH_POLL_S: Final = 0.05
 WAL_QUERY: Final = "SELECT pg_current_wal_insert_lsn()::text, pg_current_wal_flush_lsn()::text"
+# The server stores its unsigned id in a signed column.
+IDENTITY_QUERY: Final = """
+SELECT ((system_identifier + 2::numeric ^ 64) % 2::numeric ^ 64)::numeric(20)::text,
+    current_database()
+FROM pg_control_system()
+"""
 ESTIMATE_QUERY: Final = """
 SELECT coalesce(sum(greatest(reltuples, pg_stat_get_live_tuples(oid))), 0)::bigint
 FROM pg_class WHERE oid = ANY(%s::oid[]) AND relkind = 'r'
@@ -72,14 +83,32 @@ class Source:
 
     def _check_database(self, connection: Connection, address: str) -> None:
         """Refuse another database. If it were the copy, all tables would look equal."""
+        identity = self._state.identity
+        assert identity is not None
+        database = identity.database or parse_url(identity.address).get("dbname")
         with database_errors():
-            query = "SELECT FROM pg_publication WHERE pubname = %s"
-            if not connection.execute(query, [slot_of(self.name)]).fetchall():
-                raise InvalidArgument(f"{address} is not the source of the capture {self.name}")
+            ((found_id, found_database),) = connection.execute(IDENTITY_QUERY)
+        if found_id != identity.system_id or database not in (None, found_database):
+            raise InvalidArgument(f"{address} is not the source of the capture {self.name}")
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
+
+    def tables_without_topics(self) -> dict[str, str]:
+        """Return each table that the capture is asked for and has never copied, by its topic."""
+        self.refresh()
+        identity = self._state.identity
+        assert identity is not None
+        with database_errors():
+            names = table_names(self.connection)
+        return {
+            topic_of(identity.prefix, name): name
+            for name, (_, is_plain) in names.items()
+            if is_plain
+            and name not in self._state.tables
+            and any(matches(name, pattern) for pattern in identity.tables)
+        }
 
     def describe(self, topic: str) -> SourceTable | None:
         """Return None if the database no longer has the table of this topic."""
@@ -152,11 +181,16 @@ class Source:
         return known.snapshot == "done" and table is not None and table.shape == known.shape
 
 
-def find_sources(brokers: Brokers, url: str | None) -> list[Source]:
-    """Return the captures whose state the user may read. This connects to no database."""
+def find_sources(brokers: Brokers, url: str | None) -> tuple[list[Source], list[str]]:
+    """Return the captures, and why the state of others is unreadable. It opens no database."""
     sources = []
+    problems = []
     for topic in brokers.retry(brokers.metadata).topics:
         if topic.name.startswith(TOPIC_PREFIX):
-            with suppress(NotAuthorized):
+            try:
                 sources.append(Source(brokers, topic.name.removeprefix(TOPIC_PREFIX), url))
-    return sources
+            except NotAuthorized:
+                continue
+            except ClientError as error:
+                problems.append(str(error))
+    return sources, problems

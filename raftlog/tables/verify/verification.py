@@ -5,7 +5,7 @@ The tables take each round together, so they share the wait for the sink's next 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -21,11 +21,11 @@ from raftlog.jobs.work import Destination
 from raftlog.text.display import counted
 
 from ..client import TableClient
-from ..sinks.destinations import Tables
+from ..sinks.destinations import Tables, matching
 from .catching_up import catch_up
 from .comparison import Comparison
 from .results import TableResult
-from .sources import find_sources
+from .sources import Source, find_sources
 from .suspects import Suspects
 
 # It gets the part that is done, from 0 to 1, and what is happening.
@@ -48,11 +48,14 @@ def verify_sink(
         client = stack.enter_context(connect(TableClient, brokers))
         stores = stack.enter_context(closing(Tables(destination)))
         suspects = stack.enter_context(closing(Suspects()))
-        sources = [stack.enter_context(closing(one)) for one in find_sources(brokers, source_url)]
+        sources, problems = find_sources(brokers, source_url)
+        for source in sources:
+            stack.callback(source.close)
+        no_capture = "; ".join([NO_CAPTURE, *problems])
         source_of = {topic: source for source in sources for topic in source.tables}
         topics = sorted(stores.topics(client))
         if source_of.keys().isdisjoint(topics):
-            raise ClientError(f"{destination.topics}: {NO_CAPTURE}")
+            raise ClientError(f"{destination.topics}: {no_capture}")
 
         tables = [
             Comparison(client, topic, stores=stores, source=source_of[topic], suspects=suspects)
@@ -62,10 +65,27 @@ def verify_sink(
         _first_round(tables, on_progress)
         results = {table.topic: table.result for table in tables}
         results |= _recheck(brokers, client, tables, name, on_progress)
-    return [
-        results.get(topic) or TableResult(topic=topic, result="failed", reason=NO_CAPTURE)
-        for topic in topics
-    ]
+        missing = [
+            result
+            for source in dict.fromkeys(table.source for table in tables)
+            for result in _without_topics(brokers, source)
+            if matching(destination.topics, [result.topic])
+        ]
+    for topic in set(topics) - results.keys():
+        results[topic] = TableResult(topic=topic, result="failed", reason=no_capture)
+    return sorted([*results.values(), *missing], key=lambda result: result.topic)
+
+
+def _without_topics(brokers: Brokers, source: Source) -> Iterator[TableResult]:
+    """Yield the tables that the capture has refused, or has not found yet."""
+    status = read_status(brokers, source.name)
+    problems = [*status.warnings, status.last_error or ""]
+    for topic, name in source.tables_without_topics().items():
+        said = [text.removeprefix(f"{name}: ") for text in problems if text.startswith(f"{name}: ")]
+        reason = ": ".join([f"the capture {source.name} has not copied it", *said[:1]])
+        yield TableResult(
+            topic=topic, source=name, result="differs", reason=reason, is_missing=True
+        )
 
 
 def _destination_of(brokers: Brokers, name: str) -> Destination:
