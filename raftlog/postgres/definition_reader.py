@@ -27,7 +27,6 @@ class DefinitionReader:
         self._brokers = brokers
         self._lock = threading.Lock()  # The sinks of a pattern share one reader.
         self._logs: dict[TopicName, _Log] = {}
-        self._checked: dict[TopicName, tuple[bytes, Definition | None]] = {}
 
     def of(self, topic: TopicName, *, age_s_max: float = 0.0) -> Definition | None:
         """Return the definition of the table in a topic. Raises ClientError.
@@ -47,16 +46,11 @@ class DefinitionReader:
             if time.monotonic() - log.read_s >= age_s_max:
                 log.read()
             if value := log.values.get(key):
-                return self._decoded(topic, value)
+                if key not in log.decoded:
+                    definition = decode_definition(topic, value)
+                    log.decoded[key] = definition if self._describes(definition, topic) else None
+                return log.decoded[key]
         return None
-
-    def _decoded(self, topic: TopicName, value: bytes) -> Definition | None:
-        checked = self._checked.get(topic)
-        if checked is None or checked[0] != value:
-            definition = decode_definition(topic, value)
-            is_current = self._describes(definition, topic)
-            checked = self._checked[topic] = (value, definition if is_current else None)
-        return checked[1]
 
     def _describes(self, definition: Definition, topic: TopicName) -> bool:
         """False if the topic was created again, or is a copy with other offsets."""
@@ -77,6 +71,7 @@ class _Log:
 
     def __init__(self, brokers: Brokers, topic: TopicName) -> None:
         self.values: dict[bytes, bytes | None] = {}
+        self.decoded: dict[bytes, Definition | None] = {}  # An entry ends with its value.
         self.read_s = -math.inf
         self._brokers = brokers
         self._key = TopicPartition(topic, 0)
@@ -107,6 +102,7 @@ class _Log:
         unread = range(max(self._offset, committed.start), committed.stop)
         for record in records_in(self._brokers, self._key, unread):
             self.values[record.key or b""] = record.value
+            self.decoded.pop(record.key or b"", None)
         self._offset = committed.stop
 
     def _committed_offsets(self, end: Offset) -> range:
@@ -122,5 +118,6 @@ class _Log:
 
     def _forget(self, identity: TopicIdentity | None) -> None:
         self.values = {}
+        self.decoded = {}
         self._identity = identity
         self._offset = self._awaited_end = 0
