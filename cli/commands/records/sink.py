@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -220,6 +221,9 @@ def _opened(
 def _opened_pattern(
     session: CommandSession, destination: Destination, options_of: Callable[[str], Options]
 ) -> Iterator[Work]:
+    # Arrow's own allocator keeps freed memory for each thread. With three large Iceberg tables, the
+    # system's needs 423 MiB instead of 560, and no more CPU time. Arrow reads this at its import.
+    os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     tables = Tables(destination, warn=_warn)
     tables.check_place()
     options = options_of(destination.topics)
