@@ -17,7 +17,8 @@ from raftlog_cli.common_options import Given
 from raftlog import Admin, Record
 from raftlog.jobs.job_file import read_jobs
 from raftlog.jobs.work import WorkReport
-from raftlog.tables.sinks import destinations, topic_ends
+from raftlog.tables.sinks import copy_sink, destinations, topic_ends
+from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.destinations import matching, table_name
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -25,6 +26,7 @@ from tests.tables.envelopes import change, unreadable
 from tests.tables.lakes import Lake
 from tests.waiting import eventually
 
+from .captures import Pipeline
 from .databases import Database
 
 NUMBERS = itertools.count()
@@ -244,3 +246,37 @@ def test_options_under_a_pattern(copies: Copies) -> None:
         copies.add(f"public.{table}", change("c", 1, n=1))
     copies.sink("*", "--types", f"{copies.prefix}.public.a:n=string")
     assert (copies.numbers("a"), copies.numbers("b")) == (["1"], [1])
+
+
+@long
+@only_postgres
+def test_large_rebuilds_hold_up_no_other_table(
+    copies: Copies, pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = pipeline.database
+    source.run("CREATE SCHEMA app")
+    for table in "abcde":
+        source.run(f"CREATE TABLE app.{table} (id int PRIMARY KEY, n int)")
+        source.run(f"INSERT INTO app.{table} VALUES (1, 1)")
+    capturing = ("app.*", "--prefix", copies.prefix)
+    pipeline.capture(*capturing)
+    source.run("CREATE DATABASE rebuilt")
+    copies.place = Database(source.server, "rebuilt")
+    copies.where = copies.place.url
+    copies.sink()
+
+    may_finish = threading.Event()
+    fill = CopySink._fill
+    monkeypatch.setattr(CopySink, "_fill", lambda *given: may_finish.wait() and fill(*given))
+    monkeypatch.setattr(copy_sink, "LONG_REBUILD_RECORDS_MIN", 1)
+    source.run(*(f"ALTER TABLE app.{table} ALTER n TYPE bigint USING 5" for table in "abcd"))
+    source.run("UPDATE app.e SET n = 2")
+    pipeline.capture(*capturing)
+    with copies.running() as reports:
+        try:
+            eventually(lambda: copies.numbers("app.e") == [2], "the free table")
+            eventually(lambda: len(reports[-1].differences) == 4, "the rebuilds to be reported")
+        finally:
+            may_finish.set()
+        eventually(lambda: reports[-1].lag_records == 0 and not reports[-1].differences, "the rest")
+    assert [copies.numbers(f"app.{table}") for table in "abcd"] == [[5]] * 4

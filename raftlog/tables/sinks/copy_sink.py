@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Mapping
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -44,6 +44,7 @@ from .store import State, wall_ms
 
 # The sinks of one process share a look at the definitions for this long.
 DEFINITION_AGE_S_MAX: Final = 1.0
+LONG_REBUILD_RECORDS_MIN: Final = 50_000  # Fewer take about as long as a turn of a pattern.
 GONE: Final = ("dropped", "renamed")
 AWAITS_DEFINITION: Final = "the source has changed, and the capture has not described that yet"
 AWAITS_SNAPSHOT: Final = "the snapshot of the source is not complete yet"
@@ -263,8 +264,12 @@ class CopySink(ChangeSink):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
         else:
             self._protect_own_columns(migration, rebuilds=True)
+            self._wait = IS_REBUILDING
+            starts = self._starts_of(definition)
+            is_long = sum(ends[n] - starts[n] for n in ends) >= LONG_REBUILD_RECORDS_MIN
             try:
-                self._rebuild(scanner, definition, layout)
+                with self._long_turn() if is_long else nullcontext():
+                    self._rebuild(scanner, definition, layout)
             except _NewerRecord:
                 self._outdated = definition
                 self._load()
@@ -297,7 +302,6 @@ class CopySink(ChangeSink):
             self._report_loss(f"{self._topic.name}: {IS_PARTIAL}")
         layout = _with_origin(layout, is_partial=is_partial)
         self._commit()
-        self._wait = IS_REBUILDING
         self._is_loaded = False  # After any error, the sink continues from the old copy.
         migration = migration_between(self._layout, layout)
         self._use(layout._replace(rewrite_count=layout.rewrite_count + 1))

@@ -129,6 +129,8 @@ class PatternSink:
         self._waiting: SimpleQueue[_Turn | None] = SimpleQueue()
         self._finished: SimpleQueue[_Table] = SimpleQueue()
         self._must_stop = threading.Event()
+        # A rebuild is one commit, however large the table is. One thread stays free of that.
+        self._long_turns = threading.Semaphore(THREAD_COUNT - 1)
 
     def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
         """Copy records. Return True at the end of all topics, or False if the sink was stopped.
@@ -270,7 +272,10 @@ class PatternSink:
             table.place = store.place
             table.sink = self._new_sink(table.topic, store)
         sink = table.sink
-        is_at_end = sink.take_turn(self._must_stop.is_set, table.note, duration_s=TURN_S)
+        copied_count = table.report.copied_count
+        is_at_end = sink.take_turn(
+            self._must_stop.is_set, table.note, duration_s=TURN_S, long_turns=self._long_turns
+        )
         if table.report.error is not None:
             table.due_s = time.monotonic() + PAUSE_S
         else:
@@ -279,6 +284,8 @@ class PatternSink:
             table.read_end = turn.end
             # The interval counts from the start of the turn, so that it is over at a later look.
             table.due_s = turn.began_s + self._interval_s if table.report.is_idle else 0
+            if not table.report.is_idle and table.report.copied_count == copied_count:
+                table.due_s = time.monotonic() + self._pause_s  # It waits for a long turn.
         table.look_s = time.monotonic() + (DIFFERING_S if table.report.differences else QUIET_S)
         if is_at_end:
             self._on_end(table.topic, sink)

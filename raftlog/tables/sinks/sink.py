@@ -18,10 +18,11 @@ new records, and commits if a commit is due.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from threading import Semaphore
 from typing import Any, ClassVar, Final, NoReturn
 
 import numpy as np
@@ -266,6 +267,7 @@ class Sink:
         self._delivered_s: float | None = None
         self._failures = _Failures(waits_for_outages=not options.until_end)
         self._turn_end_s: float | None = None  # It is None unless the sink takes turns.
+        self._long_turns = Semaphore()
 
     def run(
         self,
@@ -289,12 +291,19 @@ class Sink:
             return False
 
     def take_turn(
-        self, is_stopped: Callable[[], bool], report: OnReport, *, duration_s: float
+        self,
+        is_stopped: Callable[[], bool],
+        report: OnReport,
+        *,
+        duration_s: float,
+        long_turns: Semaphore,
     ) -> bool:
         """Run like `run`, but commit and return False where that would pause.
 
         A turn also ends at the first commit after `duration_s`. The next one continues there.
+        Work that can't be divided like that needs one of the `long_turns`.
         """
+        self._long_turns = long_turns
         self._turn_end_s = time.monotonic() + duration_s
         is_at_end = self.run(is_stopped, report)
         self._report_lag()
@@ -498,6 +507,16 @@ class Sink:
                 self._commit_if_full()
                 self._end_turn_if_due()
         return True
+
+    @contextmanager
+    def _long_turn(self) -> Iterator[None]:
+        """End the turn at once if other sinks have all the long turns."""
+        if not self._long_turns.acquire(blocking=False):
+            raise _TurnOver
+        try:
+            yield
+        finally:
+            self._long_turns.release()
 
     def _end_turn_if_due(self) -> None:
         is_due = self._turn_end_s is not None and time.monotonic() >= self._turn_end_s
