@@ -159,12 +159,16 @@ def test_a_placeholder_keeps_the_earlier_value_or_is_named(table: Table) -> None
         change("u", 2, big=UNCHANGED),
         change("d", 4),
         change("c", 4, big=UNCHANGED),
+        status=1,
     )
     assert "_unavailable names its column" in table.notes
-    table.follow(change("u", 3, big=UNCHANGED))
+    table.follow(change("u", 3, big=UNCHANGED), status=1)
     assert table.values("big") == {1: "a", 2: "B", 3: None, 4: None}
     assert table.values("_unavailable") == {1: None, 2: None, 3: ["big"], 4: ["big"]}
-    assert table.follow(change("r", 3, big="c")).values("_unavailable")[3] is None
+    assert table.follow(change("r", 3, big="c"), status=1).values("_unavailable")[3] is None
+    if table.form != "latest":
+        assert 'the key {"id": 4} lacks its value of big' in table.follow(status=1).notes
+    assert "differs" not in table.follow(change("d", 4)).notes
 
 
 @long
@@ -557,6 +561,25 @@ def test_a_large_value_that_compaction_has_removed_causes_a_warning(
     assert "may keep an outdated one" in table.follow().notes
 
 
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_compaction_does_not_resolve_a_bad_record(table: Table, cluster: Cluster) -> None:
+    table.topic = f"compacted-{table.topic}"
+    config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    cluster.create_topic(table.topic, config=config)
+    table.follow(change("c", 1, big="old"))
+    table.follow(unreadable(1), status=1)
+
+    def is_compacted() -> bool:
+        table.produce(change("u", 1, big=UNCHANGED))
+        return 1 not in {record.offset for record in table.admin.consume(table.topic)}
+
+    eventually(is_compacted)
+    assert table.follow(status=1).values("big") == {1: "old"}
+    table.follow(status=1)
+    assert table.follow(change("u", 1, big="new")).values("big") == {1: "new"}
+
+
 @pytest.mark.parametrize("table", ["latest"], indirect=True)
 def test_sql_has_the_latest_rows_and_latest_keeps_the_envelopes(table: Table) -> None:
     columns = {"id": "integer", "n": "numeric(8,2)"}
@@ -587,7 +610,8 @@ def test_upserts_continue_after_files_were_merged(table: Table) -> None:
 @long
 def test_a_placeholder_in_a_renamed_column_is_named(table: Table) -> None:
     table.follow(change("r", 1, big="a"))
-    table.follow(change("u", 1, body=UNCHANGED, columns={"id": "integer", "body": "text"}))
+    columns = {"id": "integer", "body": "text"}
+    table.follow(change("u", 1, body=UNCHANGED, columns=columns), status=1)
     assert table.values("_unavailable") == {1: ["body"]}
 
 

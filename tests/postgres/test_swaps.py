@@ -373,7 +373,8 @@ def test_a_lake_table_loses_no_values_of_the_user_silently(source: Source, tmp_p
     copy = source.copy
     DeltaTable(tmp_path / "orders").alter.add_columns([Field("note", "string")])
     DeltaTable(tmp_path / "orders").update(new_values={"note": "mine"})
-    assert "your own column note becomes null" in copy.follow(change("u", 2, partition=1)).notes
+    copy.follow(change("u", 1, n=3), change("d", 2, partition=1), change("c", 2, partition=1))
+    assert (copy.values()[1], copy.values("note")) == (3, {1: "mine", 2: None})
     source.begin()
     source.complete(change("r", 1, n=5))
     assert "would lose the values in your own column note" in copy.follow(status=1).notes

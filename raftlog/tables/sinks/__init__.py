@@ -18,6 +18,7 @@ change_sink.py       the sink that reads records as changes, for upserts and for
 missed_deletes.py    notices that compaction may have removed unread deletes
 replaced_records.py  finds the bad records that a repair must not apply
 unresolved.py        finds the bad records that make a table with upserts differ
+lacking_values.py    finds the rows that lack a large value, which do that too
 copy_sink.py         follows the migrations and snapshots of a captured table; start here for them
 migrations.py        the layout that a definition asks for, and the way from one to the next
 newer_records.py     finds the records that need a later definition

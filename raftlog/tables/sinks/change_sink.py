@@ -11,7 +11,7 @@ the user accepts that loss, the sink empties the table and fills it again.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import cache
 from itertools import chain, compress
@@ -24,7 +24,7 @@ from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
 
 from ..changes.arrow_rows import arrow_type
-from ..changes.change import PLAIN, TOMBSTONE, Change, Refusal
+from ..changes.change import PLAIN, TOMBSTONE, Change, Refusal, RowId, unavailable_warning
 from ..changes.kinds import BIGINT, NUMBER
 from ..changes.layout import ChangeLayout, Column, Naming, declared_kinds
 from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
@@ -38,6 +38,7 @@ from ..sampling import sample_of
 from ..scan import ROWS_MAX, Offsets, Scanner
 from ..table import undecoded
 from .bad_records import REASONS_MAX, bad_rows, reasons_of
+from .lacking_values import LackingValues
 from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .migrations import Migration, migration_between
@@ -94,6 +95,7 @@ class ChangeSink(Sink, ABC):
         self._warn_once = cache(warn)
         self._missed = MissedDeletes(client, topic, self._warn_once)
         self._unresolved = UnresolvedRecords(client, self._parser, self.errors)
+        self._lacking = LackingValues(self._rows_lacking, waits=not options.until_end)
         self._is_upsert = options.upserts
         self._is_repairing = False
         self._has_split_keys = False
@@ -117,6 +119,10 @@ class ChangeSink(Sink, ABC):
     @abstractmethod
     def _commit_empty(self) -> None:
         """Remove all rows, and commit that with `_state()`. Raises Overtaken."""
+
+    @abstractmethod
+    def _rows_lacking(self, names: Sequence[str], count: int) -> Iterable[tuple[RowId, list[str]]]:
+        """Search the committed table. See `lacking_values.Search`."""
 
     def _prepare(self, changes: list[Change]) -> None:
         """Convert the values for the table, and set the error of the changes that do not fit."""
@@ -444,11 +450,20 @@ class ChangeSink(Sink, ABC):
         self._unresolved = UnresolvedRecords(self._client, self._parser, errors)
 
     def _reasons(self) -> list[str]:
-        return list(filter(None, [self._unresolved.reason]))
+        return list(filter(None, [self._unresolved.reason or self._lacking.reason]))
 
     def _review(self, scanner: Scanner) -> None:
         if self._is_upsert and self._store.state is not None:
             self._unresolved.update(scanner, self._topic, dict(self._store.state.offsets))
+            # A capture that writes definitions gives the newest event of each key all values.
+            if self._layout.origin is None:
+                self._lacking.update(self._changes_layout, self._unresolved.row_ids)
+            else:
+                self._lacking.reason = None
+
+    def _note_lacking_value(self) -> None:
+        self._lacking.may_exist = True
+        self._warn_once(unavailable_warning(self._store.place))
 
     def _note_committed(self, bad: pa.Table) -> None:
         self._unresolved.note_committed(bad)

@@ -24,11 +24,11 @@ from ..changes.change import (
     DELETE,
     Change,
     NetChanges,
+    RowId,
     completed,
     split_key_warning,
-    unavailable_warning,
 )
-from ..changes.layout import EVENT_US, Column
+from ..changes.layout import EVENT_US, UNAVAILABLE, Column
 from ..changes.open_decimals import too_narrow, widened
 from ..columns import KEY, PARTITION
 from .copy_sink import CopySink
@@ -95,6 +95,14 @@ class LakeUpsertSink(CopySink):
     def _has_values(self, name: str) -> bool:
         return any(rows.column(0).null_count < len(rows) for rows in self._store.tables([name]))
 
+    def _rows_lacking(self, names: Sequence[str], count: int) -> Iterator[tuple[RowId, list[str]]]:
+        if not self._has_values(UNAVAILABLE):  # This reads less than the keys.
+            return
+        for rows in self._store.tables([PARTITION, KEY, UNAVAILABLE]):
+            for row in rows.filter(rows[UNAVAILABLE].is_valid()).to_pylist():
+                if set(row[UNAVAILABLE]).intersection(names):
+                    yield (row[self._partition_name], row[KEY]), row[UNAVAILABLE]
+
     def _own_columns(self, written: pa.Schema) -> list[str]:
         """Return the columns that the user has added. The sink writes those of `written`."""
         ours = set(map(self._store.column_name, written.names))
@@ -150,11 +158,6 @@ class LakeUpsertSink(CopySink):
     def _commit_changes(self, changes: list[Change]) -> None:
         net = NetChanges(changes, horizon=self._changes_layout.horizon)
         schema = table_of([], self._changes_layout).schema
-        for name in self._own_columns(schema) if net.rows else ():
-            self._warn_once(
-                f"{self._store.place}: your own column {name} becomes null in each row that "
-                "changes; keep such values in another table"
-            )
         self._store.replace_files(self._state(), schema, partial(self._replacement, net))
 
     def _replacement(self, net: NetChanges, files: Sequence[DataFile]) -> Replacement:
@@ -194,24 +197,38 @@ class LakeUpsertSink(CopySink):
         """Yield the rows that stay of each file, and then the new rows."""
         rows = dict(changed.net.rows)
         lacking = [key for (_, key), change in rows.items() if change.unavailable]
+        own = self._own_columns(table_of([], self._changes_layout).schema) if rows else []
+        own_parts = []
         for file, is_all_gone in removed:
-            if is_all_gone and not lacking:
+            if is_all_gone and not lacking and not own:
                 continue
             old = file.read(None)
             if lacking:
                 is_kept = ~changed.truncated_among(self._ids_of(old))
                 earlier = old.filter(is_kept & np.asarray(pc.is_in(old[KEY], pa.array(lacking))))
                 self._complete(rows, changed.net, earlier)
+            if own:
+                updated = old.filter(changed.updated_among(self._ids_of(old)))
+                own_parts.append(updated.select([self._partition_name, KEY, *own]))
             staying = old.filter(~changed.gone_among(self._ids_of(old)))
             if len(staying):
                 yield staying
 
         if any(change.unavailable for change in rows.values()):
-            self._warn_once(unavailable_warning(self._store.place))
+            self._note_lacking_value()
         new = table_of(list(rows.values()), self._changes_layout)
-        yield from _in_files(
-            new.rename_columns(list(map(self._store.column_name, new.column_names)))
-        )
+        new = new.rename_columns(list(map(self._store.column_name, new.column_names)))
+        if own_parts:
+            new = self._with_own_values(new, pa.concat_tables(own_parts), own)
+        yield from _in_files(new)
+
+    def _with_own_values(self, new: pa.Table, old: pa.Table, names: Sequence[str]) -> pa.Table:
+        """Give new rows the user's own values from the rows that they replace."""
+        new_ids, old_ids = (_joined(each[self._partition_name], each[KEY]) for each in (new, old))
+        places = pc.index_in(new_ids, old_ids)
+        for name in names:
+            new = new.append_column(name, old[name].take(places))
+        return new
 
     def _complete(
         self, rows: dict[tuple[int, str], Change], net: NetChanges, earlier: pa.Table
@@ -265,6 +282,12 @@ class _Changed:
     def gone_among(self, ids: pa.Table) -> np.ndarray:
         is_changed = pc.is_in(_joined(ids[PARTITION], ids[KEY]), self._ids)
         return np.asarray(self.truncated_among(ids) | np.asarray(is_changed))
+
+    def updated_among(self, ids: pa.Table) -> np.ndarray:
+        """Tell which rows are replaced, without a delete or a truncation in between."""
+        deleted = pa.array([f"{number}:{key}" for number, key in self.net.deleted], pa.string())
+        is_deleted = np.asarray(pc.is_in(_joined(ids[PARTITION], ids[KEY]), deleted))
+        return np.asarray(self.gone_among(ids) & ~self.truncated_among(ids) & ~is_deleted)
 
     def note_staying(self, ids: pa.Table) -> None:
         """Look for a row that stays although another partition has a new row with its key."""

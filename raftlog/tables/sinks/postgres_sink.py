@@ -12,7 +12,7 @@ path, all records are parsed again into changes.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -23,7 +23,8 @@ from raftlog.client.errors import ClientError
 from raftlog.postgres.definitions import Definition
 from raftlog.text.display import counted
 
-from ..changes.change import NO_HORIZON, Change, Refusal, split_key_warning, unavailable_warning
+from ..changes.change import NO_HORIZON, Change, Refusal, RowId, split_key_warning
+from ..changes.layout import UNAVAILABLE
 from ..columns import KEY, OFFSET, PARTITION
 from ..scan import Scanner
 from .change_sink import size_as_changes
@@ -177,6 +178,17 @@ class PostgresSink(CopySink):
 
     # --- rows ---
 
+    def _rows_lacking(self, names: Sequence[str], count: int) -> list[tuple[RowId, list[str]]]:
+        if not self._has_column(UNAVAILABLE):  # The next commit adds it again.
+            return []
+        query = (
+            f"SELECT {PARTITION}, {KEY}, {UNAVAILABLE} FROM {self._store.sql_name} "
+            f"WHERE {UNAVAILABLE} && $1::text[] LIMIT $2"
+        )
+        with self._store.transaction():
+            rows = self._store.database.run(query, list(names), count)
+        return [((partition, key), lacking) for partition, key, lacking in rows]
+
     def _commit_empty(self) -> None:
         # Unlike TRUNCATE, this follows foreign keys and fires the triggers of rows.
         def delete() -> None:
@@ -208,7 +220,7 @@ class PostgresSink(CopySink):
 
     def _warn_of_rows(self, writer: Writer) -> None:
         if writer.has_unavailable:
-            self._warn_once(unavailable_warning(self._store.place))
+            self._note_lacking_value()
         if writer.split_key is not None:
             self._has_split_keys = True
             self._events.warn(split_key_warning(self._store.place, writer.split_key))

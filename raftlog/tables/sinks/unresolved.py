@@ -24,7 +24,7 @@ import pyarrow.compute as pc
 from raftlog.client.errors import NotAuthorized
 from raftlog.text.display import counted
 
-from ..changes.change import TRUNCATE, Change
+from ..changes.change import TRUNCATE, Change, RowId
 from ..changes.parsing import ChangeParser, are_events
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
@@ -51,6 +51,15 @@ class _Partition:
     def __init__(self) -> None:
         self.records: dict[str, _Bad] = {}  # By key.
         self.end = 0  # The topic was searched for later records up to this offset.
+        self.compacted: set[int] = set()  # The offsets of those that the topic no longer has.
+
+    def counted(self) -> dict[str, _Bad]:
+        """Leave out what compaction has removed, unless only placeholders are left of its key."""
+        return {
+            key: bad
+            for key, bad in self.records.items()
+            if bad.offset not in self.compacted or not bad.is_newest
+        }
 
     def add(self, key: str, bad: _Bad) -> None:
         if key not in self.records or self.records[key].offset < bad.offset:
@@ -82,7 +91,7 @@ class UnresolvedRecords:
         events = [
             (number, key, bad)
             for number, partition in self._partitions.items()
-            for key, bad in partition.records.items()
+            for key, bad in partition.counted().items()
             if bad.is_event
         ]
         if not events:
@@ -94,12 +103,15 @@ class UnresolvedRecords:
             f"{key[:KEY_CHARS_MAX]} in partition {number}, offset {bad.offset}: {bad.reason}"
         )
 
+    def row_ids(self) -> set[RowId]:
+        return {(number, key) for number, each in self._partitions.items() for key in each.records}
+
     def with_reason(self, start: str) -> set[tuple[int, int]]:
         """Return the partitions and offsets of the newest records whose reasons begin like this."""
         return {
             (number, bad.offset)
             for number, partition in self._partitions.items()
-            for bad in partition.records.values()
+            for bad in partition.counted().values()
             if bad.is_newest and bad.reason.startswith(start)
         }
 
@@ -176,8 +188,10 @@ class UnresolvedRecords:
                     self._resolve(partition, change)
                 if not partition.records:
                     break
-        if unseen:
-            partition.keep(set(partition.offsets()) - unseen)
+        partition.compacted |= unseen
+        if partition.compacted and end >= topic.offsets.get(number, range(0)).stop:
+            partition.records = partition.counted()  # No later record is left to be found.
+            partition.compacted.clear()
         partition.end = end
 
     def _resolve(self, partition: _Partition, change: Change) -> None:
