@@ -9,8 +9,8 @@ import sys
 class _WithoutPandas:
     """Hides pandas from imports.
 
-    pyarrow and DuckDB load it wherever it is installed, which takes a quarter of a second. No
-    command needs it.
+    pyarrow and DuckDB load it wherever it is installed, which takes a quarter of a second, and
+    tens of MiB. No command needs it.
     """
 
     @staticmethod
@@ -25,7 +25,7 @@ def main() -> None:
     # The first process of a container gets no signal for which it has no handler.
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
-    if "sql" in sys.argv:
+    if not {"sql", "sink", "jobs"}.isdisjoint(sys.argv):
         sys.meta_path.insert(0, _WithoutPandas)
     # Imports make little garbage, and collections would slow the start. main.py turns the collector
     # on again when the command is loaded.
