@@ -162,6 +162,28 @@ def test_it_leaves_no_settings_in_the_sessions_of_a_pooler(pipeline: Pipeline) -
     assert database.value(SLOTS) == database.value("SELECT count(*) FROM pg_publication") == 0
 
 
+def test_a_proxy_may_make_up_the_process_id(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Neon's proxy sends random bits, which may be negative."""
+    monkeypatch.setattr(psycopg.ConnectionInfo, "backend_pid", -5)
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    assert pipeline.is_equal("orders")
+
+
+def test_a_pooler_that_ignores_the_replication_option_is_refused(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Supabase's pooler gives such a client an ordinary session."""
+    monkeypatch.setattr(
+        "raftlog.postgres.database.Database.open_replication", lambda self: self.open_session()
+    )
+    pipeline.database.run(ORDERS)
+    assert "passes on no replication commands" in pipeline.capture("orders", status=1)
+    assert pipeline.database.value("SELECT count(*) FROM pg_publication") == 0
+
+
 def test_an_error_has_the_reason_of_each_host(pipeline: Pipeline) -> None:
     (closed,) = free_ports(1)
     url = f"postgresql://postgres@{HOST}:{pipeline.database.server.port},{HOST}:{closed}/nowhere"
