@@ -23,6 +23,7 @@ What can go wrong:
     checks.py          finds all problems before a start
     requirements.py    PURE: the settings, rights and keys that are needed, with the SQL for each
     continuity.py      PURE: whether the slot and the WAL continue at the position
+    upgrades.py        continues on the new server after `pg_upgrade`
     silent_changes.py  PURE: what changes rows without events
     verdicts.py        PURE: whether a topic differs from its table, and what to do
     losses.py          the error for a loss, and what --accept-loss does

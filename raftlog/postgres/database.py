@@ -14,6 +14,8 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.rows import namedtuple_row
 
+from raftlog.client.errors import ClientError
+
 from .catalog import GENERATED_VERSION, Table, read_tables, table_names
 from .connections import Connection, connect, process_of
 from .copy_stream import CopyStream
@@ -264,6 +266,18 @@ class Database:
         self.connection.execute(
             f"CREATE PUBLICATION {self._options.slot} WITH ({self.publication_options()})"
         )
+
+    def publish_generated_columns(self) -> None:
+        """Set the option that older versions lack. Raises ClientError if only the owner may."""
+        statement = (
+            f"ALTER PUBLICATION {self._options.slot} SET (publish_generated_columns = stored)"
+        )
+        try:
+            self.connection.execute(statement)
+        except psycopg.errors.InsufficientPrivilege:
+            raise ClientError(
+                f"after this upgrade, the publication's owner must run {statement};"
+            ) from None
 
     def publish(self, table: Table) -> None:
         with suppress(psycopg.errors.UndefinedTable):  # A migration was faster.

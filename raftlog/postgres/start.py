@@ -28,6 +28,7 @@ from .topics import (
     read_state,
     topic_problem,
 )
+from .upgrades import continue_after_upgrade
 from .writer import Writer
 
 # A broker with stale metadata can make a topic look short or missing for a moment.
@@ -64,6 +65,7 @@ class Starter:
 
         for loss in self.accepted:
             loss.accept(state)
+        continue_after_upgrade(state, database, self._progress.say)
         self._check_database(state, database)
         self._check_topics(state, brokers, database)
         follows_migrations = will_follow_migrations(self._options, state)
@@ -195,6 +197,7 @@ class Starter:
             publication_xmin=publication.xmin if publication else 0,
             publication_owner_oid=publication.owner_oid if publication else 0,
             database=database.connection.info.dbname,
+            server_version=database.version,
             tables=tuple(options.tables),
             follows_migrations=follows_migrations,
         )

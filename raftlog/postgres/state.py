@@ -43,6 +43,7 @@ class Identity(Struct, frozen=True):
     publication_xmin: int = 0
     publication_owner_oid: int = 0
     database: str = ""
+    server_version: int = 0
     tables: tuple[str, ...] = ()  # The names and patterns of its last start.
     # False for a capture of an earlier release that has not opted in. It writes no definitions,
     # reads no large values, and copies a table again only with a `t`.

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from clusters.postgres_server import HOST, PostgresServer
+from clusters.postgres_server import HOST, PostgresServer, installations
 
 from raftlog.client.errors import Unreachable
 from raftlog.postgres import events
@@ -223,6 +223,58 @@ def test_another_server_at_the_same_address(pipeline: Pipeline) -> None:
     with own_server(pipeline):
         pipeline.database.run(ORDERS)
         check_stop_and_repair(pipeline, "not the server that was captured")
+
+
+@pytest.mark.long
+def test_another_server_that_was_set_up_in_the_same_way(pipeline: Pipeline) -> None:
+    """Its table has the same OID, and its slot has the same name and a later LSN."""
+    name = pipeline.database.name
+    with own_server(pipeline), PostgresServer(pipeline.database.server.version) as server:
+        server.create_database(name)
+        other = Pipeline(Database(server, name), pipeline.servers)
+        other.database.run(
+            ORDERS,
+            f"CREATE PUBLICATION raftlog_{name} FOR TABLE orders WITH (publish_via_partition_root)",
+            "SELECT pg_switch_wal()",
+            f"SELECT pg_create_logical_replication_slot('raftlog_{name}', 'pgoutput')",
+        )
+        assert "not the server that was captured" in other.capture("orders", status=1)
+
+
+@pytest.mark.long
+def test_it_continues_after_pg_upgrade(pipeline: Pipeline) -> None:
+    version = pipeline.database.server.version
+    if version < 17:
+        pytest.skip("pg_upgrade keeps slots from PostgreSQL 17 on")
+    old_version = min(each for each in installations() if each >= 17)
+    name = pipeline.database.name
+    with PostgresServer(old_version) as old, PostgresServer(version) as new:
+        old.create_database(name)
+        before, after = (Pipeline(Database(each, name), pipeline.servers) for each in (old, new))
+        before.database.run(
+            f"{ORDERS}; CREATE TABLE parts (LIKE orders INCLUDING ALL) PARTITION BY LIST (id)",
+            "CREATE TABLE part PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 0)",
+        )
+        with before.running("*") as running:
+            running.wait_until_caught_up()
+            before.database.run(UPDATE)
+            old.stop()
+        new.stop()
+        if old_version < 18 <= version:  # The default has changed.
+            new.run_program("pg_checksums", "--disable", "--no-sync", str(new.data))
+        new.run_program(
+            "pg_upgrade",
+            *("-b", str(installations()[old_version]), "-d", str(old.data), "-D", str(new.data)),
+            *("-p", str(old.port), "-P", str(new.port), "-U", "postgres", "--no-sync"),
+            *("-o", "-c wal_level=logical", "-O", "-c wal_level=logical"),
+        )
+        new.start()
+        after.database.run(UPDATE, "UPDATE parts SET n = 1")
+        assert "pg_upgrade has kept the slot" in after.capture("*")
+        after.database.run(UPDATE)
+        after.capture("*")
+        assert (after.ops("orders"), after.ops("parts")) == ("ruuu", "ru")
+        assert after.is_equal("orders")
 
 
 @pytest.mark.long
