@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partialmethod
 from unittest import mock
 
 import pytest
 
 from raftlog import Record
 from raftlog.jobs.work import WorkReport
+from raftlog.tables.scan import Scanner
 from raftlog.tables.sinks import sink
+from raftlog.tables.sinks.unresolved import UnresolvedRecords
 from tests.tables.envelopes import UNCHANGED, change, tombstone
 
 from .databases import Database
@@ -91,3 +94,29 @@ def test_only_a_change_event_with_a_key_makes_a_difference(
 @pytest.mark.long
 def test_the_bad_records_of_an_appending_sink_are_no_difference(target: Target) -> None:
     assert "differs" not in target.sink('{"n": 1}', "{")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("is_event", "expected"), [(True, [0, 1, 12, 13]), (False, [])])
+def test_a_start_reads_the_topic_only_where_an_event_is_unresolved(
+    target: Target,
+    database: Database,
+    monkeypatch: pytest.MonkeyPatch,
+    is_event: bool,
+    expected: list[int],
+) -> None:
+    database.run("CREATE TABLE orders (id int, n int CHECK (n >= 0))")
+    rows = [(1, -1), (1, 1), *[(2, 2)] * 10, (3, -1), (3, 3), (2, 2)]
+    records = [
+        change("u", key, n=n) if is_event else Record({"n": n}, key=str(key)) for key, n in rows
+    ]
+    target.sink(records[0], options=UPSERT, status=int(is_event))
+    target.sink(*records[1:13], options=UPSERT, status=int(is_event))
+    target.sink(*records[13:], options=UPSERT)
+    assert database.value("SELECT count(*) FROM orders_errors") == 2
+
+    monkeypatch.setattr(Scanner, "chunks", partialmethod(Scanner.chunks, rows_max=1))
+    resolve = mock.Mock(wraps=UnresolvedRecords._resolve)
+    monkeypatch.setattr(UnresolvedRecords, "_resolve", lambda *arguments: resolve(*arguments))
+    target.sink(options=UPSERT)
+    assert [call.args[-1].offset for call in resolve.call_args_list] == expected

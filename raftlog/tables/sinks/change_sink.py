@@ -74,6 +74,7 @@ def _with_fields(changes: list[Change]) -> list[Change]:
 
 class ChangeSink(Sink, ABC):
     NAMING: ClassVar[Naming] = Naming()
+    RETRIED: ClassVar[tuple[str, ...]] = ()  # How the reasons of retried bad records begin.
     # A chunk is copied several times. With twice this size, page faults cost 5 % of the CPU time.
     CHUNK_BYTES_MAX = 4 * 2**20
 
@@ -93,7 +94,7 @@ class ChangeSink(Sink, ABC):
         self._current = Layout(may_widen=True, changes=ChangeLayout(options.upserts))
         self._warn_once = cache(warn)
         self._missed = MissedDeletes(client, topic, self._warn_once)
-        self._unresolved = UnresolvedRecords(client, self._parser, self.errors)
+        self._unresolved = UnresolvedRecords(client, self._parser, self.errors, self.RETRIED)
         self._is_upsert = options.upserts
         self._is_repairing = False
         self._has_split_keys = False
@@ -441,7 +442,7 @@ class ChangeSink(Sink, ABC):
 
     def _use_errors(self, errors: Store) -> None:
         super()._use_errors(errors)
-        self._unresolved = UnresolvedRecords(self._client, self._parser, errors)
+        self._unresolved = UnresolvedRecords(self._client, self._parser, errors, self.RETRIED)
 
     def _reasons(self) -> list[str]:
         return list(filter(None, [self._unresolved.reason]))

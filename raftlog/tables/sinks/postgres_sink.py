@@ -62,6 +62,7 @@ class _NeedsChanges(Exception):
 
 class PostgresSink(CopySink):
     NAMING = NAMING
+    RETRIED = (CONFLICTING,)
     _store: PostgresStore
     # The types of the table's columns in the last transaction. The user may change them any time.
     _types: Mapping[str, str] = {}
@@ -221,7 +222,7 @@ class PostgresSink(CopySink):
         A row can arrive before another partition has released its unique value.
         """
         super()._review(scanner)
-        conflicts = self._unresolved.with_reason(CONFLICTING)
+        conflicts = self._unresolved.to_retry()
         if not conflicts:
             self._retry_pause_s = RETRY_PAUSE_S_MIN
             return

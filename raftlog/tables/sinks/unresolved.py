@@ -5,16 +5,17 @@ the user deletes it from the table of bad records. A record with a placeholder r
 may stand for a value that only the bad record had.
 
 Only a database's change event makes the table differ, because other topics have no source table to
-equal. A record without a key belongs to no row, and is left out.
+equal. Their records are followed only if the sink tries them again. A record without a key belongs
+to no row, and is left out.
 
-Nothing is stored for this. A sink that starts reads its bad records, and then the topic from the
-first one until all are resolved.
+Nothing is stored for this. A sink that starts reads its bad records, and then the topic from each
+one until it is resolved.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
@@ -67,12 +68,16 @@ class _Partition:
 class UnresolvedRecords:
     """The unresolved records of one sink. The methods raise ClientError."""
 
-    def __init__(self, client: TableClient, parser: ChangeParser, errors: Store) -> None:
+    def __init__(
+        self, client: TableClient, parser: ChangeParser, errors: Store, retried: tuple[str, ...]
+    ) -> None:
+        """The sink tries those records again whose reasons begin with one of `retried`."""
         # Why the table differs. It stays as it is during a search, which may resolve any record.
         self.reason: str | None = None
         self._client = client
         self._parser = parser
         self._errors = errors
+        self._retried = retried
         self._partitions: dict[int, _Partition] = {}
         # The topic id and the counts of the table of bad records that `_partitions` is for.
         self._known: tuple[str, int, int] | None = None
@@ -91,16 +96,18 @@ class UnresolvedRecords:
         return (
             f"it lacks {counted(len(events), 'row')} whose newest record is bad, or values of "
             f"theirs. {self._errors.place} has the records, such as one with the key "
-            f"{key[:KEY_CHARS_MAX]} in partition {number}, offset {bad.offset}: {bad.reason}"
+            f"{key[:KEY_CHARS_MAX]} in partition {number}, offset {bad.offset}: {bad.reason}. "
+            "Correct the rows in the source, or the column in the copy and run the sink once with "
+            "--repair"
         )
 
-    def with_reason(self, start: str) -> set[tuple[int, int]]:
-        """Return the partitions and offsets of the newest records whose reasons begin like this."""
+    def to_retry(self) -> set[tuple[int, int]]:
+        """Return the partitions and offsets of the records that the sink may try again."""
         return {
             (number, bad.offset)
             for number, partition in self._partitions.items()
             for bad in partition.records.values()
-            if bad.is_newest and bad.reason.startswith(start)
+            if bad.is_newest and bad.reason.startswith(self._retried)
         }
 
     def note_committed(self, bad: pa.Table) -> None:
@@ -147,7 +154,7 @@ class UnresolvedRecords:
         for change, reason, is_event in zip(
             changes, reasons, are_events(raw, changes), strict=True
         ):
-            if change.key is None:
+            if change.key is None or not (is_event or reason.startswith(self._retried)):
                 continue
             bad = _Bad(change.offset, change.timestamp_ms, reason[:REASON_CHARS_MAX], is_event)
             self._partitions.setdefault(change.partition, _Partition()).add(change.key, bad)
@@ -169,13 +176,10 @@ class UnresolvedRecords:
         if start < first_kept and not self._is_only_compacted(topic):
             start = first_kept
         unseen = {offset for offset in partition.offsets() if start <= offset < end}
-        with closing(scanner.chunks({number: range(max(start, first_kept), end)})) as chunks:
-            for raw, _ in chunks:
-                for change in self._parser.parse(raw):
-                    unseen.discard(change.offset)
-                    self._resolve(partition, change)
-                if not partition.records:
-                    break
+        for raw in _records_after(scanner, number, partition, range(max(start, first_kept), end)):
+            for change in self._parser.parse(raw):
+                unseen.discard(change.offset)
+                self._resolve(partition, change)
         if unseen:
             partition.keep(set(partition.offsets()) - unseen)
         partition.end = end
@@ -201,3 +205,19 @@ class UnresolvedRecords:
             return self._client.topic_configs(topic.name).get("cleanup.policy") == "compact"
         except NotAuthorized:
             return False
+
+
+def _records_after(
+    scanner: Scanner, number: int, partition: _Partition, offsets: range
+) -> Iterator[pa.RecordBatch]:
+    """Yield the records at these offsets, but skip ahead while none before them is unresolved."""
+    start = offsets.start
+    while start < offsets.stop:
+        with closing(scanner.chunks({number: range(start, offsets.stop)})) as chunks:
+            start = offsets.stop
+            for raw, covered in chunks:
+                yield raw
+                first_unresolved = min(partition.offsets(), default=offsets.stop)
+                if first_unresolved > covered[number].stop:
+                    start = first_unresolved
+                    break
