@@ -244,3 +244,11 @@ def test_options_under_a_pattern(copies: Copies) -> None:
         copies.add(f"public.{table}", change("c", 1, n=1))
     copies.sink("*", "--types", f"{copies.prefix}.public.a:n=string")
     assert (copies.numbers("a"), copies.numbers("b")) == (["1"], [1])
+
+
+@long
+@pytest.mark.parametrize("copies", ["delta", "iceberg"], indirect=True)
+def test_a_pattern_puts_no_tables_inside_a_table(copies: Copies) -> None:
+    copies.add("public.orders", change("c", 1, n=1))
+    copies.sink()
+    assert "orders is a table" in copies.sink(at="orders", status=2)

@@ -13,11 +13,12 @@ import re
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from glob import glob
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS
-from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.extras import needed_for, require
 from raftlog.jobs.job_file import NAME
 from raftlog.jobs.redaction import without_passwords
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from .store import Store
 
 DEFAULT_SCHEMA: Final = "public"
+TABLE_FILES: Final = ("_delta_log/*.json", "metadata/*.metadata.json")  # Of Delta and of Iceberg.
 UNDERSCORES_MAX: Final = 2  # A name that another table has gets an underscore.
 # The sink of a pattern waits this long for a lock, so that a locked table holds up no other.
 LOCK_WAIT_MS_MAX: Final = 5000
@@ -130,8 +132,18 @@ class Tables:
         """Raise ClientError if a library is missing, or no table can have this place."""
         if self.is_pattern:
             self.named(ANY_TABLE)
+            self._refuse_table_as_directory()
         else:
             self.store_of(self._destination.topics)
+
+    def _refuse_table_as_directory(self) -> None:
+        """The clean-up of a table would take the tables inside it for orphan files."""
+        place = self._destination.place
+        is_directory = self._database is None and self._destination.catalog is None
+        if is_directory and any(glob(files, root_dir=place) for files in TABLE_FILES):
+            raise InvalidArgument(
+                f"{place} is a table; with a pattern, name the directory for all tables"
+            )
 
     def topics(self, client: TableClient) -> list[str]:
         """Return the topics that the sink copies now."""
