@@ -79,7 +79,7 @@ class Source:
                 ColumnDefinition(name, name, kind, number=self.numbers[name])
                 for name, kind in columns.items()
             ),
-            key=(next(iter(columns)),),
+            key=more.pop("key", (next(iter(columns)),)),
             checked_offsets=self.ends(),
             snapshot=self._snapshot,
             **more,
@@ -312,6 +312,29 @@ def test_a_copy_from_before_definitions_that_has_the_snapshot_is_not_built_again
     table.follow(change("r", 1, n=1, big="a"))
     source.complete()
     assert table.follow(change("u", 1, n=2)).values() == {1: 2}
+
+
+@each_sink
+def test_a_copy_that_is_behind_when_its_capture_opts_in_continues(table: Table) -> None:  # noqa: F811
+    source = Source(table)
+    source.begin()  # The whole topic counts as the snapshot of an earlier release.
+    table.follow(change("r", 1, n=1), change("r", 2, n=2))
+    table.admin.delete_records({(table.topic, 0): 2})
+    source.complete(change("u", 1, n=5))
+    assert table.follow().values() == {1: 5, 2: 2}
+
+
+@each_sink
+def test_a_table_without_a_key_needs_only_a_key(table: Table) -> None:  # noqa: F811
+    source = Source(table)
+    source.begin()
+    keyless = change("r", 1, n=1)
+    source.complete(Record(keyless.value, headers=keyless.headers, partition=0))
+    source.define(key=())
+    assert "give it a primary key, and the capture" in table.follow(status=1).notes
+    source.begin(truncates=True)
+    source.complete(change("r", 1, n=1))
+    assert table.follow().values() == {1: 1}
 
 
 @in_postgres

@@ -52,6 +52,10 @@ IS_PARTIAL: Final = (
     "the start of its snapshot was deleted before it was in the table, probably by retention; "
     "`raftlog jobs snapshot` makes a new one"
 )
+HAS_NO_KEY: Final = (
+    "the source table has no key; give it a primary key, and the capture copies it again, "
+    "or fill a new table without --upsert"
+)
 KEEPS_ROWS: Final = "until then, it keeps its earlier rows"
 
 
@@ -236,10 +240,17 @@ class CopySink(ChangeSink):
         return self._wait is not None or super()._scan(scanner)
 
     def _add(self, raw: pa.RecordBatch) -> bool:
+        if not self._is_captured and self._is_definition_denied and has_captured_records(raw):
+            self._is_captured = True
+            self._print_warnings()
         if self._definition is not None and has_newer_records(raw, self._definition):
             self._outdated = self._definition
             return False
         return self._take(raw)
+
+    def _obstacle(self, change: Change) -> str | None:
+        problem = super()._obstacle(change)
+        return HAS_NO_KEY if problem and self._definition and not self._definition.key else problem
 
     def _follow(self, scanner: Scanner, definition: Definition) -> str | None:
         """Bring the table to this definition, or return why it must wait. Raises Overtaken."""
@@ -276,8 +287,11 @@ class CopySink(ChangeSink):
         """True if the rows of the table come from the snapshot of this definition."""
         if (origin := self._layout.origin) is not None:
             return origin.snapshot == definition.snapshot.number
-        # The table has read it without a definition. Its start may be gone from the topic by now.
-        return definition.snapshot.is_read_at(self._offsets) and not migration.retyped
+        # The table was filled without a definition. It continues if it can, because retention and
+        # compaction may have removed what it has read. It has no row from before the first offsets.
+        snapshot = definition.snapshot
+        is_whole_topic = not any(snapshot.start_offsets.values())
+        return (is_whole_topic or snapshot.is_read_at(self._offsets)) and not migration.retyped
 
     def _protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
         """Raise ClientError if values in a column of the user would be lost. Raises Overtaken."""
