@@ -39,6 +39,11 @@ class DefinitionReader:
         with self._lock:
             return self._find(topic, age_s_max)
 
+    def is_denied(self, topic: TopicName) -> bool:
+        """True if the user was not allowed to read where `of` has last looked for this topic."""
+        logs = (self._logs.get(name) for name, _ in places_of(topic))
+        return any(log is not None and log.is_denied for log in logs)
+
     def _find(self, topic: TopicName, age_s_max: float) -> Definition | None:
         for name, key in places_of(topic):
             if name not in self._logs:
@@ -78,6 +83,7 @@ class _Log:
     def __init__(self, brokers: Brokers, topic: TopicName) -> None:
         self.values: dict[bytes, bytes | None] = {}
         self.read_s = -math.inf
+        self.is_denied = False
         self._brokers = brokers
         self._key = TopicPartition(topic, 0)
         self._identity: TopicIdentity | None = None
@@ -88,8 +94,10 @@ class _Log:
         started_s = time.monotonic()
         try:
             self._read_new_records()
-        except (NotAuthorized, NotFound):
+            self.is_denied = False
+        except (NotAuthorized, NotFound) as error:
             self._forget(None)
+            self.is_denied = isinstance(error, NotAuthorized)
         self.read_s = started_s
 
     def _read_new_records(self) -> None:

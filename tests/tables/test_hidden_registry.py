@@ -1,4 +1,4 @@
-"""A user who may not read the topic `_schemas`, or add partitions."""
+"""A user who may not read the topic `_schemas` or a capture's definitions, or add partitions."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 import raftlog
 from raftlog import Admin, ClientError, NotAuthorized, Record
 from raftlog.testing import Cluster
+from tests.tables.envelopes import change
 from tests.tables.test_commands import run
 from tests.tables.test_read import avro_file, read, write
 from tests.waiting import catch_up
@@ -87,3 +88,14 @@ def test_the_sink_stops_only_at_records_with_a_schema(tmp_path: Path) -> None:
     )
     for topic in ("plain", "deleted"):
         run("sink", topic, "--delta", tmp_path / topic, "--until-end")
+
+
+def test_a_copy_warns_if_it_may_not_read_the_definitions(admin: Admin, tmp_path: Path) -> None:
+    admin.create_acls("*", operations="all", topics="shop._definitions", permission="deny")
+    records = {"captured": change("c", 1), "debezium": change("c", 1, columns=None)}
+    for table, record in records.items():
+        topic = f"shop.public.{table}"
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, [record])
+        _, notes = run("sink", topic, "--delta", tmp_path / table, "--upsert", "--until-end")
+        assert ("without READ on shop._definitions" in notes) == (table == "captured")

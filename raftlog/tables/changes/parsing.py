@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, SubjectForbidden
 from raftlog.postgres.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.schemas.codec import Frame, Part, Unconvertible, frame_of, header_of
@@ -171,7 +171,13 @@ class ChangeParser:
         ]
 
     def _key(self, key: bytes, header: bytes | None) -> str:
-        decoded = self._decoded_key(key, header)
+        try:
+            decoded = self._decoded_key(key, header)
+        except SubjectForbidden as error:
+            # The registry does not name a subject that the user may not read.
+            raise SubjectForbidden(
+                f"{error}; for the key of a capture's truncation, that is PREFIX-truncation"
+            ) from None
         if decoded is not None:
             key = decoded
         elif b'"payload"' in key:

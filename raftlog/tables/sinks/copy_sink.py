@@ -37,7 +37,7 @@ from .change_sink import ChangeSink
 from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration, defined_layout, migration_between
-from .newer_records import has_newer_records
+from .newer_records import has_captured_records, has_newer_records
 from .replaced_records import RecordId
 from .sink import Committed
 from .store import State, wall_ms
@@ -86,6 +86,7 @@ class CopySink(ChangeSink):
     _wait: str | None = None  # Why the sink does not read on.
     _stage: Stage | None = None
     _has_other_producer = False  # True if another program continues a removed capture's topic.
+    _is_captured = False  # True once a record has shown that the topic should have a definition.
 
     @abstractmethod
     def _new_stage(self, migration: Migration) -> Stage:
@@ -116,11 +117,23 @@ class CopySink(ChangeSink):
         if found != self._definition:
             self._definition = found
             self._declared = by_field(declared_kinds(self._options.types), found)
-            for warning in self._warnings():
-                self._warn_once(warning)
+            self._print_warnings()
         return found
 
+    def _print_warnings(self) -> None:
+        for warning in self._warnings():
+            self._warn_once(warning)
+
+    @property
+    def _is_definition_denied(self) -> bool:
+        return self._definition is None and self._client.definitions.is_denied(self._topic.name)
+
     def _warnings(self) -> list[str]:
+        if self._is_captured and self._is_definition_denied:
+            return [
+                f"without READ on {_places_text(self._topic.name)}, the sink can't follow "
+                "migrations, and does not learn when a topic differs from its source"
+            ]
         gone = self._definition and gone_warning(self._definition, holder="the copy")
         return [f"{self._store.place}: {gone}"] if gone else []
 
@@ -387,8 +400,12 @@ class CopySink(ChangeSink):
         return reasons
 
 
+def _places_text(topic: str) -> str:
+    return " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
+
+
 def _lacks_definition(topic: str) -> str:
-    places = " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
+    places = _places_text(topic)
     return (
         f"the sink no longer finds the table's definition in {places}. Let its user read that "
         f"topic, and in a mirror, copy that topic and allow DESCRIBE_CONFIGS on {topic}; "

@@ -33,6 +33,11 @@ def has_newer_records(raw: pa.RecordBatch, definition: Definition) -> bool:
     return False
 
 
+def has_captured_records(raw: pa.RecordBatch) -> bool:
+    """True if `raftlog capture` has written one of these records."""
+    return any(_headers(raw, COLUMNS_HEADER))
+
+
 def _headers(raw: pa.RecordBatch, name: str) -> Iterator[tuple[bytes, pa.Array]]:
     """Yield each distinct value of a header, with the indexes of its records."""
     pairs = raw["headers"].flatten()
