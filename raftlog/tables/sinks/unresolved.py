@@ -25,7 +25,7 @@ import pyarrow.compute as pc
 from raftlog.client.errors import NotAuthorized
 from raftlog.text.display import counted
 
-from ..changes.change import TRUNCATE, Change
+from ..changes.change import TRUNCATE, Change, RowId
 from ..changes.parsing import ChangeParser, are_events
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
@@ -43,6 +43,7 @@ class _Bad(NamedTuple):
     timestamp_ms: int
     reason: str
     is_event: bool
+    is_followed: bool  # True if the topic is searched for the record that resolves it.
     is_newest: bool = True  # False once a record with a placeholder has followed it.
 
 
@@ -52,6 +53,15 @@ class _Partition:
     def __init__(self) -> None:
         self.records: dict[str, _Bad] = {}  # By key.
         self.end = 0  # The topic was searched for later records up to this offset.
+        self.compacted: set[int] = set()  # The offsets of those that the topic no longer has.
+
+    def counted(self) -> dict[str, _Bad]:
+        """Leave out what compaction has removed, unless only placeholders are left of its key."""
+        return {
+            key: bad
+            for key, bad in self.records.items()
+            if bad.offset not in self.compacted or not bad.is_newest
+        }
 
     def add(self, key: str, bad: _Bad) -> None:
         if key not in self.records or self.records[key].offset < bad.offset:
@@ -63,6 +73,9 @@ class _Partition:
 
     def offsets(self) -> list[int]:
         return [bad.offset for bad in self.records.values()]
+
+    def followed_offsets(self) -> list[int]:
+        return [bad.offset for bad in self.records.values() if bad.is_followed]
 
 
 class UnresolvedRecords:
@@ -87,7 +100,7 @@ class UnresolvedRecords:
         events = [
             (number, key, bad)
             for number, partition in self._partitions.items()
-            for key, bad in partition.records.items()
+            for key, bad in partition.counted().items()
             if bad.is_event
         ]
         if not events:
@@ -101,12 +114,15 @@ class UnresolvedRecords:
             "--repair"
         )
 
+    def row_ids(self) -> set[RowId]:
+        return {(number, key) for number, each in self._partitions.items() for key in each.records}
+
     def to_retry(self) -> set[tuple[int, int]]:
         """Return the partitions and offsets of the records that the sink may try again."""
         return {
             (number, bad.offset)
             for number, partition in self._partitions.items()
-            for bad in partition.records.values()
+            for bad in partition.counted().values()
             if bad.is_newest and bad.reason.startswith(self._retried)
         }
 
@@ -134,7 +150,7 @@ class UnresolvedRecords:
             self._forget_deleted(topic)
             self._reload_due_s = time.monotonic() + RELOAD_S
         for number, partition in self._partitions.items():
-            if partition.records and partition.end < ends.get(number, 0):
+            if partition.end < ends.get(number, 0) and partition.followed_offsets():
                 self._search(scanner, topic, number, ends[number])
         self.reason = self._current_reason()
 
@@ -154,9 +170,15 @@ class UnresolvedRecords:
         for change, reason, is_event in zip(
             changes, reasons, are_events(raw, changes), strict=True
         ):
-            if change.key is None or not (is_event or reason.startswith(self._retried)):
+            if change.key is None:
                 continue
-            bad = _Bad(change.offset, change.timestamp_ms, reason[:REASON_CHARS_MAX], is_event)
+            bad = _Bad(
+                change.offset,
+                change.timestamp_ms,
+                reason[:REASON_CHARS_MAX],
+                is_event=is_event,
+                is_followed=is_event or reason.startswith(self._retried),
+            )
             self._partitions.setdefault(change.partition, _Partition()).add(change.key, bad)
 
     def _forget_deleted(self, topic: Topic) -> None:
@@ -169,19 +191,21 @@ class UnresolvedRecords:
 
     def _search(self, scanner: Scanner, topic: Topic, number: int, end: int) -> None:
         partition = self._partitions[number]
-        start = max(partition.end, min(partition.offsets()))
+        start = max(partition.end, min(partition.followed_offsets()))
         first_kept = topic.offsets.get(number, range(0)).start
         # Compaction removes a record only after a later one of its key, which may be gone too.
         # Retention says nothing about later records, so its records stay unresolved.
         if start < first_kept and not self._is_only_compacted(topic):
             start = first_kept
-        unseen = {offset for offset in partition.offsets() if start <= offset < end}
+        unseen = {offset for offset in partition.followed_offsets() if start <= offset < end}
         for raw in _records_after(scanner, number, partition, range(max(start, first_kept), end)):
             for change in self._parser.parse(raw):
                 unseen.discard(change.offset)
                 self._resolve(partition, change)
-        if unseen:
-            partition.keep(set(partition.offsets()) - unseen)
+        partition.compacted |= unseen
+        if partition.compacted and end >= topic.offsets.get(number, range(0)).stop:
+            partition.records = partition.counted()  # No later record is left to be found.
+            partition.compacted.clear()
         partition.end = end
 
     def _resolve(self, partition: _Partition, change: Change) -> None:
@@ -217,7 +241,7 @@ def _records_after(
             start = offsets.stop
             for raw, covered in chunks:
                 yield raw
-                first_unresolved = min(partition.offsets(), default=offsets.stop)
+                first_unresolved = min(partition.followed_offsets(), default=offsets.stop)
                 if first_unresolved > covered[number].stop:
                     start = first_unresolved
                     break
