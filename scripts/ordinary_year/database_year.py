@@ -35,7 +35,7 @@ def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Databas
     if names and NAMES.isdisjoint(names):
         return []
     if is_short:
-        return [database.OPENING]  # Any migration adds the capture's wait for further ones.
+        return [database.SHORT_OPENING]
     events = Random(seed).sample(database.EVENTS, len(database.EVENTS))
     chosen = [event for event in events if not names or {PART, name_of(event)} & set(names)]
     return [database.OPENING, *chosen]

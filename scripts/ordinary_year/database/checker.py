@@ -28,17 +28,24 @@ class Table(NamedTuple):
 Reader: TypeAlias = Callable[[str], Table | None]  # It returns None if there is no such table.
 
 
+def table_names(source_url: str) -> list[str]:
+    with psycopg.connect(source_url) as connection:
+        return [name for (name,) in connection.execute(TABLES_QUERY)]
+
+
 def differences(source_url: str, copies: Mapping[str, Reader]) -> Iterator[str]:
     """Describe how the copies differ from the source. Nobody may write to that meanwhile."""
-    with psycopg.connect(source_url) as connection:
-        names = [name for (name,) in connection.execute(TABLES_QUERY)]
-    for name in names:
-        source = postgres_reader(source_url)(name)
-        assert source is not None
-        columns = [column for column in source.columns if (name, column) != SECRET]
-        for place, read in copies.items():
-            if problem := _difference(source._replace(columns=columns), read(name)):
-                yield f"{place}: {name} {problem}"
+    for name in table_names(source_url):
+        yield from differences_of(name, source_url, copies)
+
+
+def differences_of(name: str, source_url: str, copies: Mapping[str, Reader]) -> Iterator[str]:
+    source = postgres_reader(source_url)(name)
+    assert source is not None
+    columns = [column for column in source.columns if (name, column) != SECRET]
+    for place, read in copies.items():
+        if problem := _difference(source._replace(columns=columns), read(name)):
+            yield f"{place}: {name} {problem}"
 
 
 def _difference(source: Table, copy: Table | None) -> str | None:

@@ -7,6 +7,8 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -172,15 +174,20 @@ class DatabaseWorld:
         self.health.set_causes()
 
     def wait_until_equal(self, copies: Mapping[str, checker.Reader]) -> None:
-        def first_difference() -> str | None:
+        awaited = checker.table_names(self.source_url)
+
+        def are_equal() -> bool:
             assert self._jobs is None or self._jobs.poll() is None, "`raftlog jobs run` has ended"
-            return next(checker.differences(self.source_url, copies), None)
+            # Reading all tables at each look would take the processor from the jobs.
+            while awaited:
+                if any(checker.differences_of(awaited[-1], self.source_url, copies)):
+                    return False
+                awaited.pop()
+            return not any(checker.differences(self.source_url, copies))
 
         try:
             # A sink may replace a table while the checker reads it.
-            eventually(
-                lambda: not first_difference(), "the copies", ignoring=psycopg.OperationalError
-            )
+            eventually(are_equal, "the copies", ignoring=psycopg.OperationalError)
         except GaveUp as error:
             differences = checker.differences(self.source_url, copies)
             findings = [f"doctor says: {finding}" for finding in self.health.diagnose()]
@@ -189,8 +196,12 @@ class DatabaseWorld:
     def settle_and_verify(self) -> None:
         """`raftlog jobs verify` must agree with the checker."""
         self.settle()
-        for job in SINKS:
-            self.verify(job, status=0)
+        self.verify_all(status=0)
+
+    def verify_all(self, *, status: int) -> list[dict[str, Any]]:
+        """Verify all sinks at the same time, because each comparison mostly waits for its sink."""
+        with ThreadPoolExecutor(len(SINKS)) as threads:
+            return list(threads.map(partial(self.verify, status=status), SINKS))
 
     def verify(self, job: str, *, status: int) -> dict[str, Any]:
         """Run `raftlog jobs verify`, and return the tables that are not equal, by their names."""

@@ -46,9 +46,21 @@ def copies_begin(world: DatabaseWorld) -> None:
         f"CREATE TABLE quiet_prices ({ID}, amount numeric(8,2))",
         "INSERT INTO quiet_prices (amount) SELECT generate_series(1, 100)",
     )
+    _start_jobs_under_load(world, "orders")
+
+
+def one_table_is_copied(world: DatabaseWorld) -> None:
+    """The opening of the short year, which has no time for more tables or for a migration."""
+    world.sql(
+        f"CREATE TABLE auth_user ({ID}, password text, credit numeric, last_login timestamptz)"
+    )
+    _start_jobs_under_load(world, "auth_user")
+
+
+def _start_jobs_under_load(world: DatabaseWorld, table: str) -> None:
     with world.under_load(JOBS_ARE_DOWN):
         world.start_jobs()
-        eventually(lambda: world.copies["postgres"]("orders"), "the first copy")
+        eventually(lambda: world.copies["postgres"](table), "the first copy")
 
 
 def django_migrations(world: DatabaseWorld) -> None:
@@ -214,8 +226,7 @@ def planted_difference(world: DatabaseWorld) -> None:
     with world.under_load(), _planted(world):
         found = checker.differences(world.source_url, world.copies)
         assert sum("quiet_prices lacks 1 row" in text for text in found) == len(SINKS)
-        for job in SINKS:
-            tables = world.verify(job, status=1)
+        for tables in world.verify_all(status=1):
             differing = [name for name, table in tables.items() if table["result"] != "undecided"]
             assert differing == ["public.quiet_prices"], tables
             examples = tables["public.quiet_prices"]["rows"]["examples"]
@@ -244,6 +255,7 @@ def _plant_in_iceberg(directory: Path) -> None:
 
 
 OPENING: Final = copies_begin
+SHORT_OPENING: Final = one_table_is_copied
 EVENTS: Final[list[DatabaseEvent]] = [
     django_migrations,
     random_migrations,
