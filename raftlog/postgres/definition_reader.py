@@ -27,7 +27,6 @@ class DefinitionReader:
         self._brokers = brokers
         self._lock = threading.Lock()  # The sinks of a pattern share one reader.
         self._logs: dict[TopicName, _Log] = {}
-        self._checked: dict[TopicName, tuple[bytes, Definition | None]] = {}
 
     def of(self, topic: TopicName, *, age_s_max: float = 0.0) -> Definition | None:
         """Return the definition of the table in a topic. Raises ClientError.
@@ -39,6 +38,11 @@ class DefinitionReader:
         with self._lock:
             return self._find(topic, age_s_max)
 
+    def is_denied(self, topic: TopicName) -> bool:
+        """True if the user was not allowed to read where `of` has last looked for this topic."""
+        logs = (self._logs.get(name) for name, _ in places_of(topic))
+        return any(log is not None and log.is_denied for log in logs)
+
     def _find(self, topic: TopicName, age_s_max: float) -> Definition | None:
         for name, key in places_of(topic):
             if name not in self._logs:
@@ -47,16 +51,11 @@ class DefinitionReader:
             if time.monotonic() - log.read_s >= age_s_max:
                 log.read()
             if value := log.values.get(key):
-                return self._decoded(topic, value)
+                if key not in log.decoded:
+                    definition = decode_definition(topic, value)
+                    log.decoded[key] = definition if self._describes(definition, topic) else None
+                return log.decoded[key]
         return None
-
-    def _decoded(self, topic: TopicName, value: bytes) -> Definition | None:
-        checked = self._checked.get(topic)
-        if checked is None or checked[0] != value:
-            definition = decode_definition(topic, value)
-            is_current = self._describes(definition, topic)
-            checked = self._checked[topic] = (value, definition if is_current else None)
-        return checked[1]
 
     def _describes(self, definition: Definition, topic: TopicName) -> bool:
         """False if the topic was created again, or is a copy with other offsets."""
@@ -77,7 +76,9 @@ class _Log:
 
     def __init__(self, brokers: Brokers, topic: TopicName) -> None:
         self.values: dict[bytes, bytes | None] = {}
+        self.decoded: dict[bytes, Definition | None] = {}  # An entry ends with its value.
         self.read_s = -math.inf
+        self.is_denied = False
         self._brokers = brokers
         self._key = TopicPartition(topic, 0)
         self._identity: TopicIdentity | None = None
@@ -88,8 +89,10 @@ class _Log:
         started_s = time.monotonic()
         try:
             self._read_new_records()
-        except (NotAuthorized, NotFound):
+            self.is_denied = False
+        except (NotAuthorized, NotFound) as error:
             self._forget(None)
+            self.is_denied = isinstance(error, NotAuthorized)
         self.read_s = started_s
 
     def _read_new_records(self) -> None:
@@ -107,6 +110,7 @@ class _Log:
         unread = range(max(self._offset, committed.start), committed.stop)
         for record in records_in(self._brokers, self._key, unread):
             self.values[record.key or b""] = record.value
+            self.decoded.pop(record.key or b"", None)
         self._offset = committed.stop
 
     def _committed_offsets(self, end: Offset) -> range:
@@ -122,5 +126,6 @@ class _Log:
 
     def _forget(self, identity: TopicIdentity | None) -> None:
         self.values = {}
+        self.decoded = {}
         self._identity = identity
         self._offset = self._awaited_end = 0

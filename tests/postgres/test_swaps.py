@@ -79,7 +79,7 @@ class Source:
                 ColumnDefinition(name, name, kind, number=self.numbers[name])
                 for name, kind in columns.items()
             ),
-            key=(next(iter(columns)),),
+            key=more.pop("key", (next(iter(columns)),)),
             checked_offsets=self.ends(),
             snapshot=self._snapshot,
             **more,
@@ -314,6 +314,29 @@ def test_a_copy_from_before_definitions_that_has_the_snapshot_is_not_built_again
     assert table.follow(change("u", 1, n=2)).values() == {1: 2}
 
 
+@each_sink
+def test_a_copy_that_is_behind_when_its_capture_opts_in_continues(table: Table) -> None:  # noqa: F811
+    source = Source(table)
+    source.begin()  # The whole topic counts as the snapshot of an earlier release.
+    table.follow(change("r", 1, n=1), change("r", 2, n=2))
+    table.admin.delete_records({(table.topic, 0): 2})
+    source.complete(change("u", 1, n=5))
+    assert table.follow().values() == {1: 5, 2: 2}
+
+
+@each_sink
+def test_a_table_without_a_key_needs_only_a_key(table: Table) -> None:  # noqa: F811
+    source = Source(table)
+    source.begin()
+    keyless = change("r", 1, n=1)
+    source.complete(Record(keyless.value, headers=keyless.headers, partition=0))
+    source.define(key=())
+    assert "give it a primary key, and the capture" in table.follow(status=1).notes
+    source.begin(truncates=True)
+    source.complete(change("r", 1, n=1))
+    assert table.follow().values() == {1: 1}
+
+
 @in_postgres
 def test_a_snapshot_deletes_only_missing_rows_and_keeps_refused_ones(
     source: Source, database: Database
@@ -373,7 +396,8 @@ def test_a_lake_table_loses_no_values_of_the_user_silently(source: Source, tmp_p
     copy = source.copy
     DeltaTable(tmp_path / "orders").alter.add_columns([Field("note", "string")])
     DeltaTable(tmp_path / "orders").update(new_values={"note": "mine"})
-    assert "your own column note becomes null" in copy.follow(change("u", 2, partition=1)).notes
+    copy.follow(change("u", 1, n=3), change("d", 2, partition=1), change("c", 2, partition=1))
+    assert (copy.values()[1], copy.values("note")) == (3, {1: "mine", 2: None})
     source.begin()
     source.complete(change("r", 1, n=5))
     assert "would lose the values in your own column note" in copy.follow(status=1).notes

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Mapping
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -37,13 +37,14 @@ from .change_sink import ChangeSink
 from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration, defined_layout, migration_between
-from .newer_records import has_newer_records
+from .newer_records import has_captured_records, has_newer_records
 from .replaced_records import RecordId
 from .sink import Committed
 from .store import State, wall_ms
 
 # The sinks of one process share a look at the definitions for this long.
 DEFINITION_AGE_S_MAX: Final = 1.0
+LONG_REBUILD_RECORDS_MIN: Final = 50_000  # Fewer take about as long as a turn of a pattern.
 GONE: Final = ("dropped", "renamed")
 AWAITS_DEFINITION: Final = "the source has changed, and the capture has not described that yet"
 AWAITS_SNAPSHOT: Final = "the snapshot of the source is not complete yet"
@@ -51,6 +52,10 @@ IS_REBUILDING: Final = "it is being built again from a new snapshot"
 IS_PARTIAL: Final = (
     "the start of its snapshot was deleted before it was in the table, probably by retention; "
     "`raftlog jobs snapshot` makes a new one"
+)
+HAS_NO_KEY: Final = (
+    "the source table has no key; give it a primary key, and the capture copies it again, "
+    "or fill a new table without --upsert"
 )
 KEEPS_ROWS: Final = "until then, it keeps its earlier rows"
 
@@ -82,6 +87,7 @@ class CopySink(ChangeSink):
     _wait: str | None = None  # Why the sink does not read on.
     _stage: Stage | None = None
     _has_other_producer = False  # True if another program continues a removed capture's topic.
+    _is_captured = False  # True once a record has shown that the topic should have a definition.
 
     @abstractmethod
     def _new_stage(self, migration: Migration) -> Stage:
@@ -112,11 +118,23 @@ class CopySink(ChangeSink):
         if found != self._definition:
             self._definition = found
             self._declared = by_field(declared_kinds(self._options.types), found)
-            for warning in self._warnings():
-                self._warn_once(warning)
+            self._print_warnings()
         return found
 
+    def _print_warnings(self) -> None:
+        for warning in self._warnings():
+            self._warn_once(warning)
+
+    @property
+    def _is_definition_denied(self) -> bool:
+        return self._definition is None and self._client.definitions.is_denied(self._topic.name)
+
     def _warnings(self) -> list[str]:
+        if self._is_captured and self._is_definition_denied:
+            return [
+                f"without READ on {_places_text(self._topic.name)}, the sink can't follow "
+                "migrations, and does not learn when a topic differs from its source"
+            ]
         gone = self._definition and gone_warning(self._definition, holder="the copy")
         return [f"{self._store.place}: {gone}"] if gone else []
 
@@ -236,10 +254,17 @@ class CopySink(ChangeSink):
         return self._wait is not None or super()._scan(scanner)
 
     def _add(self, raw: pa.RecordBatch) -> bool:
+        if not self._is_captured and self._is_definition_denied and has_captured_records(raw):
+            self._is_captured = True
+            self._print_warnings()
         if self._definition is not None and has_newer_records(raw, self._definition):
             self._outdated = self._definition
             return False
         return self._take(raw)
+
+    def _obstacle(self, change: Change) -> str | None:
+        problem = super()._obstacle(change)
+        return HAS_NO_KEY if problem and self._definition and not self._definition.key else problem
 
     def _follow(self, scanner: Scanner, definition: Definition) -> str | None:
         """Bring the table to this definition, or return why it must wait. Raises Overtaken."""
@@ -263,8 +288,12 @@ class CopySink(ChangeSink):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
         else:
             self._protect_own_columns(migration, rebuilds=True)
+            self._wait = IS_REBUILDING
+            starts = self._starts_of(definition)
+            is_long = sum(ends[n] - starts[n] for n in ends) >= LONG_REBUILD_RECORDS_MIN
             try:
-                self._rebuild(scanner, definition, layout)
+                with self._long_turn() if is_long else nullcontext():
+                    self._rebuild(scanner, definition, layout)
             except _NewerRecord:
                 self._outdated = definition
                 self._load()
@@ -276,8 +305,11 @@ class CopySink(ChangeSink):
         """True if the rows of the table come from the snapshot of this definition."""
         if (origin := self._layout.origin) is not None:
             return origin.snapshot == definition.snapshot.number
-        # The table has read it without a definition. Its start may be gone from the topic by now.
-        return definition.snapshot.is_read_at(self._offsets) and not migration.retyped
+        # The table was filled without a definition. It continues if it can, because retention and
+        # compaction may have removed what it has read. It has no row from before the first offsets.
+        snapshot = definition.snapshot
+        is_whole_topic = not any(snapshot.start_offsets.values())
+        return (is_whole_topic or snapshot.is_read_at(self._offsets)) and not migration.retyped
 
     def _protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
         """Raise ClientError if values in a column of the user would be lost. Raises Overtaken."""
@@ -297,7 +329,6 @@ class CopySink(ChangeSink):
             self._report_loss(f"{self._topic.name}: {IS_PARTIAL}")
         layout = _with_origin(layout, is_partial=is_partial)
         self._commit()
-        self._wait = IS_REBUILDING
         self._is_loaded = False  # After any error, the sink continues from the old copy.
         migration = migration_between(self._layout, layout)
         self._use(layout._replace(rewrite_count=layout.rewrite_count + 1))
@@ -373,8 +404,12 @@ class CopySink(ChangeSink):
         return reasons
 
 
+def _places_text(topic: str) -> str:
+    return " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
+
+
 def _lacks_definition(topic: str) -> str:
-    places = " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
+    places = _places_text(topic)
     return (
         f"the sink no longer finds the table's definition in {places}. Let its user read that "
         f"topic, and in a mirror, copy that topic and allow DESCRIBE_CONFIGS on {topic}; "
