@@ -36,7 +36,7 @@ class ColumnDefinition(Struct, frozen=True):
     type: str  # As in the header `raftlog.columns`: a built-in type, such as `numeric(8,2)[]`.
     declared_type: str = ""  # As in the table. It may be a domain, an enum or an extension's type.
     is_nullable: bool = True
-    number: int = 0  # Its `attnum`, which a rename keeps. A table that is created again has others.
+    number: int = 0  # A rename keeps it. No column of a table that is created again has it.
 
 
 class Snapshot(Struct, frozen=True):

@@ -21,6 +21,7 @@ from .values import ValueType
 
 # An event that commits while a survey runs may be newer than what it finds. The next one is sure.
 SURVEYS_TO_CHECK: Final = 2
+NUMBERS_PER_TABLE: Final = 10_000  # An `attnum` is at most 1,600.
 
 
 class Descriptions:
@@ -119,7 +120,7 @@ class Descriptions:
                 type=self._types.of(oid, modifier).name,
                 declared_type=table.declarations[name].type,
                 is_nullable=table.declarations[name].is_nullable,
-                number=table.declarations[name].number,
+                number=table.root.oid * NUMBERS_PER_TABLE + table.declarations[name].number,
             )
             for name, oid, modifier in table.columns
             if name not in hidden

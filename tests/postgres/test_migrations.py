@@ -233,3 +233,41 @@ def test_the_copy_of_a_renamed_table_stays_beside_the_new_one(
         notes = pipeline.command(*sink)
     assert "is now public.u" in notes
     assert [Lake("delta", tmp_path / name).column("id") for name in "tu"] == [[1], [1, 2]]
+
+
+@long
+def test_a_view_gets_no_other_column_of_a_table_that_is_created_again(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    sink = ("sink", pipeline.topic("t"), "--postgres", database.url, "--table", "copy")
+    for name in ("email", "salary"):
+        database.run(
+            f"DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, {name} text)",
+            f"INSERT INTO t VALUES (1, '{name}')",
+        )
+        pipeline.capture("t")
+        pipeline.command(*sink, "--upsert", "--until-end")
+        if name == "email":
+            database.run("CREATE VIEW emails AS SELECT email FROM copy")
+    assert database.value("SELECT email FROM emails") is None
+    assert database.value("SELECT salary FROM copy") == "salary"
+
+
+@long
+def test_an_excluded_column_leaves_the_copy_at_once(pipeline: Pipeline, tmp_path: Path) -> None:
+    lake = Lake("delta", tmp_path / "t")
+    pipeline.database.run("CREATE TABLE t (id int PRIMARY KEY, secret text)")
+    for number, options in enumerate([(), (), ("--exclude-column", "t.secret")]):
+        pipeline.database.run(f"INSERT INTO t VALUES ({number}, 'x')")
+        pipeline.capture("t", *options)
+        pipeline.command("sink", pipeline.topic("t"), *lake.option, "--upsert", "--until-end")
+    assert "secret" not in lake.read().column_names
+
+
+@long
+def test_a_sink_refuses_the_captured_table_itself(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run("CREATE TABLE t (id int PRIMARY KEY)")
+    pipeline.capture("t")
+    sink = ("sink", pipeline.topic("public.*"), "--postgres", database.url, "--upsert")
+    assert "another database" in pipeline.command(*sink, "--until-end", status=1)
+    assert database.run("INSERT INTO t VALUES (1) RETURNING *") == [(1,)]

@@ -196,6 +196,55 @@ def test_columns_change_in_place_without_a_snapshot(source: Source) -> None:
 
 
 @each_sink
+def test_an_earlier_definition_drops_no_values(source: Source) -> None:
+    copy = source.copy
+    ((topic, key),) = places_of(copy.topic)
+    *_, earlier = copy.admin.consume(topic)
+    columns = COLUMNS | {"more": "text"}
+    source.define(columns)
+    copy.follow(change("u", 1, more="x", columns=columns))
+    copy.admin.produce(topic, [Record(earlier.value, key=key)])
+    assert "not described that yet" in copy.follow(status=1).notes
+    source.define(columns)
+    assert copy.follow().values("more") == {1: "x", 2: None}
+
+
+@in_postgres
+def test_a_snapshot_beyond_the_topic_empties_no_copy(source: Source) -> None:
+    with mock.patch.object(source, "ends", return_value={0: 100, 1: 100}):
+        source.begin()
+    source.complete()
+    assert source.copy.follow(status=1).values() == {1: 1, 2: 2}
+
+
+@pytest.mark.parametrize("table", ["postgres", "iceberg"], indirect=True)
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_column_that_the_copy_has_lost_gets_its_values_again(
+    source: Source, monkeypatch: pytest.MonkeyPatch, is_running: bool
+) -> None:
+    place = source.copy.place
+    take = CopySink._add
+
+    def drop_column() -> None:
+        if isinstance(place, Database):
+            place.run("ALTER TABLE orders DROP big")
+        else:
+            place.open().update_schema().delete_column("big").commit()
+
+    def drop_and_take(running: CopySink, raw: Any) -> bool:
+        monkeypatch.setattr(CopySink, "_add", take)
+        drop_column()
+        return take(running, raw)
+
+    if is_running:
+        monkeypatch.setattr(CopySink, "_add", drop_and_take)
+    else:
+        drop_column()
+    assert "has lost its column big" in source.copy.follow(change("u", 1, big="c")).notes
+    assert source.copy.values("big") == {1: "c", 2: "b"}
+
+
+@each_sink
 def test_a_table_that_is_too_large_to_be_read_again_goes_on_and_differs(source: Source) -> None:
     columns = COLUMNS | {"more": "text"}
     source.define(columns, difference="ask for a snapshot")

@@ -8,6 +8,7 @@ the changes since.** So:
   table again from there, in a stage. Rows, columns and offsets change in one commit.
 - If it has only other columns, the capture vouches that no value has changed. The sink alters the
   table in place.
+- If somebody has removed a column of the copy, the sink builds it again from the same snapshot.
 
 Readers have the old copy meanwhile. A stage is never stored, so a crash begins it again. A copy
 that has followed a definition waits while it can't read one. For any other table without a
@@ -17,7 +18,7 @@ definition, this class adds nothing to change_sink.py.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing, nullcontext
 from typing import Any, Final, Protocol
 
@@ -89,7 +90,11 @@ class CopySink(ChangeSink):
         """Return an empty stage with the columns of `_changes_layout`."""
 
     @abstractmethod
-    def _has_column(self, name: str) -> bool: ...
+    def _existing(self, names: Iterable[str]) -> set[str]:
+        """Return those of these columns that the table has."""
+
+    def _has_column(self, name: str) -> bool:
+        return bool(self._existing([name]))
 
     @abstractmethod
     def _has_values(self, name: str) -> bool:
@@ -157,6 +162,24 @@ class CopySink(ChangeSink):
             for partition, kept in self._topic.offsets.items()
         }
 
+    def _is_ahead(self, definition: Definition) -> bool:
+        """True if the topic ends before the snapshot begins, as a mirror's copy can."""
+        starts = definition.snapshot.start_offsets
+        return any(starts.get(n, 0) > kept.stop for n, kept in self._topic.offsets.items())
+
+    def _is_behind(self, scanner: Scanner, definition: Definition) -> bool:
+        """True if the table has records that are newer than the definition.
+
+        That happens if the topic of the definitions has lost its last records.
+        """
+        checked = definition.checked_offsets
+        unchecked = {
+            n: range(max(kept.start, checked.get(n, 0)), min(kept.stop, self._offsets.get(n, 0)))
+            for n, kept in self._topic.offsets.items()
+        }
+        with closing(scanner.chunks(unchecked, bytes_max=self.CHUNK_BYTES_MAX)) as chunks:
+            return any(has_newer_records(raw, definition) for raw, _ in chunks)
+
     # --- columns ---
 
     def _create(self, scanner: Scanner) -> bool:
@@ -169,9 +192,7 @@ class CopySink(ChangeSink):
             warn_of_deleted_start(self._topic, self._warn_once)
         layout = _with_origin(self._defined(definition), is_partial=is_partial)
         self._offsets = self._starts_of(definition)
-        # In a mirror's copy, the definition can be ahead of the events.
-        is_ahead = any(self._offsets[n] > kept.stop for n, kept in self._topic.offsets.items())
-        if definition.is_repairing or is_ahead:
+        if definition.is_repairing or self._is_ahead(definition):
             layout = _without_snapshot(layout)
             self._offsets = self._starts()
         self._last_records = {}
@@ -226,6 +247,10 @@ class CopySink(ChangeSink):
 
     # --- reading ---
 
+    def _continue_from(self, state: State) -> None:
+        super()._continue_from(state)
+        self._followed = None  # The table may have lost a column.
+
     def _scan(self, scanner: Scanner) -> bool:
         if self._definition is not None:
             self._wait = self._follow(scanner, self._definition)
@@ -250,20 +275,28 @@ class CopySink(ChangeSink):
             return None
         layout = self._defined(definition)
         migration = migration_between(self._layout, layout)
-        has_snapshot = self._has_snapshot(definition, migration)
+        lost = self._lost_columns(migration)
+        has_snapshot = self._has_snapshot(definition, migration) and not lost
         # The old values may not fit the new columns. Only a snapshot can end that.
         if definition.difference and not migration.only_adds:
             return definition.difference
         if definition.is_repairing and (migration.added or not has_snapshot):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
         ends = {partition: kept.stop for partition, kept in self._topic.offsets.items()}
+        if has_snapshot and not migration.only_adds and self._is_behind(scanner, definition):
+            self._outdated = definition
+            return f"{AWAITS_DEFINITION}; {KEEPS_ROWS}"
         if has_snapshot:
             self._protect_own_columns(migration, rebuilds=False)
             self._migrate(layout)
-        elif not definition.snapshot.is_read_at(ends):
+        elif self._is_ahead(definition) or not definition.snapshot.is_read_at(ends):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"
         else:
             self._protect_own_columns(migration, rebuilds=True)
+            for name in lost:
+                self._events.warn(
+                    f"{self._store.place} has lost its column {name}; building the table again"
+                )
             self._wait = IS_REBUILDING
             starts = self._starts_of(definition)
             is_long = sum(ends[n] - starts[n] for n in ends) >= LONG_REBUILD_RECORDS_MIN
@@ -283,6 +316,11 @@ class CopySink(ChangeSink):
             return origin.snapshot == definition.snapshot.number
         # The table has read it without a definition. Its start may be gone from the topic by now.
         return definition.snapshot.is_read_at(self._offsets) and not migration.retyped
+
+    def _lost_columns(self, migration: Migration) -> list[str]:
+        """Return the columns that somebody has dropped or renamed, although the source has them."""
+        existing = self._existing(column.name for pair in migration.kept for column in pair)
+        return [new.name for old, new in migration.kept if not {old.name, new.name} & existing]
 
     def _protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
         """Raise ClientError if values in a column of the user would be lost. Raises Overtaken."""

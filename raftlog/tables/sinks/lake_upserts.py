@@ -8,7 +8,7 @@ of each file's keys. It reads the keys of a file only if a changed key is in tha
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -89,8 +89,9 @@ class LakeUpsertSink(CopySink):
     def _new_stage(self, migration: Migration) -> LakeStage:
         return LakeStage(self._store, lambda: self._changes_layout, migration)
 
-    def _has_column(self, name: str) -> bool:
-        return self._store.column_name(name) in self._store.schema().names
+    def _existing(self, names: Iterable[str]) -> set[str]:
+        found = set(self._store.schema().names)
+        return {name for name in names if self._store.column_name(name) in found}
 
     def _has_values(self, name: str) -> bool:
         return any(rows.column(0).null_count < len(rows) for rows in self._store.tables([name]))

@@ -9,6 +9,8 @@ from collections.abc import Collection
 from typing import Final
 
 from raftlog.client.errors import ClientError
+from raftlog.postgres.definitions import Definition
+from raftlog.postgres.options import slot_of
 
 from ..columns import OFFSET
 from .postgres_store import PostgresStore, quote
@@ -23,6 +25,27 @@ SELECT conname::text, conrelid::regclass::text, confrelid::regclass::text,
 FROM pg_constraint
 WHERE contype = 'f' AND conparentid = 0 AND to_regclass($1) IN (conrelid, confrelid) ORDER BY 2, 1
 """
+
+
+def refuse_source_table(store: PostgresStore, definition: Definition | None) -> None:
+    """Raise ClientError if this is the captured table itself.
+
+    Its database has the capture's slot, which a clone of the server lacks.
+    """
+    if definition is None or (store.schema_name, store.name) != (
+        definition.schema,
+        definition.table,
+    ):
+        return
+    query = (
+        "SELECT 1 FROM pg_replication_slots "
+        "WHERE slot_name::text = $1 AND database = current_database()"
+    )
+    if store.database.run(query, slot_of(definition.capture)):
+        raise ClientError(
+            f"{store.place} is the table that the capture {definition.capture} reads; "
+            "give --postgres the URL of another database"
+        )
 
 
 def refuse_generated_columns(

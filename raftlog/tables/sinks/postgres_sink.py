@@ -12,7 +12,7 @@ path, all records are parsed again into changes.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -33,7 +33,7 @@ from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration
 from .postgres_columns import Columns, ensure_index
-from .postgres_constraints import refuse_foreign_keys, refuse_unfilled_columns
+from .postgres_constraints import refuse_foreign_keys, refuse_source_table, refuse_unfilled_columns
 from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
 from .postgres_store import NAMING, PostgresStore, quote
@@ -41,7 +41,7 @@ from .postgres_text import Unfit
 from .postgres_writer import CONFLICTING, Writer
 from .repair import Repair
 from .replaced_records import RecordId
-from .store import RowsRefused, State
+from .store import Overtaken, RowsRefused, State
 
 # For fewer records, the fast path costs more than it saves.
 BACKLOG_RECORDS_MIN: Final = 500
@@ -134,9 +134,9 @@ class PostgresSink(CopySink):
     def _new_stage(self, migration: Migration) -> PostgresStage:
         return PostgresStage(self._store, self._changes_layout, migration, self._events.warn)
 
-    def _has_column(self, name: str) -> bool:
+    def _existing(self, names: Iterable[str]) -> set[str]:
         with self._store.transaction():
-            return name in self._store.column_types()
+            return self._store.column_types().keys() & names
 
     def _has_values(self, name: str) -> bool:
         query = f"SELECT 1 FROM {self._store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
@@ -155,6 +155,8 @@ class PostgresSink(CopySink):
         layout = self._changes_layout
         wanted = wanted_columns(layout)
         is_new = not store.column_types()
+        if store.state is None and not is_new:
+            refuse_source_table(store, self._client.definitions.of(self._topic.name))
         with Columns(store, migration, self._events.warn).migrated(wanted, keeps_values=True):
             if store.state is None and layout.is_upsert:
                 self._add_key(is_primary=is_new)
@@ -210,6 +212,9 @@ class PostgresSink(CopySink):
 
     def _new_writer(self) -> Writer:
         layout = self._changes_layout
+        names = {column.name for column in layout.columns}
+        if self._layout.origin and names - self._existing(names):
+            raise Overtaken  # After the next load, the sink builds the table again.
         self._store.ensure_columns(wanted_columns(layout))  # Somebody may have dropped one.
         if layout.is_upsert:
             refuse_foreign_keys(self._store)

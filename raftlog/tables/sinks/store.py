@@ -386,7 +386,7 @@ class Store(ABC):
         """Turn each exception into a ClientError that names the table."""
         try:
             yield
-        except ClientError:
+        except (ClientError, Overtaken):
             raise
         except Exception as error:
             # The libraries, their catalogs and their file systems have no common class of errors.
@@ -442,11 +442,16 @@ class LakeStore(Store):
         again if another program has changed them meanwhile.
         """
         schema = pa.schema([field.with_name(self.column_name(field.name)) for field in schema])
+        columns = state.layout.changes.columns if state.layout.changes else ()
+        fields = {self.column_name(column.name) for column in columns}
 
         def write(state: State) -> None:
             assert self.state is not None
             self._check(schema)
-            if self._missing(schema):
+            missing = self._missing(schema)
+            if state.layout.origin and any(path[0] in fields for path in missing):
+                raise Overtaken  # After the next load, the sink builds the table again.
+            if missing:
                 self._commit(self.state._replace(topic_id=state.topic_id), schema.empty_table())
                 self._flush()  # The next commit must not survive a power cut without this one.
             removed, added = plan(self._files())
