@@ -249,6 +249,14 @@ def test_options_under_a_pattern(copies: Copies) -> None:
 
 
 @long
+@pytest.mark.parametrize("copies", ["delta", "iceberg"], indirect=True)
+def test_a_pattern_puts_no_tables_inside_a_table(copies: Copies) -> None:
+    copies.add("public.orders", change("c", 1, n=1))
+    copies.sink()
+    assert "orders is a table" in copies.sink(at="orders", status=2)
+
+
+@long
 @only_postgres
 def test_large_rebuilds_hold_up_no_other_table(
     copies: Copies, pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
