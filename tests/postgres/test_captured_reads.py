@@ -130,3 +130,22 @@ def test_the_decimals_of_events_can_be_cast_or_declared(pipeline: Pipeline) -> N
     assert "VARCHAR" in query(pipeline, "typeof(after.total)")
     assert "0.30" in query(pipeline, "sum(after.total::decimal(8,2))")
     assert "0.30" in query(pipeline, "sum(after.total)", "--types", "after.total=decimal(8,2)")
+
+
+@long
+@pytest.mark.parametrize(
+    ("table", "migration"),
+    [
+        ("t (id int PRIMARY KEY)", "ALTER id TYPE bigint USING id + 1000"),
+        ("t (id int NOT NULL); ALTER TABLE t REPLICA IDENTITY FULL", "ADD PRIMARY KEY (id)"),
+    ],
+)
+def test_the_latest_rows_have_no_keys_from_before_the_snapshot(
+    pipeline: Pipeline, table: str, migration: str
+) -> None:
+    run = pipeline.database.run
+    run(f"CREATE TABLE {table}; INSERT INTO t VALUES (1), (2)")
+    pipeline.capture("t")
+    run(f"ALTER TABLE t {migration}")
+    pipeline.capture("t")
+    assert latest_rows(pipeline).to_pylist() == [{"id": id_} for (id_,) in run("TABLE t")]

@@ -19,7 +19,7 @@ from ..columns import ERROR
 from ..declared import Wanted
 from ..formats.types import JSON
 from ..guessed import left_out
-from ..scan import ROWS_MAX, Chunk, Scanner, Topic
+from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
 from ..table import Cut, TopicTable, within
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of
@@ -72,13 +72,27 @@ class LatestRows(TopicTable):
         self._keyless_count = 0
         self._usual_types: dict[Place, UsualType] = {}
         with closing(Scanner(client.session(), topic, events)) as scanner:
-            for raw, _ in scanner.chunks(cut.offsets):
+            for raw, _ in scanner.chunks(self._needed_offsets(cut)):
                 changes = self._parser.parse(within(raw, cut))
                 self._horizon = horizon_after(self._horizon, changes, topic, events.warn)
                 self._add(changes)
         self._rows = self._table(events)
         self.schema = self._rows.schema
         del self._net, self._errors
+
+    def _needed_offsets(self, cut: Cut) -> Offsets:
+        """Begin at the latest snapshot, as a sink does. Earlier events may have outdated keys."""
+        if self._definition is None or not self._is_current:
+            return cut.offsets
+        snapshot = self._definition.snapshot
+        ends = {partition: kept.stop for partition, kept in self.topic.offsets.items()}
+        # The partitions that are not read need not have their part of the snapshot.
+        if not snapshot.is_read_at((snapshot.end_offsets or {}) | ends):
+            return cut.offsets
+        return {
+            partition: range(max(each.start, snapshot.start_offsets.get(partition, 0)), each.stop)
+            for partition, each in cut.offsets.items()
+        }
 
     def _add(self, changes: list[Change]) -> None:
         count = len(self.topic.offsets)
