@@ -423,6 +423,22 @@ def test_a_dropped_column_that_a_view_uses_stays_without_values(
 
 
 @in_postgres
+@pytest.mark.parametrize(("selected", "value"), [("big", 7), ("upper(big)", None)])
+def test_the_views_of_a_dropped_column_get_the_next_one_of_its_name(
+    source: Source, database: Database, selected: str, value: int | None
+) -> None:
+    database.run(f"CREATE VIEW v AS SELECT {selected} FROM orders WHERE id = 3")
+    source.define({"id": "integer", "n": "integer"})
+    source.copy.follow()
+    columns = {"id": "integer", "n": "integer", "big": "integer"}
+    source.define(columns)
+    copy = source.copy.follow(change("c", 3, big=7, columns=columns))
+    assert copy.values("big") == {1: None, 2: None, 3: 7}
+    assert database.value("TABLE v") == value
+    assert ("still gets null" in copy.notes) == (value is None)
+
+
+@in_postgres
 def test_a_required_column_that_the_topic_lacks_gets_the_sql_that_fixes_it(
     table: Table,  # noqa: F811
     database: Database,

@@ -23,6 +23,7 @@ from .postgres_text import sql_type
 from .postgres_views import without_views
 
 DROPPED_PREFIX: Final = "_dropped_"
+SPARE_NAME: Final = "_raftlog_renamed"  # A column has it only within a transaction.
 
 
 class Columns:
@@ -84,6 +85,8 @@ class Columns:
             for column in self._migration.relaxed:
                 self._try(f"ALTER {quote(column.name)} DROP NOT NULL")
             yield
+        for column in (*self._migration.added, *(new for _, new in self._migration.renamed)):
+            self._take_over_views(column.name, wanted)
 
     def _try(self, *changes: str) -> str | None:
         """Alter the table. If the database refuses that, change nothing, and return why."""
@@ -123,6 +126,34 @@ class Columns:
             f"{self._store.place}: {reason}, so that column stays as {kept}, and is always null; "
             "drop it when nothing uses it"
         )
+
+    def _take_over_views(self, name: str, wanted: Collection[str]) -> None:
+        """Give a column the views of a dropped one of its name, and remove what was left of that.
+
+        So the result is the same if a column is replaced in two deployments instead of one.
+        """
+        kept = NAMING.shortened(DROPPED_PREFIX + name)
+        left = self._actual.keys() - {*wanted, *self._dropped, *self._renamed.values()}
+        if kept not in left:
+            return
+        if self._run(f"SELECT 1 FROM {self._table} WHERE num_nonnulls({quote(kept)}) = 1 LIMIT 1"):
+            return  # The user has put it to another use.
+        alter = f"ALTER TABLE {self._table}"
+        try:
+            with self._store.database.connection.transaction():
+                # The text of the views must have the name, so the empty column borrows it.
+                self._run(f"{alter} RENAME {quote(name)} TO {SPARE_NAME}")
+                self._run(f"{alter} RENAME {quote(kept)} TO {quote(name)}")
+                with without_views(self._store, [name]):
+                    self._run(f"{alter} DROP {quote(name)}")
+                    self._run(f"{alter} RENAME {SPARE_NAME} TO {quote(name)}")
+        except (ClientError, psycopg.Error) as error:
+            if isinstance(error, psycopg.Error) and is_temporary(error):
+                raise
+            self._warn(
+                f"{self._store.place}: the column {name} is back, but what uses {kept} can't be "
+                "created again for it, and still gets null; create that again yourself"
+            )
 
     def _convert(self, column: Column) -> None:
         """Change the type of a column, and keep its values."""
