@@ -31,7 +31,7 @@ from .pgoutput import Lsn
 from .progress import Progress
 from .state import TableState
 from .tables import FollowedTables
-from .topics import ensure_event_topic, topic_problem
+from .topics import KEYED_CONFIGS, ensure_event_topic, topic_problem
 from .values import Values, parse_copy_line
 from .writer import Writer
 
@@ -125,7 +125,12 @@ class Step:
                 f"{table.name} has no key, but its topic is compacted; give it a primary key, "
                 f"or run: {alter}"
             )
-        is_repeated = table.name in self._writer.state.tables
+        known = self._writer.state.tables.get(table.name)
+        is_repeated = known is not None
+        # After a loss, the state has only the table's names.
+        was_keyless = known is not None and bool(known.columns) and not known.key
+        if has_key and was_keyless and not why_key_needed(self._brokers.session, topic):
+            self._progress.say(_advise_compaction(table.name, topic))
         if not is_repeated and (problem := topic_problem(self._brokers, topic, {})):
             raise Loss(problem, {table.name: TableState(table.schema, table.table, topic)})
 
@@ -203,3 +208,13 @@ def _after_last_key(table: Table, known: TableState) -> sql.Composable:
         return order
     last = table.typed_key(map(sql.Literal, known.last_key))
     return sql.SQL(" WHERE ({}) > ({})").format(table.typed_key(columns), last) + order
+
+
+def _advise_compaction(table: str, topic: str) -> str:
+    """The user decides, because compaction removes the earlier events, which have no key."""
+    configs = [word for name, value in KEYED_CONFIGS.items() for word in ("-c", f"{name}={value}")]
+    alter = shell_command("raftlog", "topics", "alter", *configs, names=[topic])
+    return (
+        f"{table} now has a key, but its topic is not compacted, so retention will delete rows "
+        f"that queries and new copies need; to keep the newest row of each key, run: {alter}"
+    )
