@@ -65,6 +65,7 @@ def cells(column: str, *ids: int) -> set[str]:
 
 # The first cell of each row in the manual's table, and the differences that it describes.
 LISTED = {
+    "topics": {"topic _definitions"},
     "headers": {
         "header raftlog.columns",
         "header __debezium.context.connectorLogicalName",
@@ -189,9 +190,10 @@ def test_only_the_listed_differences(pipeline: Pipeline, tmp_path: Path) -> None
         finally:
             kill_processes([process])
 
-        topics = topics_of(pipeline.servers, database.name)
-        assert topics == topics_of(servers, database.name)
-        found = {
+        topics = topics_of(servers, database.name)
+        unshared = topics ^ topics_of(pipeline.servers, database.name)
+        found = {f"topic {topic.partition('.')[2]}" for topic in unshared}
+        found |= {
             difference
             for topic in topics
             for difference in differences_of_topic(topic, pipeline.servers, servers)
