@@ -143,21 +143,18 @@ class Attempt:
         if self._stream is not None:
             self._stream.forget_tables()
 
-        # A pattern may also match tables that the user does not care about.
         problems = self._tables.problems.items()
         differing = self._tables.differing
         repairs = [name for name, verdict in differing.items() if verdict.is_repairing]
-        self._progress.differences = [
-            Difference(name, verdict.difference)
-            for name, verdict in differing.items()
-            if not verdict.is_repairing
-        ]
+        reasons = {name: each.difference for name, each in differing.items() if name not in repairs}
+        reasons |= self._tables.uncaptured()
+        self._progress.differences = [Difference(*each) for each in reasons.items()]
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
         self._progress.warnings = [
             *self._blocked,
             *(f"{name}: {differing[name].difference}" for name in repairs),
             *server_warnings(self._database.server()),
-            *(text for name, text in problems if name not in (*options.tables, *differing)),
+            *(text for name, text in problems if name not in (*options.tables, *repairs, *reasons)),
             *partition_warnings(survey),
         ]
         is_copying = bool(pending or repairs)

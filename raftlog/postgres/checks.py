@@ -170,7 +170,8 @@ def _cluster_problems(
     options: CaptureOptions, state: State, brokers: Brokers, survey: Survey, tables: list[str]
 ) -> Iterator[str]:
     has_definitions = will_follow_migrations(options, state)
-    topics = [state_partition(options.name).topic, *map(options.topic_of, tables)]
+    event_topics = {name: state.topic_of(name, prefix=options.prefix) for name in tables}
+    topics = [state_partition(options.name).topic, *event_topics.values()]
     if has_definitions:
         topics.append(definitions_topic(options.prefix))
     for topic in topics:
@@ -179,9 +180,9 @@ def _cluster_problems(
             return
     try:
         ensure_state_topic(brokers, options.name, validate_only=True)
-        for name in tables:
+        for name, topic in event_topics.items():
             has_key = bool(survey.tables[name].root.key)
-            ensure_event_topic(brokers, options, name, has_key=has_key, validate_only=True)
+            ensure_event_topic(brokers, options, topic, has_key=has_key, validate_only=True)
         if has_definitions:
             ensure_definitions_topic(brokers, options.prefix, validate_only=True)
     except Unreachable:

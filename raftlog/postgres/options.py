@@ -47,13 +47,15 @@ class CaptureOptions:
     def excludes(self, table: str, column: str) -> bool:
         return any(matches(f"{table}.{column}", pattern) for pattern in self.excluded)
 
-    def topic_of(self, table: str) -> str:
-        return topic_of(self.prefix, table)
 
-
-def topic_of(prefix: str, table: str) -> str:
-    """Return the topic of SCHEMA.TABLE, as Debezium names it."""
+def usual_topic(prefix: str, table: str) -> str:
+    """Return the topic of SCHEMA.TABLE, as Debezium names it. Several tables can have this name."""
     return NOT_IN_TOPICS.sub("_", f"{prefix}.{table}")
+
+
+def distinct_topic(prefix: str, table: str) -> str:
+    """Return the topic of a table whose usual topic belongs to another one."""
+    return f"{usual_topic(prefix, table)}_{zlib.crc32(table.encode()):08x}"
 
 
 def slot_of(name: str) -> str:

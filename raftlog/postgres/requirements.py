@@ -108,7 +108,6 @@ class Requirements:
             if name not in survey.tables and not is_pattern(name)
         }
         unmatched = self.unmatched_exclusions(survey)
-        topics: dict[str, str] = {}
         for name, table in survey.tables.items():
             found = list(self._problems_of(table, survey))
             # The column may have a new name, so the table is not copied without its exclusion.
@@ -117,11 +116,6 @@ class Requirements:
                 for each in unmatched
                 if matches(name, each.rpartition(".")[0])
             ]
-            topic = self._options.topic_of(name)
-            if topics.setdefault(topic, name) != name:
-                found.append(
-                    f"{topics[topic]} has the same topic, {topic}: capture it with another --prefix"
-                )
             if found:
                 problems[name] = f"{name}: {'; '.join(found)}".replace(";;", ";")
         return problems

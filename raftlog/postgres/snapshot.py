@@ -114,9 +114,9 @@ class Step:
 
     def _begin(self, table: Table) -> TableEvents:
         """Begin a snapshot. If the topic may have other keys than the table, begin with a `t`."""
-        topic = self._options.topic_of(table.name)
+        topic = self._writer.state.topic_of(table.name, prefix=self._options.prefix)
         has_key = bool(table.root.key)
-        count = ensure_event_topic(self._brokers, self._options, table.name, has_key=has_key)
+        count = ensure_event_topic(self._brokers, self._options, topic, has_key=has_key)
         if not has_key and why_key_needed(self._brokers.session, topic):
             alter = shell_command(
                 "raftlog", "topics", "alter", "--config", "cleanup.policy=delete", names=[topic]

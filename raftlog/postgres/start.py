@@ -18,13 +18,14 @@ from .continuity import check_history, check_publication, check_slot, unknown_sl
 from .database import Database, Server
 from .definition_reader import DefinitionReader
 from .losses import Loss
-from .options import CaptureOptions
+from .options import CaptureOptions, distinct_topic, usual_topic
 from .progress import Progress
 from .state import VERSION, Identity, State, TableState
 from .topics import (
     ensure_definitions_topic,
     ensure_state_topic,
     has_records_after,
+    partition_count_of,
     read_state,
     topic_problem,
 )
@@ -129,13 +130,7 @@ class Starter:
 
     def _check_topics(self, state: State, brokers: Brokers, database: Database) -> None:
         """Raise Loss unless each topic ends where the state says, and each new one is empty."""
-        tables = {
-            name: TableState(table.schema, table.table, self._options.topic_of(name))
-            for name, table in database.survey().tables.items()
-            if name not in state.tables
-        }
-        used_topics = {table.topic for table in state.tables.values()}
-        tables = {name: table for name, table in tables.items() if table.topic not in used_topics}
+        tables = self._new_tables(state, brokers, database)
         tables |= {name: table for name, table in state.tables.items() if table.is_followed}
 
         def problem_of(table: TableState) -> str | None:
@@ -150,6 +145,23 @@ class Starter:
         problems = {name: text for name, table in suspects.items() if (text := problem_of(table))}
         if problems:
             raise Loss(next(iter(problems.values())), {name: tables[name] for name in problems})
+
+    def _new_tables(
+        self, state: State, brokers: Brokers, database: Database
+    ) -> dict[str, TableState]:
+        """Return the tables that the state lacks, each with a topic that it may have had before."""
+        tables = {}
+        used_topics = {table.topic for table in state.tables.values()}
+        for name, table in database.survey().tables.items():
+            if name in state.tables:
+                continue
+            topic = distinct_topic(self._options.prefix, name)
+            if not partition_count_of(brokers, topic):
+                topic = usual_topic(self._options.prefix, name)
+            if topic not in used_topics:
+                used_topics.add(topic)
+                tables[name] = TableState(table.schema, table.table, topic)
+        return tables
 
     def _left_by_removed_capture(
         self, state: State, tables: Mapping[str, TableState], brokers: Brokers, database: Database

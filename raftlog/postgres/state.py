@@ -20,7 +20,7 @@ from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 
 from .definitions import ColumnDefinition, Definition, Snapshot, Status
-from .options import Format
+from .options import Format, distinct_topic, usual_topic
 from .pgoutput import Lsn, Transaction
 
 VERSION: Final = 1
@@ -152,6 +152,14 @@ class State:
             **{f"table/{name}": table for name, table in self.tables.items()},
             **{f"last/{topic}": last for topic, last in self.last_records.items()},
         }
+
+    def topic_of(self, name: str, *, prefix: str) -> TopicName:
+        """Return the topic that a table has, or the one that it would get now."""
+        if name in self.tables:
+            return self.tables[name].topic
+        usual = usual_topic(prefix, name)
+        is_taken = any(table.topic == usual for table in self.tables.values())
+        return distinct_topic(prefix, name) if is_taken else usual
 
     def change_table(self, name: str, **changes: Any) -> None:
         self.tables[name] = msgspec.structs.replace(self.tables[name], **changes)

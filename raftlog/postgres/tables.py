@@ -96,16 +96,12 @@ class FollowedTables:
             if known.is_followed:
                 self._review_table(name, known, survey)
         self._protect_application(survey)
-        followed_topics = {
-            known.topic: name for name, known in self._state.tables.items() if known.is_followed
-        }
-        pending = []
-        for name, table in survey.tables.items():
-            owner = followed_topics.get(self._options.topic_of(name), name)
-            if owner != name:
-                self.problems.setdefault(name, f"{name}: {owner} has the same topic")
-            if name not in self.problems and self._needs_snapshot(table):
-                pending.append(table)
+        self._refuse_shared_topics(survey)
+        pending = [
+            table
+            for name, table in survey.tables.items()
+            if name not in self.problems and self._needs_snapshot(table)
+        ]
         for name, known in self._state.tables.items():
             if known.is_followed:
                 self._judge(name)
@@ -113,6 +109,23 @@ class FollowedTables:
                 problem = self._problem_of(name)
                 self._note_verdict(name, judge_unfollowed(known, survey, problem=problem))
         return pending
+
+    def _refuse_shared_topics(self, survey: Survey) -> None:
+        """An earlier release could give a table the topic of one that it no longer followed."""
+        tables = self._state.tables
+        owners = {known.topic: name for name, known in tables.items() if known.is_followed}
+        for name in filter(tables.__contains__, survey.tables):
+            owner = owners.setdefault(tables[name].topic, name)
+            if owner != name:
+                self.problems.setdefault(name, f"{name}: {owner} has the same topic")
+
+    def uncaptured(self) -> dict[str, str]:
+        """Return why each table that only a pattern names has no topic."""
+        return {
+            name: f"it is not captured, because {self._problem_of(name)}"
+            for name in self.problems
+            if name not in self._state.tables and name not in self._options.tables
+        }
 
     def _needs_snapshot(self, table: Table) -> bool:
         known = self._state.tables.get(table.name)
@@ -236,7 +249,7 @@ class FollowedTables:
         begun = TableState(
             table.schema,
             table.table,
-            self._options.topic_of(table.name),
+            self._state.topic_of(table.name, prefix=self._options.prefix),
             is_followed=True,
             snapshot="running",
             oid=table.root.oid,

@@ -86,7 +86,7 @@ def ensure_definitions_topic(brokers: Brokers, prefix: str, *, validate_only: bo
 def ensure_event_topic(
     brokers: Brokers,
     options: CaptureOptions,
-    table: str,
+    topic: TopicName,
     *,
     has_key: bool,
     validate_only: bool = False,
@@ -95,7 +95,7 @@ def ensure_event_topic(
     configs = {**EVENT_CONFIGS, **(KEYED_CONFIGS if has_key else {}), **options.topic_configs}
     # Without a key, only a single partition keeps the changes of a row in order.
     count = options.partition_count if has_key else 1
-    return _ensure(brokers, options.topic_of(table), count, configs, validate_only=validate_only)
+    return _ensure(brokers, topic, count, configs, validate_only=validate_only)
 
 
 def _ensure(

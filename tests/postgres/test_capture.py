@@ -262,6 +262,31 @@ def test_excluded_columns_stay_out_under_any_name(pipeline: Pipeline) -> None:
 
 
 @pytest.mark.long
+def test_a_table_whose_topic_is_taken_gets_another_and_keeps_it(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(
+        "CREATE TABLE 订单 (id int)",
+        "CREATE TABLE 用户 (id int PRIMARY KEY); INSERT INTO 用户 VALUES (2)",
+        "CREATE TABLE 商品 (id int PRIMARY KEY); INSERT INTO 商品 VALUES (3)",
+    )
+    with pipeline.running("*") as capture:
+        (difference,) = capture.wait_for(lambda: capture.report.differences)
+        assert str(difference).startswith("public.订单 differs from its source: it is not captured")
+        database.run("ALTER TABLE 订单 ADD PRIMARY KEY (id); INSERT INTO 订单 VALUES (1)")
+        capture.wait_for(lambda: not capture.report.differences)
+    pipeline.capture("*")
+    topics = {1: "___882f2f93", 2: "__", 3: "___038b6611"}
+    for key, topic in topics.items():
+        assert replay(pipeline.events(topic)) == [{"id": key}]
+
+    pipeline.command("jobs", "remove", database.name, "--yes", "--source", database.url)
+    pipeline.capture("*")
+    for key, topic in topics.items():
+        assert pipeline.ops(topic).endswith("tr")
+        assert replay(pipeline.events(topic)) == [{"id": key}]
+
+
+@pytest.mark.long
 def test_names_stay_names(pipeline: Pipeline) -> None:
     table = '"My %s"."a""; DROP é"'
     pipeline.database.run(

@@ -16,7 +16,7 @@ from raftlog.postgres.connections import (
     parse_url,
 )
 from raftlog.postgres.definition_reader import DefinitionReader
-from raftlog.postgres.options import matches, slot_of, topic_of
+from raftlog.postgres.options import matches, slot_of
 from raftlog.postgres.pgoutput import Lsn, parse_lsn
 from raftlog.postgres.state import TOPIC_PREFIX, TableState
 from raftlog.postgres.topics import read_state
@@ -96,14 +96,14 @@ class Source:
             self._connection.close()
 
     def tables_without_topics(self) -> dict[str, str]:
-        """Return each table that the capture is asked for and has never copied, by its topic."""
+        """Return each table that the capture is asked for and has never copied, with its topic."""
         self.refresh()
         identity = self._state.identity
         assert identity is not None
         with database_errors():
             names = table_names(self.connection)
         return {
-            topic_of(identity.prefix, name): name
+            name: self._state.topic_of(name, prefix=identity.prefix)
             for name, (_, is_plain) in names.items()
             if is_plain
             and name not in self._state.tables

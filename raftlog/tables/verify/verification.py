@@ -80,7 +80,8 @@ def _without_topics(brokers: Brokers, source: Source) -> Iterator[TableResult]:
     """Yield the tables that the capture has refused, or has not found yet."""
     status = read_status(brokers, source.name)
     problems = [*status.warnings, status.last_error or ""]
-    for topic, name in source.tables_without_topics().items():
+    problems += [f"{each.table}: {each.reason}" for each in status.differences]
+    for name, topic in source.tables_without_topics().items():
         said = [text.removeprefix(f"{name}: ") for text in problems if text.startswith(f"{name}: ")]
         reason = ": ".join([f"the capture {source.name} has not copied it", *said[:1]])
         yield TableResult(
