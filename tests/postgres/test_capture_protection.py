@@ -218,9 +218,11 @@ def test_a_pattern_leaves_out_such_tables(pipeline: Pipeline) -> None:
             "ALTER TABLE v REPLICA IDENTITY FULL",
         )
     output = pipeline.capture("public.*")
-    assert "public.t: its UPDATEs" in output
-    assert "public.u: the WAL has no changes" in output
+    differs = "differs from its source: it is not captured, because"
+    assert f"public.t {differs} its UPDATEs" in output
+    assert f"public.u {differs} the WAL has no changes" in output
     assert database.run("SELECT tablename FROM pg_publication_tables") == [("orders",)]
+    assert "differs" not in pipeline.capture("public.o*")
 
 
 def test_one_error_has_the_sql_for_all_missing_rights(pipeline: Pipeline) -> None:
