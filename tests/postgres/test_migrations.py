@@ -160,13 +160,20 @@ def test_random_migrations(pipeline: Pipeline, tmp_path: Path, seed: int) -> Non
             "SELECT count(*) FROM t"
         )
 
-    def is_compacted() -> bool:
+    def records() -> set[tuple[int, int]]:
+        messages = read_messages(pipeline.servers, pipeline.topic("t"))
+        return {(message.partition(), message.offset()) for message in messages}
+
+    def update_all_rows() -> None:
         database.run("INSERT INTO t (id) VALUES (0) ON CONFLICT DO NOTHING", "UPDATE t SET id = id")
         pipeline.capture("t", *options)
-        messages = read_messages(pipeline.servers, pipeline.topic("t"))
-        return len(messages) < 4 * database.value("SELECT count(*) + 10 FROM t")
 
-    eventually(is_compacted)
+    earlier = records()
+    update_all_rows()
+    replaced = records() - earlier
+    update_all_rows()
+    update_all_rows()  # Compaction leaves out the active segment.
+    eventually(lambda: replaced.isdisjoint(records()), "compaction")
     late = Copies(pipeline, tmp_path, "late")
     late.follow()
     late.check()
