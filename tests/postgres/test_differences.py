@@ -13,6 +13,7 @@ from raftlog.tables.scan import Scanner
 from raftlog.tables.sinks import sink
 from raftlog.tables.sinks.unresolved import UnresolvedRecords
 from tests.tables.envelopes import UNCHANGED, change, tombstone
+from tests.waiting import eventually
 
 from .databases import Database
 from .targets import Target
@@ -120,3 +121,19 @@ def test_a_start_reads_the_topic_only_where_an_event_is_unresolved(
     monkeypatch.setattr(UnresolvedRecords, "_resolve", lambda *arguments: resolve(*arguments))
     target.sink(options=UPSERT)
     assert [call.args[-1].offset for call in resolve.call_args_list] == expected
+
+
+@pytest.mark.long
+def test_a_start_with_upserts_does_not_scan_the_table(target: Target) -> None:
+    target.sink(Record(key="a", value='{"note": "x"}'), options="--upsert")
+
+    def scan_count() -> int:
+        # A session has reported its statistics once it has ended.
+        sessions = "SELECT FROM pg_stat_activity WHERE application_name LIKE 'raftlog%'"
+        eventually(lambda: not target.database.run(sessions))
+        query = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'orders'"
+        return int(target.database.value(query))
+
+    before = scan_count()
+    target.sink(options="--upsert")
+    assert scan_count() == before

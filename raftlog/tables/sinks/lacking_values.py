@@ -1,7 +1,7 @@
 """Finds a row that lacks a large value, because a placeholder had no earlier value to stand for.
 
-Such a row makes a table differ from its source. The search reads the whole table unless it finds
-one. So it runs only at a start, after a commit has left such a row, and until none is left.
+Such a row makes a table differ from its source. In a lake, the search reads a column of each
+file. So it runs only at a start, after a commit has left such a row, and until none is left.
 """
 
 from __future__ import annotations

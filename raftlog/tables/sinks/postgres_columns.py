@@ -6,7 +6,7 @@ The table is altered, and never replaced, so it keeps its rights, indexes, trigg
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import psycopg
@@ -15,7 +15,8 @@ from raftlog.client.errors import ClientError
 from raftlog.postgres.connections import is_temporary, reason_of
 
 from ..changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
-from ..changes.layout import Column
+from ..changes.layout import UNAVAILABLE, Column
+from ..columns import PARTITION
 from .migrations import Migration
 from .postgres_constraints import has_cascades
 from .postgres_store import NAMING, PostgresStore, quote
@@ -204,6 +205,20 @@ class Columns:
             f"but PostgreSQL refuses that: {reason}. Drop what prevents it, such as NOT NULL or a "
             "constraint for the old type, and start the sink again"
         )
+
+
+def ensure_unavailable_index(store: PostgresStore) -> None:
+    """Index the few rows that lack a value, so that a search for them reads no others."""
+    query = (
+        "SELECT 1 FROM pg_index "
+        "WHERE indrelid = to_regclass($1) AND pg_get_expr(indpred, indrelid) = $2"
+    )
+    condition = f"({UNAVAILABLE} IS NOT NULL)"
+    database = store.database
+    if not database.run(query, store.sql_name, condition):
+        # A user who does not own the table can still search it.
+        with suppress(psycopg.errors.InsufficientPrivilege), database.connection.transaction():
+            database.run(f"CREATE INDEX ON {store.sql_name} ({PARTITION}) WHERE {condition}")
 
 
 def ensure_index(store: PostgresStore, names: Sequence[str]) -> None:

@@ -32,7 +32,7 @@ from .copy_sink import CopySink
 from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration
-from .postgres_columns import Columns, ensure_index
+from .postgres_columns import Columns, ensure_index, ensure_unavailable_index
 from .postgres_constraints import refuse_foreign_keys, refuse_source_table, refuse_unfilled_columns
 from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
@@ -189,6 +189,9 @@ class PostgresSink(CopySink):
             f"WHERE {UNAVAILABLE} && $1::text[] LIMIT $2"
         )
         with self._store.transaction():
+            ensure_unavailable_index(self._store)
+            # Because of the LIMIT, the planner may expect a scan to end early.
+            self._store.database.run("SET LOCAL enable_seqscan = off")
             rows = self._store.database.run(query, list(names), count)
         return [((partition, key), lacking) for partition, key, lacking in rows]
 
