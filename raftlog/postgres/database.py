@@ -318,6 +318,11 @@ class Database:
         all_names = {name: oid for name, (oid, _) in names.items()}
         return read_tables(session, oids, self._options.slot), all_names
 
+    def column_names(self, oid: int) -> dict[int, str]:
+        """Return the present name of each column of a table, by `attnum`."""
+        query = "SELECT attnum, attname FROM pg_attribute WHERE attrelid = %s AND NOT attisdropped"
+        return dict(self.connection.execute(query, [oid]).fetchall())
+
     def is_empty(self, oid: int) -> bool:
         """True if a table has never had a row, or has none after a VACUUM."""
         return bool(self._row("SELECT pg_relation_size(%s::oid) = 0", oid)[0])

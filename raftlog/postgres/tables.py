@@ -92,6 +92,7 @@ class FollowedTables:
         """Return the tables that need a snapshot. The stream must be at the survey's LSN."""
         self.note_survey(survey)
         self.problems = self._requirements.problems(survey)
+        self._hide_renamed_columns(survey)
         for name, known in self._state.tables.items():
             if known.is_followed:
                 self._review_table(name, known, survey)
@@ -109,6 +110,14 @@ class FollowedTables:
                 problem = self._problem_of(name)
                 self._note_verdict(name, judge_unfollowed(known, survey, problem=problem))
         return pending
+
+    def _hide_renamed_columns(self, survey: Survey) -> None:
+        """Call this before the survey replaces the shapes, which have the earlier names."""
+        for name, table in survey.tables.items():
+            known = self._state.tables.get(name)
+            if known and known.oid == table.root.oid and known.shape != table.shape:
+                names = {number: each.name for number, each in table.shape.columns.items()}
+                self._note_columns(name, known.columns, names)
 
     def _refuse_shared_topics(self, survey: Survey) -> None:
         """An earlier release could give a table the topic of one that it no longer followed."""
@@ -299,7 +308,9 @@ class FollowedTables:
         known = self._state.tables[name]
         has_key = relation.has_full_identity or bool(known.key)
         if has_key and relation.identity.issuperset(known.key):
-            events = self._events(name, relation.columns)
+            may_hide = known.hidden or self._options.excluded
+            catalog_names = self._database.column_names(known.oid) if may_hide else None
+            events = self._events(name, relation.columns, catalog_names)
             if events.key_form == known.key_form:
                 self._check_columns(known, relation)
                 return events
@@ -322,8 +333,10 @@ class FollowedTables:
         tables = self._state.tables.items()
         return next((name for name, each in tables if each.is_followed and each.oid == oid), None)
 
-    def _events(self, name: str, columns: Sequence[Column]) -> TableEvents:
-        self._note_columns(name, tuple(column.name for column in columns))
+    def _events(
+        self, name: str, columns: Sequence[Column], catalog_names: Mapping[int, str] | None = None
+    ) -> TableEvents:
+        self._note_columns(name, tuple(column.name for column in columns), catalog_names)
         known = self._state.tables[name]
         types = {
             each: None if each in known.hidden else self._types.of(oid, modifier)
@@ -349,9 +362,12 @@ class FollowedTables:
             shape = msgspec.structs.replace(known.shape, labels=known.shape.labels | {oid: label})
             self._state.change_table(name, shape=shape)
 
-    def _note_columns(self, name: str, columns: tuple[str, ...]) -> None:
-        hidden, doubted = hidden_among(self._options, self._state.tables[name], columns)
-        doubted = (*self._state.tables[name].doubted, *doubted)
+    def _note_columns(
+        self, name: str, columns: tuple[str, ...], catalog_names: Mapping[int, str] | None
+    ) -> None:
+        known = self._state.tables[name]
+        hidden, doubted = hidden_among(self._options, known, columns, catalog_names)
+        doubted = (*known.doubted, *doubted)
         self._state.change_table(
             name, columns=columns, hidden=tuple(sorted(hidden)), doubted=doubted
         )

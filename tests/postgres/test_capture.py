@@ -17,7 +17,7 @@ from raftlog.records.sending.partitioners import java_partition
 from raftlog.registry.embedded import start_registry
 from tests.in_process import run_here
 
-from .captures import Pipeline, read_messages
+from .captures import Pipeline, read_messages, replay
 
 EVERY_TYPE = (Path(__file__).parent / "every_type.sql").read_text(encoding="utf-8")
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, item text)"
@@ -262,6 +262,29 @@ def test_excluded_columns_stay_out_under_any_name(pipeline: Pipeline) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("new_name", "is_surveyed", "afterwards"),
+    [("old", False, "SELECT"), ("a", True, "SELECT"), ("old", False, "ALTER TABLE t DROP old")],
+)
+def test_an_excluded_column_stays_out_when_another_takes_its_name_and_place(
+    pipeline: Pipeline, new_name: str, is_surveyed: bool, afterwards: str
+) -> None:
+    database = pipeline.database
+    capture = ("t", "--exclude-column", "t.secret")
+    database.run("CREATE TABLE t (id int PRIMARY KEY, a int, secret text)")
+    pipeline.capture(*capture)
+    database.run(
+        f"ALTER TABLE t DROP a; ALTER TABLE t RENAME secret TO {new_name}",
+        "ALTER TABLE t ADD secret text",
+    )
+    if is_surveyed:
+        pipeline.capture(*capture)
+    database.run(f"INSERT INTO t (id, {new_name}) VALUES (1, 'hunter2')", afterwards)
+    pipeline.capture(*capture)
+    assert {tuple(event.after) for event in pipeline.events("t")} == {("id",)}
+
+
+@pytest.mark.long
 def test_a_table_whose_topic_is_taken_gets_another_and_keeps_it(pipeline: Pipeline) -> None:
     database = pipeline.database
     database.run(
@@ -279,7 +302,7 @@ def test_a_table_whose_topic_is_taken_gets_another_and_keeps_it(pipeline: Pipeli
     for key, topic in topics.items():
         assert replay(pipeline.events(topic)) == [{"id": key}]
 
-    pipeline.command("jobs", "remove", database.name, "--yes", "--source", database.url)
+    pipeline.command("jobs", "remove", database.name, "--yes")
     pipeline.capture("*")
     for key, topic in topics.items():
         assert pipeline.ops(topic).endswith("tr")
