@@ -17,7 +17,7 @@ from raftlog.records.sending.partitioners import java_partition
 from raftlog.registry.embedded import start_registry
 from tests.in_process import run_here
 
-from .captures import Pipeline, read_messages
+from .captures import Pipeline, read_messages, replay
 
 EVERY_TYPE = (Path(__file__).parent / "every_type.sql").read_text(encoding="utf-8")
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, item text)"
@@ -259,6 +259,54 @@ def test_excluded_columns_stay_out_under_any_name(pipeline: Pipeline) -> None:
     ]
     for topic in (pipeline.topic("users"), f"_capture.{pipeline.database.name}"):
         assert all(b"hunter2" not in m.value() for m in read_messages(pipeline.servers, topic))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("new_name", "is_surveyed", "afterwards"),
+    [("old", False, "SELECT"), ("a", True, "SELECT"), ("old", False, "ALTER TABLE t DROP old")],
+)
+def test_an_excluded_column_stays_out_when_another_takes_its_name_and_place(
+    pipeline: Pipeline, new_name: str, is_surveyed: bool, afterwards: str
+) -> None:
+    database = pipeline.database
+    capture = ("t", "--exclude-column", "t.secret")
+    database.run("CREATE TABLE t (id int PRIMARY KEY, a int, secret text)")
+    pipeline.capture(*capture)
+    database.run(
+        f"ALTER TABLE t DROP a; ALTER TABLE t RENAME secret TO {new_name}",
+        "ALTER TABLE t ADD secret text",
+    )
+    if is_surveyed:
+        pipeline.capture(*capture)
+    database.run(f"INSERT INTO t (id, {new_name}) VALUES (1, 'hunter2')", afterwards)
+    pipeline.capture(*capture)
+    assert {tuple(event.after) for event in pipeline.events("t")} == {("id",)}
+
+
+@pytest.mark.long
+def test_a_table_whose_topic_is_taken_gets_another_and_keeps_it(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(
+        "CREATE TABLE 订单 (id int)",
+        "CREATE TABLE 用户 (id int PRIMARY KEY); INSERT INTO 用户 VALUES (2)",
+        "CREATE TABLE 商品 (id int PRIMARY KEY); INSERT INTO 商品 VALUES (3)",
+    )
+    with pipeline.running("*") as capture:
+        (difference,) = capture.wait_for(lambda: capture.report.differences)
+        assert str(difference).startswith("public.订单 differs from its source: it is not captured")
+        database.run("ALTER TABLE 订单 ADD PRIMARY KEY (id); INSERT INTO 订单 VALUES (1)")
+        capture.wait_for(lambda: not capture.report.differences)
+    pipeline.capture("*")
+    topics = {1: "___882f2f93", 2: "__", 3: "___038b6611"}
+    for key, topic in topics.items():
+        assert replay(pipeline.events(topic)) == [{"id": key}]
+
+    pipeline.command("jobs", "remove", database.name, "--yes")
+    pipeline.capture("*")
+    for key, topic in topics.items():
+        assert pipeline.ops(topic).endswith("tr")
+        assert replay(pipeline.events(topic)) == [{"id": key}]
 
 
 @pytest.mark.long
