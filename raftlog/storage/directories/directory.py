@@ -444,7 +444,7 @@ class LogDirectory(DirectoryCheckpoints):
         again since then, so the tag of the log's recovery point must confirm the copy.
         """
         unknown = [log for log in self.logs.values() if log.topic_id == NO_UUID]
-        stored = self._checkpoints.read(checkpoints.TOPIC_IDS) if unknown else {}
+        stored = self._checkpoints.read_topic_ids() if unknown else {}
         for log in unknown:
             name = log.topic_partition
             topic_id = uuid.UUID(int=stored.get(name, 0))

@@ -255,6 +255,17 @@ class OffsetCheckpoints:
             return {}
         return self._written[name]
 
+    def read_topic_ids(self) -> Mapping[TopicPartition, int]:
+        """Return the topic ids of the last clean stop. Raises StorageError.
+
+        A topic may have been created again since then. That is no damage, so neither `restore` nor
+        `reject_others` compares this file with the open logs.
+        """
+        topic_ids = self.read(TOPIC_IDS)
+        self._written.pop(TOPIC_IDS, None)
+        self.read_tags.pop(TOPIC_IDS, None)
+        return topic_ids
+
     def reject_others(
         self, log: TopicPartition, topic_id: TopicId, *, is_damage: bool = True
     ) -> list[str]:

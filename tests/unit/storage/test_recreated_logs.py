@@ -15,7 +15,9 @@ from raftlog.storage.manager import LogManager
 from raftlog.storage.side_files.checkpoints import (
     HIGH_WATERMARKS,
     RECOVERY_POINTS,
+    TOPIC_IDS,
     OffsetCheckpoints,
+    tag_of,
 )
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -61,6 +63,22 @@ def test_a_log_is_forgotten_although_a_write_without_it_has_begun(is_cancelled: 
 
         assert OffsetCheckpoints(files, "/data").read(RECOVERY_POINTS) == {}
         writing.cancel()
+
+    run(main())
+
+
+def test_the_topic_ids_of_the_last_clean_stop_may_be_outdated() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        before = OffsetCheckpoints(files, "/data", tags=lambda: {NAME: tag_of(TOPIC_ID)})
+        await before.write(TOPIC_IDS, {NAME: TOPIC_ID.int})
+
+        after = OffsetCheckpoints(files, "/data", tags=lambda: {NAME: tag_of(NEW_ID)})
+        assert after.read_topic_ids() == {NAME: TOPIC_ID.int}
+        await after.restore()
+
+        assert after.reject_others(NAME, NEW_ID) == []
+        assert after.rebuilt == []
 
     run(main())
 
