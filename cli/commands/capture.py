@@ -15,7 +15,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.extras import require
 from raftlog.jobs.job_file import NAME
 from raftlog.jobs.work import OnReport, Task
-from raftlog.postgres.options import NOT_IN_TOPICS, CaptureOptions, Format, qualified
+from raftlog.postgres.options import NOT_IN_TOPICS, CaptureOptions, Format, is_pattern, qualified
 from raftlog.text.display import counted
 
 from ..command import CommandSession, command
@@ -64,6 +64,10 @@ def capture(
         str | None,
         option("--name", "NAME", "Names its position, its slot and its job. Default: the prefix."),
     ] = None,
+    excluded_tables: Annotated[
+        list[str] | None,
+        option("--exclude", "TABLE", "Leave this table out of the patterns. Can be repeated."),
+    ] = None,
     excluded: Annotated[
         list[str] | None,
         option("--exclude-column", "TABLE.COLUMN", "Leave this column out. Can be repeated."),
@@ -110,6 +114,7 @@ def capture(
         name=name or prefix,
         prefix=prefix,
         tables=tuple(map(qualified, tables)),
+        excluded_tables=tuple(map(qualified, excluded_tables or ())),
         excluded=tuple(_column_of(each) for each in excluded or ()),
         format=cast(Format, format),
         registry=registry,
@@ -119,6 +124,9 @@ def capture(
         accepts_loss=accept_loss,
         follows_migrations=follow_migrations,
     )
+    for table in options.tables:
+        if not is_pattern(table) and not options.wants(table):
+            raise InvalidArgument(f"{table} is both named and excluded")
     work = partial(_copy, session, options)
     check = partial(_check, session, options)
     return Task(

@@ -19,7 +19,7 @@ from raftlog.client.errors import ClientError
 from .catalog import GENERATED_VERSION, Table, read_tables, table_names
 from .connections import Connection, connect, process_of
 from .copy_stream import CopyStream
-from .options import CaptureOptions, is_pattern, matches
+from .options import CaptureOptions
 from .pgoutput import Lsn, lsn_text, parse_lsn
 
 APPLICATION: Final = "raftlog capture"
@@ -308,12 +308,10 @@ class Database:
 
     def _wanted_tables(self, session: Connection) -> tuple[dict[str, Table], dict[str, int]]:
         names = table_names(session)
-        patterns = [each for each in self._options.tables if is_pattern(each)]
         oids = [
             oid
             for name, (oid, is_plain) in names.items()
-            if name in self._options.tables
-            or (is_plain and any(matches(name, pattern) for pattern in patterns))
+            if name in self._options.tables or (is_plain and self._options.wants(name))
         ]
         all_names = {name: oid for name, (oid, _) in names.items()}
         return read_tables(session, oids, self._options.slot), all_names

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Final, Literal, TypeAlias
@@ -21,13 +21,15 @@ NOT_IN_TOPICS: Final = re.compile(r"[^A-Za-z0-9._-]")
 class CaptureOptions:
     """What one capture copies.
 
-    `tables` are patterns for SCHEMA.TABLE, and `excluded` are patterns for SCHEMA.TABLE.COLUMN.
+    `tables` and `excluded_tables` are patterns for SCHEMA.TABLE, and `excluded` are patterns for
+    SCHEMA.TABLE.COLUMN.
     """
 
     url: str = field(repr=False)
     name: str
     prefix: str
     tables: tuple[str, ...]
+    excluded_tables: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
     format: Format = "json"
     registry: str | None = None
@@ -42,7 +44,7 @@ class CaptureOptions:
         return slot_of(self.name)
 
     def wants(self, table: str) -> bool:
-        return any(matches(table, pattern) for pattern in self.tables)
+        return is_selected(table, self.tables, excluded=self.excluded_tables)
 
     def excludes(self, table: str, column: str) -> bool:
         return any(matches(f"{table}.{column}", pattern) for pattern in self.excluded)
@@ -74,6 +76,11 @@ def qualified(typed: str, *, dot_count: int = 1) -> str:
 
 def matches(name: str, pattern: str) -> bool:
     return name == pattern or fnmatchcase(name, pattern)
+
+
+def is_selected(table: str, patterns: Iterable[str], *, excluded: Iterable[str]) -> bool:
+    is_excluded = any(matches(table, pattern) for pattern in excluded)
+    return not is_excluded and any(matches(table, pattern) for pattern in patterns)
 
 
 def is_pattern(text: str) -> bool:

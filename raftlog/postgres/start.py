@@ -211,6 +211,7 @@ class Starter:
             database=database.connection.info.dbname,
             server_version=database.version,
             tables=tuple(options.tables),
+            excluded_tables=options.excluded_tables,
             follows_migrations=follows_migrations,
         )
         writer.commit()

@@ -45,6 +45,7 @@ class Identity(Struct, frozen=True):
     database: str = ""
     server_version: int = 0
     tables: tuple[str, ...] = ()  # The names and patterns of its last start.
+    excluded_tables: tuple[str, ...] = ()
     # False for a capture of an earlier release that has not opted in. It writes no definitions,
     # reads no large values, and copies a table again only with a `t`.
     follows_migrations: bool = False

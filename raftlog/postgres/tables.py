@@ -131,7 +131,7 @@ class FollowedTables:
     def uncaptured(self) -> dict[str, str]:
         """Return why each table that only a pattern names has no topic."""
         return {
-            name: f"it is not captured, because {self._problem_of(name)}"
+            name: f"it is not captured, because {self._problem_of(name)} (--exclude leaves it out)"
             for name in self.problems
             if name not in self._state.tables and name not in self._options.tables
         }

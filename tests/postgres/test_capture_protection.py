@@ -222,7 +222,21 @@ def test_a_pattern_leaves_out_such_tables(pipeline: Pipeline) -> None:
     assert f"public.t {differs} its UPDATEs" in output
     assert f"public.u {differs} the WAL has no changes" in output
     assert database.run("SELECT tablename FROM pg_publication_tables") == [("orders",)]
-    assert "differs" not in pipeline.capture("public.o*")
+    assert "differs" not in pipeline.capture("public.*", "--exclude", "t", "--exclude", "[uv]")
+
+
+def test_a_table_with_a_topic_is_excluded_only_with_accept_loss(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    pipeline.capture("public.*")
+    assert "both named and excluded" in pipeline.capture("t", "--exclude", "t", status=2)
+    assert "also follows public.t" in pipeline.capture("public.*", "--exclude", "t", status=2)
+
+    pipeline.capture("public.*", "--exclude", "t", "--accept-loss")
+    database.run("INSERT INTO t VALUES (2)")
+    assert "differs" not in pipeline.capture("public.*", "--exclude", "t")
+    assert [event.after for event in pipeline.events("t")] == [{"id": 1}]
+    assert database.run("SELECT tablename FROM pg_publication_tables") == [("orders",)]
 
 
 def test_one_error_has_the_sql_for_all_missing_rights(pipeline: Pipeline) -> None:

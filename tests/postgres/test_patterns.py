@@ -275,7 +275,13 @@ def test_large_rebuilds_hold_up_no_other_table(
 
     may_finish = threading.Event()
     fill = CopySink._fill
-    monkeypatch.setattr(CopySink, "_fill", lambda *given: may_finish.wait() and fill(*given))
+
+    def fill_slowly(sink: CopySink, *given):
+        sink._report_lag()  # A real rebuild reports while it reads.
+        may_finish.wait()
+        return fill(sink, *given)
+
+    monkeypatch.setattr(CopySink, "_fill", fill_slowly)
     monkeypatch.setattr(copy_sink, "LONG_REBUILD_RECORDS_MIN", 1)
     source.run(*(f"ALTER TABLE app.{table} ALTER n TYPE bigint USING 5" for table in "abcd"))
     source.run("UPDATE app.e SET n = 2")

@@ -85,4 +85,4 @@ def test_an_avro_field_stays_with_its_column(database: Database, copy: Database)
         database.run(statement)
         run_here("capture", database.url, "t", "--format", "avro", "--until-end")
     run_here("sink", topic, "--postgres", copy.url, "--upsert", "--until-end")
-    assert copy.run("SELECT n_u0023 FROM t ORDER BY id") == [(7,), (8,)]
+    assert copy.run('SELECT "n#" FROM t ORDER BY id') == [(7,), (8,)]

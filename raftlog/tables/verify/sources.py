@@ -16,7 +16,7 @@ from raftlog.postgres.connections import (
     parse_url,
 )
 from raftlog.postgres.definition_reader import DefinitionReader
-from raftlog.postgres.options import matches, slot_of
+from raftlog.postgres.options import is_selected, slot_of
 from raftlog.postgres.pgoutput import Lsn, parse_lsn
 from raftlog.postgres.state import TOPIC_PREFIX, TableState
 from raftlog.postgres.topics import read_state
@@ -107,7 +107,7 @@ class Source:
             for name, (_, is_plain) in names.items()
             if is_plain
             and name not in self._state.tables
-            and any(matches(name, pattern) for pattern in identity.tables)
+            and is_selected(name, identity.tables, excluded=identity.excluded_tables)
         }
 
     def describe(self, topic: str) -> SourceTable | None:
