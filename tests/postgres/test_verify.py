@@ -289,6 +289,9 @@ def test_a_table_without_a_topic_is_reported_if_both_jobs_want_it(copies: Copies
         "orders": "equal",
     }
     assert "PRIMARY KEY" in tables["offers"]["reason"].upper()
+    copies.pipeline.capture("o*", "--exclude", "offers")
+    assert list(copies.verify(status=0)) == ["orders"]
+    copies.pipeline.capture("o*")
     copies.pipeline.command(*copies.arguments("postgres", "or*"), "--until-end", "--upsert")
     assert list(copies.verify(status=0)) == ["orders"]
 

@@ -45,6 +45,8 @@ def test_tables_that_are_renamed_removed_or_differ():
 def test_the_state_of_the_capture_gives_the_same_definition():
     state = decode_state("_capture.shop", values_in("state.tsv"))
     assert state.follows_migrations
+    assert state.identity.tables == ("public.*",)
+    assert state.identity.excluded_tables == ("public.cache",)
     found = state.definition_of(state.tables["public.orders"], capture="shop")
     assert found == decode_definition(TOPIC, VALUES[b"public.orders"])
 
