@@ -202,7 +202,9 @@ ELSEWHERE = {
     "metrics dashboard": "is JSON for Grafana: test_prometheus.py",
     **dict.fromkeys(("jobs list", "jobs run", "jobs check", "jobs remove"), "tests/jobs"),
     "mirror": "it needs two clusters: tests/mirror",
-    **dict.fromkeys(("capture", "jobs snapshot"), "they need PostgreSQL: tests/postgres"),
+    **dict.fromkeys(
+        ("capture", "jobs snapshot", "jobs verify"), "they need PostgreSQL: tests/postgres"
+    ),
     "metrics jobs": "serves until it is stopped: test_watching_jobs.py",
     "sink": "it needs a table: tests/tables",
     "sql": "its fields are the columns of the query: tests/tables",
