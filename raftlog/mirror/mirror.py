@@ -22,7 +22,7 @@ from typing import Final
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.client.lookups import LATEST
+from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
@@ -36,6 +36,7 @@ from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
 from .target import Fenced, Position, Promoted, Target, TargetTopic
+from .target_configs import ADVICE
 from .targets import open_target
 from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, believed_ms, wall_ms
 
@@ -252,6 +253,7 @@ class Mirror:
         self._observe_all()
         with asking("target"):
             self._check_target_ends()
+            self._check_target_starts()
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
@@ -330,6 +332,7 @@ class Mirror:
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
         topic.warning = target.warning
+        topic.follows_retention = target.follows_retention
         stored_times_ms = filter(None, (target.caught_up_ms, topic.stored_ms))
         topic.stored_ms = max(map(believed_ms, stored_times_ms), default=None)
         topic.caught_up_ms = max(believed_ms(topic.caught_up_ms), topic.stored_ms or 0)
@@ -372,6 +375,24 @@ class Mirror:
             end = ends[target_key]
             if isinstance(end, OffsetAt) and end.offset < offset:
                 self.topics[key.topic].partitions[key.partition].is_target_short = True
+
+    def _check_target_starts(self) -> None:
+        """Say if a copied limit has deleted records that the source has. Raises ClientError."""
+        if not self._target.keeps_offsets:
+            return
+        followers = {
+            TopicPartition(each.topic.target_name, each.key.partition): each
+            for each in self._partitions()
+            if each.topic.follows_retention
+        }
+        times = dict.fromkeys(followers, EARLIEST)
+        for key, start in list_offsets(self._target_brokers, times, retry_s=0).items():
+            bounds = followers[key].bounds
+            if isinstance(start, OffsetAt) and bounds is not None and start.offset > bounds.start:
+                self._say_once(
+                    f"{key.topic} has deleted records that its source still has, by the retention "
+                    f"that it follows. {ADVICE}"
+                )
 
     def _store_progress(self, topic: MirroredTopic) -> None:
         """Advance the target's log start, and store `caught_up_ms`. Raises ClientError."""

@@ -8,7 +8,7 @@ positions.py.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -45,11 +45,18 @@ class NewOffsets:
 
     keeps_offsets = False
 
-    def __init__(self, session: Session, options: MirrorOptions, *, source_id: str) -> None:
+    def __init__(
+        self,
+        session: Session,
+        options: MirrorOptions,
+        say: Callable[[str], object],
+        *,
+        source_id: str,
+    ) -> None:
         self._session = session
         self._options = options
         self._brokers = Brokers(session)
-        self._configs = TargetConfigs(self._brokers, options.topic_configs)
+        self._configs = TargetConfigs(self._brokers, options.topic_configs, say)
         self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
         self._stored = StoredPositions(positions_topic(source_id), on_truncation=self._start_again)
@@ -115,8 +122,8 @@ class NewOffsets:
         existing = existing_topics(self._brokers, names.values())
         missing = [topic for topic in topics if names[topic.name] not in existing]
         for topic in missing:
-            configs = self._wanted_configs(topic)
             name = names[topic.name]
+            configs = self._configs.begin(name, self._wanted_configs(topic))
             if error := create_topic(self._brokers, name, topic.partition_count, configs):
                 errors[topic.name] = error
             else:
@@ -127,7 +134,7 @@ class NewOffsets:
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
         """Return the source's configs, changed so that the target keeps old timestamps."""
         configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
-        return {**configs, TIME_TYPE: "CreateTime", **self._options.topic_configs}
+        return {**configs, TIME_TYPE: "CreateTime"}
 
     def _writer(self, name: TopicName) -> TopicWriter:
         if name not in self._writers:
@@ -191,7 +198,7 @@ class NewOffsets:
             count = max(count, topic.partition_count)
             if self._options.follows_configs:
                 wanted = self._wanted_configs(topic)
-                warning = self._configs.follow(target.name, present=present, wanted=wanted)
+                warning = self._configs.follow(target.name, present=present, source=wanted)
         if warning is None and values.get(TIME_TYPE) == "LogAppendTime":
             warning = f"{target.name} has {TIME_TYPE}=LogAppendTime, so records get new times"
 

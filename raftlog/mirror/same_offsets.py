@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -74,10 +74,12 @@ class SameOffsets:
 
     keeps_offsets = True
 
-    def __init__(self, session: Session, options: MirrorOptions) -> None:
+    def __init__(
+        self, session: Session, options: MirrorOptions, say: Callable[[str], object]
+    ) -> None:
         self._options = options
         self._brokers = Brokers(session)
-        self._configs = TargetConfigs(self._brokers, options.topic_configs)
+        self._configs = TargetConfigs(self._brokers, options.topic_configs, say)
         self._writers = BrokerThreads(session)
         self._answer_s_max = max(session.timeout_s, ANSWER_S_MAX)
         # On a slow link, a batch takes as long to read as it took to write.
@@ -119,11 +121,11 @@ class SameOffsets:
                 found.setdefault(topic.name, error)
         return found
 
-    def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
-        return {**topic.configs, **self._options.topic_configs}
-
     def _create(self, topic: SourceTopic, name: TopicName) -> ClientError | None:
-        configs = {**self._wanted_configs(topic), MIRROR_SOURCE_CONFIG: str(topic.origin)}
+        configs = {
+            **self._configs.begin(name, topic.configs),
+            MIRROR_SOURCE_CONFIG: str(topic.origin),
+        }
         return create_topic(self._brokers, name, topic.partition_count, configs)
 
     def _update(
@@ -139,9 +141,9 @@ class SameOffsets:
         add_partitions(self._brokers, target, topic.partition_count)
         warning = None
         if self._options.follows_configs:
-            wanted = self._wanted_configs(topic)
-            warning = self._configs.follow(name, present=present, wanted=wanted)
-        return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning)
+            warning = self._configs.follow(name, present=present, source=topic.configs)
+        follows = self._configs.follows_retention(name)
+        return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning, follows)
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
         name = self._options.target_name(topic)

@@ -66,6 +66,7 @@ class TargetTopic(NamedTuple):
     identity: object
     caught_up_ms: int | None
     warning: str | None = None
+    follows_retention: bool = False
 
 
 class Target(Protocol):

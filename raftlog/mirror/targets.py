@@ -21,7 +21,7 @@ def open_target(
     with asking("target"):
         reason = why_new_offsets(target, options)
     if reason is None:
-        return SameOffsets(target.session, options)
+        return SameOffsets(target.session, options, say)
     if options.copies_groups or options.follows_deletions:
         raise InvalidArgument(f"--groups and --deletions need the same offsets, but {reason}")
 
@@ -30,7 +30,7 @@ def open_target(
     say(f"the records get new offsets, because {reason}")
     with asking("source"):
         source_id = cluster_id_of(source)
-    return NewOffsets(target.session, options, source_id=source_id)
+    return NewOffsets(target.session, options, say, source_id=source_id)
 
 
 def why_new_offsets(target: Brokers, options: MirrorOptions) -> str | None:

@@ -48,6 +48,7 @@ class MirroredTopic:
     is_dropped: bool = False
     loss: PossibleLoss | None = None
     warning: str | None = None
+    follows_retention: bool = False  # The target has the retention of the source.
 
     @property
     def is_active(self) -> bool:

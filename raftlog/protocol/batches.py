@@ -473,10 +473,11 @@ def encode_batch(
     control: bool = False,
     transactional: bool = False,
     log_append_time_ms: int | None = None,
+    keeps_offsets: bool = False,
 ) -> bytes:
     """Encode one batch of at least one record.
 
-    The offsets count from `base_offset`; those of the records are ignored.
+    The offsets count from `base_offset`. Those of the records are ignored, unless `keeps_offsets`.
 
     With `log_append_time_ms`, the batch has the timestamp type LogAppendTime, and all its records
     have this time.
@@ -487,7 +488,7 @@ def encode_batch(
         [
             _encode_record(
                 record,
-                offset_delta=delta,
+                offset_delta=record.offset - base_offset if keeps_offsets else delta,
                 timestamp_delta_ms=record.timestamp_ms - base_timestamp_ms,
             )
             for delta, record in enumerate(records)
@@ -510,7 +511,7 @@ def encode_batch(
         magic=MAGIC,
         crc=0,
         attributes=attributes,
-        last_offset_delta=len(records) - 1,
+        last_offset_delta=records[-1].offset - base_offset if keeps_offsets else len(records) - 1,
         base_timestamp_ms=base_timestamp_ms,
         max_timestamp_ms=max_timestamp_ms,
         producer_id=producer_id,

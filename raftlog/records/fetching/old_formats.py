@@ -14,14 +14,25 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftlog.errors import CorruptMessage
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import COMPRESSION_MASK, LOG_APPEND_TIME, MAGIC_POSITION, PREFIX_BYTES
+from raftlog.ids import NO_TIMESTAMP, TopicPartition
+from raftlog.protocol.batches import (
+    COMPRESSION_MASK,
+    LOG_APPEND_TIME,
+    MAGIC,
+    MAGIC_POSITION,
+    PREFIX_BYTES,
+    Record,
+    encode_batch,
+)
 from raftlog.protocol.compression import Compression, decompress_bounded
 from raftlog.records.text.lines import Consumed
 
 LENGTH_MIN: Final = 14  # CRC, magic, attributes, and the sizes of key and value.
 # After the magic number and a descriptor of two bytes. Format 0 has no longer descriptors.
 LZ4_CHECKSUM_POSITION: Final = 6
+# Uncompressed messages share a batch up to this size, which is far below any usual
+# max.message.bytes. The header of a batch then costs about 1%.
+MERGED_BYTES_MAX: Final = 4096
 
 _HEADER: Final = struct.Struct(">qiIbb")  # Offset, length, CRC, magic, attributes.
 _TIME: Final = struct.Struct(">q")
@@ -69,6 +80,50 @@ def old_records(
             raise CorruptMessage("a compressed message wraps another compressed one")
         timed = outer if outer.attributes & LOG_APPEND_TIME else inner
         yield _record(inner, partition, base_offset + inner.offset, timed.timestamp_ms)
+
+
+def merged_size_at(data: memoryview, position: int) -> int:
+    """Return the size of the messages at `position` that become one batch. Raises CorruptMessage.
+
+    That is one compressed message, or some uncompressed ones. `data` ends with a whole message.
+    """
+    end = position + message_size_at(data, position)
+    while end < len(data) and _is_plain(data, position) and _is_plain(data, end):
+        next_end = end + message_size_at(data, end)
+        if next_end - position > MERGED_BYTES_MAX:
+            break
+        end = next_end
+    return end - position
+
+
+def _is_plain(data: memoryview, position: int) -> bool:
+    *_, magic, attributes = _HEADER.unpack_from(data, position)
+    return bool(magic < MAGIC and not attributes & COMPRESSION_MASK)
+
+
+def as_batch(messages: memoryview, partition: TopicPartition, *, size_bytes_max: int) -> bytes:
+    """Return the batch for the messages of `merged_size_at`, or b"" if they have no record.
+
+    It has their compression. A larger copy would reach `retention.bytes` before its source does.
+    Raises the same errors as `old_records`.
+    """
+    records = [
+        Record(
+            old.offset,
+            NO_TIMESTAMP if old.timestamp_ms is None else old.timestamp_ms,
+            old.key,
+            old.value,
+        )
+        for message in _split(messages)
+        for old in old_records(message, partition, size_bytes_max=size_bytes_max)
+    ]
+    if not records:
+        return b""
+    *_, attributes = _HEADER.unpack_from(messages)
+    compression = Compression(attributes & COMPRESSION_MASK)
+    return encode_batch(
+        records, base_offset=records[0].offset, compression=compression, keeps_offsets=True
+    )
 
 
 def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:

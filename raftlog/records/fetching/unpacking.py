@@ -21,8 +21,6 @@ from raftlog.protocol.batches import (
     MAGIC_POSITION,
     TRANSACTIONAL,
     BatchHeader,
-    Record,
-    encode_batch,
     parse_header,
     read_varint,
     verify,
@@ -32,7 +30,7 @@ from raftlog.records.text.lines import Consumed, Headers
 from raftlog.text.shell import shell_command, with_options
 
 from .batch_order import Order, check_order
-from .old_formats import message_size_at, old_records
+from .old_formats import as_batch, merged_size_at, message_size_at, old_records
 
 # The limit for a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
 BATCH_BYTES_MAX: Final = 100_000_000
@@ -194,7 +192,7 @@ class Batches:
     def committed(self) -> CommittedBatches:
         """Return the committed batches, checked but not unpacked. Raises ClientError.
 
-        Each message from before Kafka 0.11 becomes a batch. If a header is damaged, only the
+        Messages from before Kafka 0.11 become batches. If a header is damaged, only the
         batches before it are returned, and fetching from there raises.
         """
         data = memoryview(self._data)
@@ -206,7 +204,7 @@ class Batches:
         with self._as_client_errors():
             while position < self._order.size_bytes:
                 if data[position + MAGIC_POSITION] < MAGIC:
-                    size_bytes = message_size_at(self._data, position)
+                    size_bytes = merged_size_at(data[: self._order.size_bytes], position)
                     found = self._converted(data[position : position + size_bytes])
                 else:
                     header = verify(data, position)
@@ -223,14 +221,9 @@ class Batches:
                 raise CorruptMessage(self._order.problem)
         return CommittedBatches(batches, next_offset, compacted_offset, position)
 
-    def _converted(self, message: memoryview) -> list[tuple[BatchHeader, bytes | memoryview]]:
-        found: list[tuple[BatchHeader, bytes | memoryview]] = []
-        for old in old_records(message, self.key, size_bytes_max=BATCH_BYTES_MAX):
-            timestamp_ms = -1 if old.timestamp_ms is None else old.timestamp_ms
-            record = Record(old.offset, timestamp_ms, old.key, old.value)
-            batch = encode_batch([record], base_offset=old.offset)
-            found.append((parse_header(batch), batch))
-        return found
+    def _converted(self, messages: memoryview) -> list[tuple[BatchHeader, bytes | memoryview]]:
+        batch = as_batch(messages, self.key, size_bytes_max=BATCH_BYTES_MAX)
+        return [(parse_header(batch), batch)] if batch else []
 
     @contextmanager
     def _as_client_errors(self) -> Iterator[None]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from kafka.record.legacy_records import LegacyRecordBatchBuilder
 from random_logs import KEY, random_log, records_in
 
 from raftlog.client.errors import ClientError
@@ -72,13 +73,28 @@ def test_old_messages_become_batches(magic: int, compression: Compression, first
     new = Record(15, 5, None, b"new")
     data = stored(magic, compression) + encode_batch([new], base_offset=15)
     found = Batches(KEY, data, first).committed()
-    assert found.compacted_offset == 13
+    assert found.compacted_offset == 14  # A batch does not say which of its offsets are gone.
     expected = [
         Record(offset, 1000 + offset if magic else -1, *content)
         for offset, content in CONTENTS.items()
         if offset >= first
     ]
     assert records_in(appended(Chunk(KEY, 0, first, 16, found.batches))) == [*expected, new]
+
+
+@pytest.mark.parametrize("magic", [0, 1])
+@pytest.mark.parametrize("compression", [Compression.NONE, Compression.GZIP])
+def test_old_messages_do_not_grow(magic: int, compression: Compression) -> None:
+    builder = LegacyRecordBatchBuilder(magic, int(compression), 1 << 20)
+    for offset in range(500):
+        builder.append(offset, 1000, None, b"order %d, to the front door" % offset)
+    data = bytearray(builder.build())
+    if compression:
+        data[:8] = (499).to_bytes(8)  # A broker gives the wrapper the last offset.
+    copy = appended(Chunk(KEY, 0, 0, 500, Batches(KEY, bytes(data), 0).committed().batches))
+    assert [record.offset for record in records_in(copy)] == list(range(500))
+    assert len(copy) <= len(data)
+    assert all(header.size_bytes <= 4096 for _, header in iterate_headers(copy))
 
 
 def test_a_cut_off_batch_waits_and_a_damaged_one_raises() -> None:

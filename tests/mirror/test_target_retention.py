@@ -1,0 +1,109 @@
+"""A target has the retention of its source, until its operator chooses one."""
+
+from __future__ import annotations
+
+import pytest
+from mirror_helpers import Pair, Running, create, offsets, send
+
+from raftlog import Admin
+from tests.in_process import run_here
+from tests.waiting import eventually
+
+DAY = "86400000"
+YEAR = "31536000000"
+MEGABYTE = "1000000"
+TERABYTE = "1000000000000"
+OWN_LIMITS = [("retention.ms", YEAR, (YEAR, "-1")), ("retention.bytes", TERABYTE, ("-1", TERABYTE))]
+
+
+def config(servers: str, topic: str, name: str) -> str:
+    with Admin(servers) as admin:
+        return admin.describe_configs("topic", topic, keys=name)[name].value
+
+
+def limits(servers: str, topic: str) -> tuple[str, str]:
+    return config(servers, topic, "retention.ms"), config(servers, topic, "retention.bytes")
+
+
+def alter(servers: str, topic: str, *configs: str) -> None:
+    run_here("configs", "set", "topic", topic, *configs, "-b", servers)
+
+
+def alter_source(pair: Pair, topic: str, *configs: str) -> None:
+    """Change the source, and wait until a running mirror has seen that."""
+    alter(pair.source, topic, *configs, "segment.ms=7654321")
+    eventually(lambda: config(pair.target, topic, "segment.ms") == "7654321")
+
+
+def wait_for_line(mirror: Running, text: str) -> None:
+    eventually(lambda: any(text in line for line in mirror.said), text)
+
+
+@pytest.mark.parametrize(("name", "value", "expected"), OWN_LIMITS)
+def test_an_option_for_one_limit_detaches_both(pair: Pair, topic, name, value, expected) -> None:
+    create(pair.source, topic, **{"retention.ms": DAY, "retention.bytes": MEGABYTE})
+    with pair.running(topic, topic_configs={name: value}) as mirror:
+        wait_for_line(mirror, "mirroring")
+        assert limits(pair.target, topic) == expected
+        alter_source(pair, topic, "retention.ms=60000", "retention.bytes=1000")
+        assert limits(pair.target, topic) == expected
+        assert not mirror.report.warnings
+    assert "keeps more records than its source" in pair.copy(topic)  # The option is forgotten.
+    assert limits(pair.target, topic) == expected
+
+
+@pytest.mark.parametrize(("name", "value", "expected"), OWN_LIMITS)
+@pytest.mark.parametrize("way", ["option", "stopped", "running"])
+def test_a_later_choice_lifts_the_copied_limit(pair: Pair, topic, name, value, expected, way):
+    create(pair.source, topic, **{"retention.ms": DAY, "retention.bytes": MEGABYTE})
+    assert "follows the retention of its source" in pair.copy(topic)
+    if way == "stopped":
+        alter(pair.target, topic, f"{name}={value}")
+    with pair.running(topic, topic_configs={name: value} if way == "option" else {}) as mirror:
+        wait_for_line(mirror, "mirroring")
+        if way == "running":
+            alter(pair.target, topic, f"{name}={value}")
+        wait_for_line(mirror, "has its own retention")
+        alter_source(pair, topic, "retention.ms=60000", "retention.bytes=1000")
+    assert limits(pair.target, topic) == expected
+
+
+def test_a_running_mirror_leaves_a_shorter_retention_of_the_target(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"retention.ms": YEAR})
+    with pair.running(topic) as mirror:
+        wait_for_line(mirror, "mirroring")
+        alter(pair.target, topic, f"retention.ms={DAY}")
+        eventually(lambda: "keeps fewer records" in str(mirror.report.warnings))
+    assert limits(pair.target, topic) == (DAY, "-1")
+
+
+def test_the_source_does_not_compact_a_history_of_the_target(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    with pair.running(topic, topic_configs={"retention.ms": YEAR}) as mirror:
+        wait_for_line(mirror, "mirroring")
+        alter_source(pair, topic, "cleanup.policy=compact")
+        eventually(lambda: "cleanup.policy=compact" in str(mirror.report.warnings))
+    assert "compact" not in config(pair.target, topic, "cleanup.policy")
+
+
+def test_each_change_of_a_followed_limit_gets_a_line(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"retention.ms": DAY})
+    with pair.running(topic) as mirror:
+        wait_for_line(mirror, "mirroring")
+        alter_source(pair, topic, f"retention.bytes={MEGABYTE}")
+    assert [line for line in mirror.said if "retention" in line] == [
+        f"{topic} follows the retention of its source: retention.ms={DAY}, retention.bytes={size}"
+        for size in ("-1", MEGABYTE)
+    ]
+    alter(pair.source, topic, f"retention.ms={YEAR}")
+    pair.copy(topic)
+    assert limits(pair.target, topic) == (YEAR, MEGABYTE)
+
+
+def test_a_copied_limit_does_not_delete_silently(pair: Pair, topic: str) -> None:
+    pair = Pair(pair.target, pair.source)  # This target applies its retention at once.
+    create(pair.source, topic, **{"retention.bytes": "2000"})
+    with pair.running(topic, topic_configs={"segment.bytes": "1024"}) as mirror:
+        send(pair.source, topic, 10, value="x" * 600, **{"batch.num.messages": 1})
+        wait_for_line(mirror, "has deleted records that its source still has")
+    assert offsets(pair.target, topic).start > offsets(pair.source, topic).start
