@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -14,6 +14,8 @@ import pytest
 from raftlog.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually
+
+OLD_AUTHORIZER = "kafka.security.auth.SimpleAclAuthorizer"
 
 
 @contextmanager
@@ -36,11 +38,55 @@ def running_kafka(directory: Path) -> Iterator[str]:
     java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "-cp", classpath]
     arguments = ["format", "--cluster-id", "5Dh3HEs2SNSSjK05fkaCzQ", "--config", str(config)]
     subprocess.run([*java, "kafka.tools.StorageTool", *arguments], check=True, capture_output=True)
-    with (directory / "kafka.log").open("wb") as log:
-        process = subprocess.Popen([*java, "kafka.Kafka", str(config)], stdout=log, stderr=log)
-    try:
+    with _running([*java, "kafka.Kafka", str(config)], directory / "kafka.log"):
         eventually(lambda: run_here("topics", "list", "-b", broker), ignoring=AssertionError)
         yield broker
+
+
+@contextmanager
+def running_old_kafka(directory: Path, release: str) -> Iterator[str]:
+    """Yield the address of a broker with ZooKeeper. Skip the test if it is not installed."""
+    variable = f"KAFKA_{release.replace('.', '_')}_CLASSPATH"
+    classpath = os.environ.get(variable)
+    if shutil.which("java") is None or not classpath:
+        pytest.skip(f"Apache Kafka {release} needs java and {variable}")
+    port, keeper_port = free_ports(2)
+    broker = f"127.0.0.1:{port}"
+    keeper_config = directory / "zookeeper.properties"
+    keeper_config.write_text(
+        f"dataDir={(directory / 'zookeeper').as_posix()}\nadmin.enableServer=false\n"
+        f"clientPortAddress=127.0.0.1\nclientPort={keeper_port}\nforceSync=no\n"
+    )
+    config = directory / "server.properties"
+    config.write_text(
+        f"broker.id=1\nlisteners=PLAINTEXT://{broker}\nlog.dirs={(directory / 'data').as_posix()}\n"
+        f"zookeeper.connect=127.0.0.1:{keeper_port}\nzookeeper.connection.timeout.ms=120000\n"
+        "zookeeper.session.timeout.ms=60000\nlog.cleaner.enable=false\nnum.partitions=2\n"
+        "offsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n"
+        f"group.initial.rebalance.delay.ms=0\nauthorizer.class.name={OLD_AUTHORIZER}\n"
+        "super.users=User:ANONYMOUS\ntransaction.state.log.replication.factor=1\n"
+        "transaction.state.log.min.isr=1\ntransaction.state.log.num.partitions=1\n"
+    )
+    java = ["java", "-Xmx300m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath]
+    java += ["-Dzookeeper.sasl.client=false", "-Dzookeeper.jmx.log4j.disable=true"]
+    keeper = [*java, "org.apache.zookeeper.server.ZooKeeperServerMain", str(keeper_config)]
+    with ExitStack() as stack:
+        stack.enter_context(_running(keeper, directory / "zookeeper.log"))
+        stack.enter_context(_running([*java, "kafka.Kafka", str(config)], directory / "kafka.log"))
+        # The broker answers before its controller has told it of any broker.
+        eventually(
+            lambda: str(port) in run_here("cluster", "brokers", "-b", broker)[0],
+            ignoring=AssertionError,
+        )
+        yield broker
+
+
+@contextmanager
+def _running(command: list[str], log_path: Path) -> Iterator[None]:
+    with log_path.open("wb") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log)
+    try:
+        yield
     finally:
         process.kill()
         process.wait()

@@ -321,7 +321,9 @@ class Brokers:
 
         Raises Refused, Unreachable.
         """
-        if len(groups) < 2 or not self._can_find_several_coordinators():
+        if len(groups) < 2 or not self.client().supports(
+            ApiKey.FIND_COORDINATOR, SEVERAL_COORDINATORS_VERSION
+        ):
             return {group: self._coordinator_id(group) for group in groups}
         answer = self.ask(
             ApiKey.FIND_COORDINATOR,
@@ -332,10 +334,6 @@ class Brokers:
             check(found.error_code, found.error_message, about=f"group {found.key}")
             self._addresses[found.node_id] = (found.host, found.port)
         return {found.key: found.node_id for found in answer.coordinators}
-
-    def _can_find_several_coordinators(self) -> bool:
-        _, version_max = self.client().supported_versions()[ApiKey.FIND_COORDINATOR]
-        return version_max >= SEVERAL_COORDINATORS_VERSION
 
     def _coordinator_id(self, key: str, key_type: int = GROUP) -> int:
         node_id, _host, _port = self.coordinator(key, key_type)
@@ -348,6 +346,7 @@ class Brokers:
         fields: Mapping[str, Any],
         *,
         key_type: int = GROUP,
+        version_min: int = 0,
         version_max: int | None = None,
     ) -> Fields:
         """Send a request to the coordinator of a key.
@@ -355,7 +354,9 @@ class Brokers:
         Call this and `check` its answer inside `retry`, because the coordinator may be moving.
         """
         node_id = self._coordinator_id(key, key_type)
-        return self.ask(api_key, fields, node_id=node_id, version_max=version_max)
+        return self.ask(
+            api_key, fields, node_id=node_id, version_min=version_min, version_max=version_max
+        )
 
     def retry(self, ask: Callable[[], T]) -> T:
         """Call `ask`, and retry it for up to `retry_s` while it raises retriable errors.

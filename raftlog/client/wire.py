@@ -28,6 +28,7 @@ from .errors import (
     Unreachable,
     reason_of,
 )
+from .kafka_releases import OLDEST, needed_release
 from .session import CONFIG_OPTION
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from .login import ClientLogin
 
 API_VERSIONS_VERSION: Final = 3
+ERROR_CODE: Final = slice(4, 6)  # In a response to ApiVersions, after the correlation id.
 # A login is renewed after this share of its lifetime, so that the last request still ends in time.
 RENEWAL_SHARE: Final = 0.7
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
@@ -201,24 +203,33 @@ class WireClient:
         from raftlog.protocol.messages import API_VERSIONS, api_name
 
         supported = self.supported_versions()
+        known_lowest, known_highest = API_VERSIONS[api_key]
+        needed_lowest = max(known_lowest, version_min)
         if api_key not in supported:
-            hint = ": it is a controller, not a broker" if api_key == ApiKey.METADATA else ""
+            release = needed_release(api_key, needed_lowest)
+            hint = f": this needs {release}" if release else ""
+            if api_key == ApiKey.METADATA:
+                hint = ": it is a controller, not a broker"
             raise ClientError(
                 f"{self.address} does not support {api_name(api_key)} (API key {api_key}){hint}"
             )
 
         lowest, highest = supported[api_key]
-        known_lowest, known_highest = API_VERSIONS[api_key]
-        needed_lowest = max(known_lowest, version_min)
         needed_highest = known_highest if version_max is None else min(known_highest, version_max)
         version = min(highest, needed_highest)
         if version < max(lowest, needed_lowest):
-            needed = f"{needed_lowest} to {needed_highest}"
+            release = needed_release(api_key, needed_lowest) or f"Kafka {OLDEST} or later"
+            hint = f": this needs {release}" if highest < needed_lowest else ""
             raise ClientError(
-                f"{self.address} supports versions {lowest} to {highest} of {api_name(api_key)}; "
-                f"versions {needed} are needed"
+                f"{self.address} supports versions {lowest} to {highest} of {api_name(api_key)}, "
+                f"not {needed_lowest} to {needed_highest}{hint}"
             )
         return self._ask(api_key, version, fields)
+
+    def supports(self, api_key: int, version: int = 0) -> bool:
+        """True if the server has this version of an API, or a later one."""
+        _, highest = self.supported_versions().get(api_key, (-1, -1))
+        return highest >= version
 
     def request_unadvertised(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Fields:
         """Send a private request that ApiVersions does not list.
@@ -247,6 +258,10 @@ class WireClient:
                 "a number is too large for Kafka's protocol: ids have 32 bits, offsets and times 64"
             ) from None
         answer = self._exchange(frame)
+        # Kafka before 2.4 refuses our ApiVersions, with a response in version 0 (KIP-511).
+        is_refused = int.from_bytes(answer[ERROR_CODE]) == Code.UNSUPPORTED_VERSION
+        if api_key == ApiKey.API_VERSIONS and version > 0 and is_refused:
+            return self._ask(api_key, 0, fields)
         try:
             _, decoded = decode_response(api_key, version, answer)
         except MalformedFrame as error:

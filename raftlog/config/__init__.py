@@ -14,6 +14,7 @@ ignored.py         Kafka's settings that are accepted but have no effect
 loading.py         loads and validates the settings of a node
 variables.py       finds settings in environment variables
 topic.py           the configs of a topic
+successors.py      translates the topic configs of older Kafka releases
 group.py           the configs of a group
 client_metrics.py  the configs of a subscription to client metrics
 """

@@ -13,6 +13,7 @@ from raftlog.admin.queries.transactions import open_transactions, owners_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.lookups import EARLIEST, LATEST
+from raftlog.config.successors import TIME_DIFFERENCE, with_successors
 from raftlog.ids import MIRROR_SOURCE_CONFIG, NO_UUID, Offset, TopicId, TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 
@@ -29,6 +30,7 @@ RECORD_CONFIGS: Final = (
     "message.timestamp.type",
     "message.timestamp.before.max.ms",
     "message.timestamp.after.max.ms",
+    TIME_DIFFERENCE,
     "compression.type",
 )
 # These only tune a topic, so they are copied only if the topic sets them itself.
@@ -132,7 +134,7 @@ def describe_topics(
             name=name,
             topic_id=wanted[name].topic_id or NO_UUID,
             partition_count=len(wanted[name].partitions),
-            configs=needed,
+            configs=with_successors(needed),
             mirrored_from=None if mirror_source is None else Origin.parse(mirror_source.value),
         )
     return found

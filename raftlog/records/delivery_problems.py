@@ -43,6 +43,11 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> Refusal:
         return Refusal(f"{error.str()}: an administrator can change that with: {allow}")
     if error.code() == KafkaError.INVALID_RECORD:
         return why_key_needed(session, topic) or Refusal(error.str())
+    if error.code() == KafkaError.UNSUPPORTED_FOR_MESSAGE_FORMAT:
+        return Refusal(
+            f"topic {topic} has a message.format.version from before Kafka 0.11, which takes no "
+            "idempotent producer and no headers: raise it, or send with --acks 1"
+        )
     cause = None
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if error.code() == KafkaError._UNKNOWN_PARTITION:

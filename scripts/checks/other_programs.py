@@ -34,6 +34,14 @@ def kafka(place: Path) -> str:
     )
 
 
+def old_kafka(place: Path) -> str:
+    classpaths = {
+        variable: programs.built_with_maven(place / variable.lower(), jars)
+        for variable, jars in programs.OLD_KAFKA_JARS.items()
+    }
+    return "\n".join(f"export {name}={shlex.quote(path)}" for name, path in classpaths.items())
+
+
 def from_conda_forge(place: Path, package: str) -> Path:
     """Install a package into `place`, and return the directory of its programs. Raises Skipped."""
     if shutil.which("micromamba") is None:
@@ -72,6 +80,7 @@ PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "kafka-plugin": kafka_plugin,
     **{f"postgresql-{each}": partial(postgresql, each) for each in postgres_server.VERSIONS},
     "debezium": debezium_connector,
+    "old-kafka": old_kafka,
 }
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
+from types import SimpleNamespace
 from typing import Any, Final
 
 from raftlog.admin.queries.quorum import describe_controllers
@@ -26,6 +27,17 @@ def registered_brokers(brokers: Brokers) -> list[Any]:
     """
 
     def ask() -> list[Any]:
+        if not brokers.client().supports(ApiKey.DESCRIBE_CLUSTER):  # Before Kafka 2.8.
+            return [
+                SimpleNamespace(
+                    broker_id=each.node_id,
+                    host=each.host,
+                    port=each.port,
+                    rack=each.rack,
+                    is_fenced=False,
+                )
+                for each in brokers.metadata(()).brokers
+            ]
         answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, {"include_fenced_brokers": True})
         check(answer.error_code, answer.error_message)
         return list(answer.brokers)
@@ -49,8 +61,7 @@ def is_raftlog(brokers: Brokers) -> bool:
 
 def knows_fenced_brokers(brokers: Brokers) -> bool:
     """True if `registered_brokers` also has the brokers that are down."""
-    _, version_max = brokers.client().supported_versions()[ApiKey.DESCRIBE_CLUSTER]
-    return version_max >= FENCED_BROKERS_VERSION
+    return brokers.client().supports(ApiKey.DESCRIBE_CLUSTER, FENCED_BROKERS_VERSION)
 
 
 def is_running(brokers: Brokers, node_id: int) -> bool:

@@ -27,6 +27,7 @@ SHARE: Final = "share"  # A type of group.
 BY_NAME_VERSION_MAX: Final = 9
 SEVERAL_VERSION_MIN: Final = 8  # From this version on, OffsetFetch can ask for several groups.
 GROUPS_PER_REQUEST_MAX: Final = 500
+MEMBERS_VERSION_MIN: Final = 3  # With earlier versions of LeaveGroup, a member removes only itself.
 STATES_VERSION_MIN: Final = 4
 TYPES_VERSION_MIN: Final = 5
 WHY_NOT_DELETED: Final[Mapping[int, str]] = {
@@ -316,10 +317,8 @@ def _fetched(brokers: Brokers, name: str) -> Fields:
     """Return a group's part of an OffsetFetch response with all its offsets."""
 
     def ask() -> Fields:
-        # The request has the fields of both the newer and the older versions.
-        request = {"groups": [_all_offsets_of(name)], "group_id": name, "topics": None}
         answer = brokers.ask_coordinator(
-            name, ApiKey.OFFSET_FETCH, request, version_max=BY_NAME_VERSION_MAX
+            name, ApiKey.OFFSET_FETCH, _all_offsets_of([name]), version_max=BY_NAME_VERSION_MAX
         )
         group: Fields = answer.groups[0] if answer.groups else answer
         check(group.error_code)
@@ -335,11 +334,7 @@ def committed_by_name(
 
     Raises ClientError.
     """
-    found = {}
-    if len(names) > 1:
-        _, version_max = brokers.client().supported_versions()[ApiKey.OFFSET_FETCH]
-        if version_max >= SEVERAL_VERSION_MIN:
-            found = committed_by_group(brokers, brokers.coordinators(names))
+    found = committed_by_group(brokers, brokers.coordinators(names)) if len(names) > 1 else {}
     return {
         name: found[name] if name in found else committed_offsets(brokers, name) for name in names
     }
@@ -354,25 +349,27 @@ def committed_by_group(
     """
     found = {}
     for node_id, coordinated in by_coordinator(coordinators).items():
-        for first in range(0, len(coordinated), GROUPS_PER_REQUEST_MAX):
-            names = coordinated[first : first + GROUPS_PER_REQUEST_MAX]
-            request = {"groups": [_all_offsets_of(name) for name in names]}
+        takes_several = brokers.client(node_id).supports(ApiKey.OFFSET_FETCH, SEVERAL_VERSION_MIN)
+        count = GROUPS_PER_REQUEST_MAX if takes_several else 1
+        for first in range(0, len(coordinated), count):
+            names = coordinated[first : first + count]
             answer = brokers.ask(
                 ApiKey.OFFSET_FETCH,
-                request,
+                _all_offsets_of(names),
                 node_id=node_id,
-                version_min=SEVERAL_VERSION_MIN,
                 version_max=BY_NAME_VERSION_MAX,
             )
-            for group in answer.groups:
+            groups = {group.group_id: group for group in answer.groups or ()} or {names[0]: answer}
+            for name, group in groups.items():
                 if int(group.error_code) == 0:
-                    found[group.group_id] = _offsets(group)
+                    found[name] = _offsets(group)
     return found
 
 
-def _all_offsets_of(name: str) -> dict[str, Any]:
-    """Return the part of OffsetFetch that asks for all offsets of a group."""
-    return {"group_id": name, "topics": None, "member_epoch": -1}
+def _all_offsets_of(names: Sequence[str]) -> dict[str, Any]:
+    """Return the OffsetFetch for all offsets of groups. Older versions ask only for the first."""
+    groups = [{"group_id": name, "topics": None, "member_epoch": -1} for name in names]
+    return {"groups": groups, "group_id": names[0], "topics": None}
 
 
 def _offsets(group: Fields) -> dict[TopicPartition, int]:
@@ -483,7 +480,10 @@ def remove_members(
 
     def ask() -> dict[Member, ClientError | None]:
         answer = brokers.ask_coordinator(
-            group.name, ApiKey.LEAVE_GROUP, {"group_id": group.name, "members": leaving}
+            group.name,
+            ApiKey.LEAVE_GROUP,
+            {"group_id": group.name, "members": leaving},
+            version_min=MEMBERS_VERSION_MIN,
         )
         check(answer.error_code)
         errors = {item.member_id: error_of(item.error_code) for item in answer.members}

@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, NotFound, Refused
+from raftlog.client.errors import ClientError, NotFound, Refused, errors_about
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 from raftlog.text.shell import shell_command
 
-from .configs import BROKER, Resource, describe_configs
+from .configs import BROKER, Resource, config_values, describe_configs
 from .partitions import grouped, no_such_topic
 
 if TYPE_CHECKING:
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 PARTITIONS_PER_PAGE: Final = 2000  # Kafka's own limit.
 PREFERRED: Final = 0
 UNCLEAN: Final = 1
+UNCLEAN_VERSION_MIN: Final = 1  # Version 0 of ElectLeaders would elect the preferred leaders.
+DEFAULTS_VERSION_MIN: Final = 4  # From this version on, CreateTopics takes -1 for a default.
 AUTO_CREATE: Final = "auto.create.topics.enable"
 # Apache Kafka answers before its brokers know a change. They usually do a few milliseconds later.
 SHOWN_WAIT_S: Final = 2.0
@@ -43,6 +45,12 @@ def create_topics(
 
     Returns the error of each, None for success. Raises ClientError.
     """
+    has_defaults = brokers.retry(
+        lambda: brokers.client().supports(ApiKey.CREATE_TOPICS, DEFAULTS_VERSION_MIN)
+    )
+    if not has_defaults and not assignment:
+        partitions = partitions or _default(brokers, "num.partitions")
+        replication_factor = replication_factor or _default(brokers, "default.replication.factor")
     common = {
         "num_partitions": partitions or -1,
         "replication_factor": replication_factor or -1,
@@ -57,6 +65,13 @@ def create_topics(
         "validate_only": validate_only,
     }
     return _change(brokers, ApiKey.CREATE_TOPICS, request, is_shown=lambda count: count > 0)
+
+
+def _default(brokers: Brokers, name: str) -> int:
+    """Return a broker's default for new topics. Raises ClientError."""
+    broker = Resource(BROKER, str(brokers.retry(brokers.node_ids)[0]))
+    with errors_about(f"before Kafka 2.4, a new topic needs the broker's {name}"):
+        return int(config_values(brokers, broker, [name])[name])
 
 
 def create_partitions(
@@ -161,7 +176,10 @@ def elect_leaders(
         "topic_partitions": topics,
         "timeout": brokers.timeout_ms,
     }
-    answer = brokers.ask_controller(ApiKey.ELECT_LEADERS, request, at_bootstrap=True)
+    version_min = UNCLEAN_VERSION_MIN if election_type == UNCLEAN else 0
+    answer = brokers.ask_controller(
+        ApiKey.ELECT_LEADERS, request, version_min=version_min, at_bootstrap=True
+    )
     check(answer.error_code)
     return {
         TopicPartition(topic.topic, item.partition_id): error_of(

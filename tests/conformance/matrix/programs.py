@@ -44,6 +44,15 @@ GO_MODULES: Final[Mapping[str, Mapping[str, str]]] = {
 KAFKA_JARS: Final[Mapping[str, str]] = {
     f"org.apache.kafka:{name}": KAFKA for name in ("kafka_2.13", "kafka-tools", "kafka-streams")
 }
+# Releases with ZooKeeper, by the variable for their class path: the oldest that the tools support,
+# and the last of Kafka 2. Their own ZooKeeper may be too old for today's Java.
+OLD_KAFKA_JARS: Final[Mapping[str, Mapping[str, str]]] = {
+    variable: {f"org.apache.kafka:{name}": version, "org.apache.zookeeper:zookeeper": "3.5.9"}
+    for variable, name, version in (
+        ("KAFKA_2_1_CLASSPATH", "kafka_2.12", "2.1.1"),
+        ("KAFKA_2_8_CLASSPATH", "kafka_2.13", "2.8.2"),
+    )
+}
 PLUGIN_JARS: Final[Mapping[str, str]] = {
     f"io.aiven:tiered-storage-for-apache-kafka-{name}": "1.0.0"
     for name in ("core", "storage-filesystem")

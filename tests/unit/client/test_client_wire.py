@@ -13,7 +13,7 @@ import pytest
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.wire import WireClient
-from raftlog.codes import ApiKey
+from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 from raftlog.local.up.up_watch import summarise
 from raftlog.protocol.messages import decode_response, encode_response, parse_request_header
@@ -87,6 +87,31 @@ def test_an_unsupported_api_gives_a_clear_error() -> None:
         pytest.raises(ClientError, match="does not support Metadata"),
     ):
         client.request(ApiKey.METADATA, {"topics": None})
+
+
+@pytest.mark.parametrize(
+    ("api_key", "version_min", "release"),
+    [
+        (ApiKey.LIST_GROUPS, 4, "Kafka 2.6 or later"),
+        (ApiKey.OFFSET_DELETE, 0, "Kafka 2.4 or later"),
+        (ApiKey.DESCRIBE_QUORUM, 2, "Kafka 3.9 or later, without ZooKeeper"),
+        (ApiKey.FETCH, 0, "Kafka 2.1 or later"),
+    ],
+)
+def test_old_kafka_is_told_which_release_is_needed(api_key, version_min, release) -> None:
+    def answer(key: int, version: int, correlation_id: int) -> bytes:
+        apis = [
+            {"api_key": each, "min_version": 0, "max_version": 2}
+            for each in (ApiKey.FETCH, ApiKey.LIST_GROUPS)
+        ]
+        fields = {"error_code": Code.UNSUPPORTED_VERSION} if version > 2 else {"api_keys": apis}
+        return framed(encode_response(key, 0, correlation_id, fields))
+
+    with WireClient("127.0.0.1", serve(answer), timeout_s=60) as client:
+        assert client.supports(ApiKey.LIST_GROUPS, 2)
+        assert not client.supports(ApiKey.LIST_GROUPS, 3)
+        with pytest.raises(ClientError, match=f"this needs {release}$"):
+            client.request(api_key, {}, version_min=version_min)
 
 
 def test_a_server_that_is_not_kafka() -> None:
