@@ -56,6 +56,8 @@ MIRROR_MARK: Final = "raftlog mirror"
 # The topic configs of a mirror topic.
 MIRROR_SOURCE_CONFIG: Final = "mirror.source"
 MIRROR_CAUGHT_UP_CONFIG: Final = "mirror.caught.up.ms"
+MIRROR_STOP_CONFIG: Final = "mirror.stop"
+MIRROR_CONFIGS: Final = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG, MIRROR_STOP_CONFIG)
 # The transactional id that marks the produce requests of a mirror. No coordinator knows it.
 MIRROR_TRANSACTIONAL_ID: Final = "__raftlog_mirror"
 # The batches of one partition in such a request. More would hold a broker's event loop too long.

@@ -171,6 +171,12 @@ class TopicConfig:
         "When the mirror began, or a later time at which it had all records of its source. "
         "`raftlog mirror` sets it, to notice missed tombstones.",
     )
+    mirror_stop: str = _own(
+        ConfigType.STRING,
+        "",
+        "Why `raftlog mirror` has stopped copying into this topic. The mirror sets it, and every "
+        "later mirror and promotion obeys it.",
+    )
     leader_replication_throttled_replicas: tuple[str, ...] = _throttled(
         "leader.replication.throttled.rate"
     )

@@ -69,7 +69,8 @@ class Health:
     def state(self, *, now_s: float) -> tuple[JobState, str | None]:
         """Return the state, and the last error."""
         if self._report.losses:
-            return "stopped", "; ".join(self._report.losses)
+            # The other parts continue, so their error matters too.
+            return "stopped", "; ".join(filter(None, (*self._report.losses, self._report.error)))
         if self._has_ended:
             return "ended", self._last_error
         if (silent_s := now_s - self._reported_s) > STUCK_AFTER_S:

@@ -27,10 +27,10 @@ from raftlog.records.fetching.request_size import BYTES_MAX, RequestSize
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.text.display import duration_text, offsets_text
 
-from .losses import missed_tombstones, other_log
+from .losses import Reason, Stop, diverged
 from .options import MirrorOptions
 from .target import Batch, Chunk, LastRecord, Target
-from .topics import MirroredPartition, wall_ms
+from .topics import LONG_AGO_MS, MirroredPartition, wall_ms
 
 WAIT_S: Final = 0.1
 # A write collects fetch responses until it has this size. It is below the limit of a response, so
@@ -138,8 +138,8 @@ class Copier:
     def _fail(self, key: TopicPartition, error: ClientError, where: str = "source") -> None:
         if (partition := self._drop(key)) is None:
             return
-        if isinstance(error, PossibleLoss):
-            partition.topic.loss = error
+        if isinstance(error, Stop):
+            partition.topic.stop_at(error)
         partition.fail(error, where)
 
     def _fail_all(self, error: ClientError) -> None:
@@ -187,9 +187,7 @@ class Copier:
         elif isinstance(fetched, Unreadable):
             raise ClientError(f"{fetched.problem}, for {duration_text(fetched.duration_s)}")
         elif isinstance(fetched, Lost) and fetched.end is not None:
-            if not self._options.accepts_loss:
-                raise other_log(partition, f"was truncated at offset {fetched.end}")
-            raise ClientError(f"it was truncated at offset {fetched.end}")
+            raise diverged(partition.key, f"was truncated at offset {fetched.end}")
         else:
             # The surveyor finds the cause when it compares the source's offsets with the position.
             raise ClientError("it no longer has the next offset")
@@ -223,7 +221,7 @@ class Copier:
     ) -> None:
         """Compare the source's records below the position with the target's last record.
 
-        `records` are those of one response, which ends at `end_offset`. Raises PossibleLoss.
+        `records` are those of one response, which ends at `end_offset`. Raises Stop.
         """
         last = partition.unconfirmed
         if last is None:
@@ -238,18 +236,27 @@ class Copier:
         else:
             differs = bool(others) or (is_complete and not partition.is_last_seen)
         if differs:
-            raise other_log(partition, f"has other records than the target at offset {last.offset}")
+            problem = f"has other records than the target at offset {last.offset}"
+            raise diverged(partition.key, problem)
         if is_complete:
             partition.unconfirmed = None
 
     def _check_tombstones(self, partition: MirroredPartition) -> None:
-        """Raise PossibleLoss if compaction may have removed the tombstone of a copied record."""
+        """Raise Stop if compaction may have removed the tombstone of a copied record."""
         topic = partition.topic
         if not topic.source.compacts or not partition.has_records:
             return
         behind_ms = wall_ms() - max(topic.caught_up_ms, partition.complete_ms or 0)
-        if behind_ms > topic.source.delete_retention_ms and not self._options.accepts_loss:
-            raise missed_tombstones(partition, behind_ms=behind_ms)
+        if behind_ms <= topic.source.delete_retention_ms or self._options.accepts_loss:
+            return
+        lag = f"the mirror was {duration_text(behind_ms / 1000)} behind, which is"
+        if topic.caught_up_ms == LONG_AGO_MS:
+            lag = "the mirror has been behind, or a clock has been wrong, by"
+        problem = (
+            f"{partition.key}: {lag} more than the source's delete.retention.ms, and compaction "
+            "has removed records meanwhile. Keys that were deleted could stay on the target"
+        )
+        raise Stop(Reason.TOMBSTONES, partition.key.partition, problem)
 
     # --- writing ---
 

@@ -1,21 +1,73 @@
-"""The reasons for which a mirror stops a topic, each with the way to continue."""
+"""The reasons for which a mirror stops a topic, each with the way to continue.
+
+The target stores a stop as the text `1 REASON PARTITION PROBLEM`, where 1 is the version.
+"""
 
 from __future__ import annotations
 
+import re
+from enum import StrEnum
 from typing import Final
 
-from raftlog.ids import Offset, TopicName
+from raftlog.ids import TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
-from raftlog.text.display import duration_text, offsets_text
 from raftlog.text.shell import shell_command, with_options
 
-from .topics import LONG_AGO_MS, MirroredPartition
-
-ACCEPT: Final = "run the same mirror once, with all its options plus --accept-loss --until-end"
+STORED: Final = re.compile(r"1 (deleted|tombstones|diverged) (\d{1,9}) (.*)", re.DOTALL)
 
 
-class MissedTombstones(PossibleLoss):
-    """The one loss whose evidence can vanish, if the source's configs change afterwards."""
+class Reason(StrEnum):
+    DELETED = "deleted"  # The source has deleted records that were not copied.
+    TOMBSTONES = "tombstones"  # Compaction may have removed tombstones that were not copied.
+    DIVERGED = "diverged"  # The source has other records at offsets that were copied.
+    UNKNOWN = "unknown"  # A later release, or a person, has stored the stop.
+
+
+class Stop(PossibleLoss):
+    """Why a topic is not copied any further. `partition` is the one that has shown it."""
+
+    def __init__(self, reason: Reason, partition: int, problem: str) -> None:
+        super().__init__(problem)
+        self.reason = reason
+        self.partition = partition
+
+    def encode(self) -> str:
+        return f"1 {self.reason} {self.partition} {self}"
+
+    @classmethod
+    def parse(cls, text: str | None) -> Stop | None:
+        """Return None for an empty text. Any other text is a stop."""
+        if not text:
+            return None
+        if found := STORED.fullmatch(text):
+            return cls(Reason(found[1]), int(found[2]), found[3])
+        return cls(Reason.UNKNOWN, 0, f"the target has a stop of an unknown kind: {text}")
+
+    def can_be_accepted(self, *, keeps_offsets: bool) -> bool:
+        """A target can't use an offset twice, so it would skip the source's new records."""
+        if self.reason is Reason.DIVERGED:
+            return not keeps_offsets
+        return self.reason is not Reason.UNKNOWN
+
+    def explain(self, *, source: TopicName, target: TopicName, keeps_offsets: bool) -> str:
+        """Return the problem and the advice. With new offsets, other sites may share `target`."""
+        if self.reason is Reason.UNKNOWN:
+            return f"{source}: {self}. Use the release of raftlog that has stored it"
+        if not self.can_be_accepted(keeps_offsets=keeps_offsets):
+            return f"{self}. {target} can't continue at the same offsets. {new_copy(target)}"
+        goal = {
+            Reason.DELETED: "continue without them",
+            Reason.TOMBSTONES: "keep such keys",
+            Reason.DIVERGED: "copy what the source has again, which repeats records",
+        }[self.reason]
+        other_way = f". {new_copy(target)}"
+        has_other_way = keeps_offsets and self.reason is Reason.TOMBSTONES
+        return f"{self}. To {goal}, {accepting(source)}{other_way if has_other_way else ''}"
+
+
+def accepting(name: TopicName) -> str:
+    """Return the advice that accepts the loss of one topic of the source, and of no other."""
+    return f"run the mirror once for only {name}, with its options plus --accept-loss --until-end"
 
 
 def new_copy(name: TopicName) -> str:
@@ -29,33 +81,6 @@ def new_copy(name: TopicName) -> str:
     )
 
 
-def deleted_records(partition: MirroredPartition, *, offset: Offset, start: Offset) -> PossibleLoss:
-    return PossibleLoss(
-        f"{partition.key}: the source has deleted the offsets {offsets_text(offset, start)} before "
-        f"they were copied. To continue without them, {ACCEPT}"
-    )
-
-
-def other_log(partition: MirroredPartition, problem: str) -> PossibleLoss:
-    """Return the error for a source whose log has diverged from the target's.
-
-    Accepting this loss skips records, because the target can't use an offset a second time.
-    """
-    return PossibleLoss(
-        f"{partition.key}: the source {problem}, so it has lost records or was restored. "
-        f"{new_copy(partition.topic.target_name)}. To keep them, and skip the source's new records "
-        f"up to the target's position, wait until the source has passed it, and {ACCEPT}"
-    )
-
-
-def missed_tombstones(partition: MirroredPartition, *, behind_ms: int) -> PossibleLoss:
-    if partition.topic.caught_up_ms == LONG_AGO_MS:
-        lag = "the mirror has been behind, or a clock has been wrong, by"
-    else:
-        lag = f"the mirror is {duration_text(behind_ms / 1000)} behind, which is"
-    return MissedTombstones(
-        f"{partition.key}: {lag} more "
-        "than the source's delete.retention.ms, and compaction has removed records meanwhile. Keys "
-        f"that were deleted could stay on the target. {new_copy(partition.topic.target_name)}. "
-        f"To keep such keys, {ACCEPT}"
-    )
+def diverged(key: TopicPartition, problem: str) -> Stop:
+    text = f"{key}: the source {problem}, so it has lost records or was restored"
+    return Stop(Reason.DIVERGED, key.partition, text)

@@ -1,7 +1,8 @@
 """One run of a mirror. It looks at both clusters regularly, and starts and stops partitions.
 
 Invariant: each partition of the target is a prefix of its source's committed records, unless the
-user has accepted a loss. A topic for which that is in doubt stops, and the others continue.
+user has accepted a loss. A topic for which that is in doubt stops, and the others continue. The
+target stores the stop, because its evidence can vanish. topics.py has the states of a topic.
 
 There are three threads, so that a slow request delays neither the records nor the reports:
 
@@ -28,16 +29,17 @@ from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
 from raftlog.postgres.definitions import places_of
 from raftlog.records.fetching.leaders import DOUBT_S
+from raftlog.text.display import offsets_text
 
 from .copier import Copier
 from .followers import Followers, ends_of
-from .losses import MissedTombstones, deleted_records, other_log
+from .losses import Reason, Stop, diverged
 from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
 from .target import Fenced, Position, Promoted, Target, TargetTopic
 from .targets import open_target
-from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, believed_ms, wall_ms
+from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, State, believed_ms, wall_ms
 
 TICK_S: Final = 0.02
 REPORT_S: Final = 0.25
@@ -115,7 +117,10 @@ class Mirror:
     def _check_start(self) -> None:
         """Raise ClientError if there is nothing to copy, which is most likely a mistake."""
         if not self.topics and self._refusals:
-            raise next(iter(self._refusals.values()))
+            first, *others = self._refusals.values()
+            for error in others:
+                self._say(str(error))
+            raise first
         if not self.topics:
             problem = f"no topic of the source matches {', '.join(self._options.patterns)}"
             if self._options.until_end:
@@ -182,7 +187,11 @@ class Mirror:
         if self._unseen and not (self.topics or self._refusals or self._promoted):
             problems.append(ClientError(f"source: each topic to copy {unseen}"))
         return summarize(
-            self.topics.values(), problems, warnings, copied_count=self._copier.copied_count
+            self.topics.values(),
+            problems,
+            warnings,
+            copied_count=self._copier.copied_count,
+            keeps_offsets=self._target.keeps_offsets,
         )
 
     def _say_once(self, text: str) -> None:
@@ -198,7 +207,7 @@ class Mirror:
             try:
                 self._start_waiting()
                 is_at_end = self._is_at_end()
-                is_urgent = is_at_end or any(map(_has_unstored_time, self.topics.values()))
+                is_urgent = is_at_end or any(map(_must_store, self.topics.values()))
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
@@ -220,6 +229,8 @@ class Mirror:
         """True if no topic has anything left to do."""
         if any(not isinstance(error, PossibleLoss) for error in self._refusals.values()):
             return False
+        if any(topic.state is State.STOPPING for topic in self.topics.values()):
+            return False
         if self._options.until_end:
             return all(each.has_reached(each.goal_offset) for each in self._partitions())
         has_topics = bool(self.topics or self._refusals or self._promoted)
@@ -231,6 +242,7 @@ class Mirror:
 
     def _survey(self) -> None:
         """Follow the changes of the source. Raises ClientError."""
+        self._store_stops()
         names: set[TopicName] = set()
 
         def is_wanted(name: TopicName) -> bool:
@@ -256,12 +268,23 @@ class Mirror:
                 if topic.is_active:
                     self._store_progress(topic)
         self._followers.after_records([each for each in self.topics.values() if each.is_active])
-        # This comes last, so that an error of a stopped topic does not hold up the others.
-        with asking("target"):
-            for topic in filter(_has_unstored_stop, self.topics.values()):
-                # No later `delete.retention.ms` of the source can excuse this time.
-                self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
-                topic.stored_ms = LONG_AGO_MS
+
+    def _store_stops(self) -> None:
+        """Store the stops that this mirror has found. A failure holds up no other topic."""
+        for name, topic in self.topics.items():
+            if topic.state not in (State.STOPPING, State.STORING):
+                continue
+            topic.state = State.STORING
+            assert topic.stop is not None
+            try:
+                if topic.stop.reason is Reason.TOMBSTONES:
+                    # Mirrors and targets of earlier releases know only this form of a stop.
+                    self._target.note_caught_up(name, LONG_AGO_MS)
+                self._target.note_stop(name, topic.stop)
+            except Fenced:
+                raise
+            except ClientError as error:
+                topic.warning = f"a new mirror may miss the stop of {name}, because: {error}"
 
     def _definitions_left_out(self, names: set[TopicName]) -> list[TopicName]:
         """Return the topics among `names` that describe captured topics, and are not mirrored.
@@ -294,7 +317,8 @@ class Mirror:
                 topics[name] = self._followed(source, target)
 
         for name, topic in self.topics.items():
-            topic.is_dropped = topics.get(name) is not topic
+            if topics.get(name) is not topic:
+                topic.state = State.DROPPED
             if name not in found:
                 self._say(f"the source no longer has {name}; the target keeps {topic.target_name}")
         self._unseen = self._unseen_among({*found, *self._promoted})
@@ -303,7 +327,7 @@ class Mirror:
 
     def _stays_stopped(self, name: TopicName, error: ClientError) -> bool:
         """True if a stopped topic has a passing error. A new start might not see its loss."""
-        is_stopped = name in self.topics and self.topics[name].loss is not None
+        is_stopped = name in self.topics and not self.topics[name].is_active
         return is_stopped and not isinstance(error, PossibleLoss)
 
     def _unseen_among(self, names: set[TopicName]) -> list[str]:
@@ -315,12 +339,14 @@ class Mirror:
         )
 
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
-        """Return the state of a topic. It is reset after a new topic id or an accepted loss."""
+        """Return the state of a topic. It is reset after a new topic id or a cleared stop."""
         topic = self.topics.get(source.name)
-        is_stopped = topic is not None and topic.loss is not None
-        stored_ms = believed_ms(target.caught_up_ms or 0)
-        if topic is not None and is_stopped and stored_ms > (topic.stored_ms or 0):
-            topic = None  # Another mirror has accepted the loss.
+        if target.stop and target.stop.reason is Reason.DIVERGED and self._accepts(target.stop):
+            self._go_back(source, target.stop)
+            target = target._replace(caught_up_ms=None, stop=None)
+            topic = None
+        if topic is not None and topic.state is State.STOPPED and target.stop is None:
+            topic = None
         if topic is None or topic.target_identity != target.identity:
             name = self._options.target_name(source.name)
             caught_up_ms = target.caught_up_ms or wall_ms()
@@ -329,12 +355,32 @@ class Mirror:
             renamed = "" if name == source.name else f" into {name}"
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
-        topic.warning = target.warning
+        if topic.state is not State.STORING or target.stop is not None:
+            topic.warning = target.warning
+        topic.is_accepting = target.stop is not None and self._accepts(target.stop)
+        if target.stop is not None and not topic.is_accepting and topic.state is not State.STOPPING:
+            topic.stop = target.stop
+            topic.state = State.STOPPED
         stored_times_ms = filter(None, (target.caught_up_ms, topic.stored_ms))
         topic.stored_ms = max(map(believed_ms, stored_times_ms), default=None)
         topic.caught_up_ms = max(believed_ms(topic.caught_up_ms), topic.stored_ms or 0)
         topic.add_partitions()
         return topic
+
+    def _accepts(self, stop: Stop) -> bool:
+        keeps_offsets = self._target.keeps_offsets
+        return self._options.accepts_loss and stop.can_be_accepted(keeps_offsets=keeps_offsets)
+
+    def _go_back(self, source: SourceTopic, stop: Stop) -> None:
+        """Copy a diverged log again, because it is unknown where it begins to differ."""
+        # The others are compared when they start, but compaction may have removed that evidence.
+        keys = [
+            key for key in source.partitions if source.compacts or key.partition == stop.partition
+        ]
+        with asking("target"):
+            self._target.go_back(source.name, [key.partition for key in keys])
+        names = ", ".join(map(str, keys))
+        self._say(f"{stop}; copying {names} again from the start, which repeats records")
 
     def _observe(
         self, partitions: Iterable[MirroredPartition]
@@ -391,11 +437,13 @@ class Mirror:
         is_old = (
             topic.source.compacts and age_ms > STORED_AGE_SHARE * topic.source.delete_retention_ms
         )
-        # A new value also tells a stopped mirror to look at the topic again.
-        has_accepted = self._options.accepts_loss and self._options.until_end and age_ms > 0
-        if is_new or is_old or has_accepted:
+        # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
+        has_passed = topic.is_accepting and complete_ms > 0
+        if is_new or is_old or has_passed:
             self._target.note_caught_up(topic.source.name, topic.caught_up_ms)
             topic.stored_ms = topic.caught_up_ms
+        if has_passed and topic.is_active:
+            self._target.note_stop(topic.source.name, None)
 
     def _wanted_start(self, partition: MirroredPartition) -> Offset:
         start = partition.first_offset
@@ -450,24 +498,26 @@ class Mirror:
         assert bounds is not None
         topic = partition.topic
         last = position.last
-        accepts_loss = self._options.accepts_loss
         # The records that the source had deleted before the mirror began are no loss.
         is_first = topic.stored_ms is None and last is None
 
         if position.offset > bounds.end:
             self._note_short_source(partition, bounds)
             return
-        if position.offset < bounds.start and not is_first:
-            if not accepts_loss:
-                topic.loss = deleted_records(partition, offset=position.offset, start=bounds.start)
+        if position.offset < bounds.start and not is_first and not topic.source.is_purged:
+            offsets = offsets_text(position.offset, bounds.start)
+            problem = f"{partition.key}: the source has deleted the offsets {offsets}"
+            if not self._options.accepts_loss:
+                problem += " before they were copied"
+                topic.stop_at(Stop(Reason.DELETED, partition.key.partition, problem))
                 return
-            self._say(f"{partition.key}: continuing at offset {bounds.start}, after a loss")
+            self._say(f"{problem}; continuing at offset {bounds.start}, after a loss")
 
         if topic.stored_ms is None and last is not None and not partition.has_records:
             # An earlier run has ended before it stored its time. It ran after this record's time.
             topic.caught_up_ms = min(topic.caught_up_ms, max(last.timestamp_ms, 1))
 
-        is_comparable = last is not None and last.offset >= bounds.start and not accepts_loss
+        is_comparable = last is not None and last.offset >= bounds.start
         partition.unconfirmed = last if is_comparable else None
         partition.is_last_seen = False
         partition.has_records = last is not None
@@ -486,23 +536,19 @@ class Mirror:
         """
         problem = f"ends at offset {bounds.end}, before the target"
         partition.short_s = partition.short_s or time.monotonic()
-        if self._options.accepts_loss or time.monotonic() - partition.short_s < DOUBT_S:
+        if time.monotonic() - partition.short_s < DOUBT_S:
             partition.fail(ClientError(f"it {problem}"), "source")
         else:
-            partition.topic.loss = other_log(partition, problem)
+            partition.topic.stop_at(diverged(partition.key, problem))
 
 
 def _has_begun(topic: MirroredTopic) -> bool:
     return all(each.has_reached(each.skip_offset) for each in topic.partitions)
 
 
-def _has_unstored_time(topic: MirroredTopic) -> bool:
+def _must_store(topic: MirroredTopic) -> bool:
     is_new = topic.is_active and topic.stored_ms is None
-    return (is_new and _has_begun(topic)) or _has_unstored_stop(topic)
-
-
-def _has_unstored_stop(topic: MirroredTopic) -> bool:
-    return isinstance(topic.loss, MissedTombstones) and topic.stored_ms != LONG_AGO_MS
+    return (is_new and _has_begun(topic)) or topic.state is State.STOPPING
 
 
 def _came_from(topic: SourceTopic, cluster_id: str) -> bool:

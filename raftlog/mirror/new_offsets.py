@@ -19,7 +19,7 @@ from raftlog.ids import MIRROR_SOURCE_CONFIG, NO_UUID, Offset, TopicName, TopicP
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.request_size import RequestSize
 
-from .losses import ACCEPT, new_copy
+from .losses import Stop, accepting
 from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
 from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
@@ -104,7 +104,9 @@ class NewOffsets:
             claim = self._writers[name].claim
             assert claim is not None
             identity = claim.ids, self._writers[name].rewind_count
-            found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name])
+            found[name] = TargetTopic(
+                identity, claim.caught_up_ms, warnings[name], Stop.parse(claim.stop)
+            )
         return found
 
     def _create_missing(
@@ -160,13 +162,14 @@ class NewOffsets:
             if (claim := _claim_of(target, self._stored.claim(writer.copy))) is None:
                 raise PossibleLoss(
                     f"{name} has records on the target, and a mirror begins only in a new topic. "
-                    f"{new_copy(name)}. To add to them, use --into"
+                    "Choose another name with --as or --prefix, or add to them with --into"
                 )
         is_recreated = claim is not None and claim.ids.source_topic_id != topic.topic_id.hex
         if is_recreated and not self._options.accepts_loss:
             raise PossibleLoss(
                 f"{topic.name} was deleted and created again on the source, so its last records "
-                f"may be missing in {name}. To add the records of the new topic, {ACCEPT}"
+                f"may be missing in {name}. To add the records of the new topic, "
+                f"{accepting(topic.name)}"
             )
 
     def _has_records(self, target: Fields) -> bool:
@@ -201,9 +204,18 @@ class NewOffsets:
         return warning
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
+        self._resumed(topic).change_claim(caught_up_ms=time_ms)
+
+    def note_stop(self, topic: TopicName, stop: Stop | None) -> None:
+        self._resumed(topic).change_claim(stop=stop.encode() if stop else "")
+
+    def go_back(self, topic: TopicName, partitions: Collection[int]) -> None:
+        self._resumed(topic).change_claim(stop="", caught_up_ms=None, forgotten=partitions)
+
+    def _resumed(self, topic: TopicName) -> TopicWriter:
         if error := self._resume([topic]).get(topic):
             raise error
-        self._writers[topic].note_caught_up(time_ms)
+        return self._writers[topic]
 
     def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:
         """Do nothing, because the target's offsets of these records are not known."""

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG, TopicName
+from raftlog.ids import MIRROR_CONFIGS, TopicName
 
 INTERVAL_S_DEFAULT: Final = 5.0
 
@@ -43,7 +43,7 @@ class MirrorOptions:
         for pattern in self.patterns:
             if pattern.startswith("__"):
                 raise InvalidArgument(f"{pattern}: internal topics can't be mirrored")
-        for name in (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG):
+        for name in MIRROR_CONFIGS:
             if name in self.topic_configs:
                 raise InvalidArgument(f"the mirror sets {name} itself")
 

@@ -50,6 +50,7 @@ class Claim(NamedTuple):
     ids: TopicIds
     generation: int
     caught_up_ms: int | None
+    stop: str = ""  # See losses.py.
 
 
 def positions_topic(cluster_id: str) -> TopicName:
@@ -57,7 +58,8 @@ def positions_topic(cluster_id: str) -> TopicName:
 
 
 def encode_claim(claim: Claim) -> bytes:
-    return _encode(claim.ids, generation=claim.generation, caught_up_ms=claim.caught_up_ms)
+    fields = claim._asdict()
+    return _encode(fields.pop("ids"), **fields)
 
 
 def encode_position(ids: TopicIds, position: Position) -> bytes:
@@ -89,8 +91,8 @@ class StoredPositions:
         """Return the claim of a copy, or None. Raises PossibleLoss if it can't be read."""
 
         def parse(ids: TopicIds, fields: Any) -> Claim:
-            time_ms = fields["caught_up_ms"]
-            return Claim(ids, int(fields["generation"]), None if time_ms is None else int(time_ms))
+            time_ms = None if fields["caught_up_ms"] is None else int(fields["caught_up_ms"])
+            return Claim(ids, int(fields["generation"]), time_ms, str(fields.get("stop") or ""))
 
         return self._decode(copy, parse)
 

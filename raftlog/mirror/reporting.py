@@ -26,28 +26,40 @@ def summarize(
     warnings: Sequence[str],
     *,
     copied_count: int,
+    keeps_offsets: bool,
 ) -> WorkReport:
     """Return the state of all topics. `problems` are those that belong to no partition."""
     topics = list(topics)
-    losses = [*problems, *(topic.loss for topic in topics)]
+    losses = [str(problem) for problem in problems if isinstance(problem, PossibleLoss)]
+    losses += (
+        each.stop.explain(
+            source=each.source.name, target=each.target_name, keeps_offsets=keeps_offsets
+        )
+        for each in topics
+        if each.stop is not None
+    )
     active = [topic for topic in topics if topic.is_active]
     partitions = [partition for topic in active for partition in topic.partitions]
     errors = [str(problem) for problem in problems if not isinstance(problem, PossibleLoss)]
-    errors += (partition.error for partition in partitions if partition.error is not None)
+    # The partitions of a topic mostly fail for one reason, and an outage hits all topics.
+    failing = {each.key.topic: each.error for each in reversed(partitions) if each.error}
+    errors += sorted(set(failing.values()))[:NAMED_MAX]
+    if len(set(failing.values())) > NAMED_MAX:
+        errors.append(f"{len(failing)} topics fail in all")
 
     now_ms = wall_ms()
     lags = [_lag_records(partition) for partition in partitions]
     ages_s = [_lag_s(partition, now_ms) for partition in partitions]
     margins_s = [margin for each in partitions if (margin := _margin_s(each, now_ms)) is not None]
-    is_whole = not any(losses)  # The lag of a stopped or refused topic is unknown.
+    is_whole = not (losses or problems)  # The lag of a stopped or refused topic is unknown.
     return WorkReport(
         copied_count=copied_count,
         lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,
         lag_s=max(filter(None, ages_s), default=0) if is_whole and None not in ages_s else None,
         retention_left_s=min(margins_s, default=None),
-        error=errors[0] if errors else None,
-        losses=tuple(str(loss) for loss in losses if isinstance(loss, PossibleLoss)),
-        warnings=(*warnings, *(text for topic in active for text in _warnings(topic, now_ms))),
+        error="; ".join(errors) or None,
+        losses=tuple(losses),
+        warnings=(*warnings, *(text for topic in topics for text in _warnings(topic, now_ms))),
     )
 
 
@@ -93,7 +105,7 @@ def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
     """Yield warnings whose texts stay the same while their causes last."""
     if topic.warning is not None:
         yield topic.warning
-    if any(_is_in_danger(partition, now_ms) for partition in topic.partitions):
+    if topic.is_active and any(_is_in_danger(partition, now_ms) for partition in topic.partitions):
         yield (
             f"{topic.source.name}: the source may soon delete records that are not copied; "
             "raise its retention, or let the mirror catch up"

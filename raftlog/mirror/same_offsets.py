@@ -23,7 +23,9 @@ from raftlog.errors import RaftlogError
 from raftlog.ids import (
     MIRROR_BATCHES_MAX,
     MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_CONFIGS,
     MIRROR_SOURCE_CONFIG,
+    MIRROR_STOP_CONFIG,
     MIRROR_TRANSACTIONAL_ID,
     NO_UUID,
     Offset,
@@ -37,7 +39,7 @@ from raftlog.records.fetching.request_size import RequestSize
 
 from .batches import Piece, pieces_of
 from .last_records import last_records
-from .losses import new_copy
+from .losses import Stop, new_copy
 from .options import MirrorOptions
 from .source import (
     RECORD_CONFIGS,
@@ -106,7 +108,7 @@ class SameOffsets:
         if missing:
             existing = existing_topics(self._brokers, names.values())
 
-        own = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG, *self._options.topic_configs)
+        own = (*MIRROR_CONFIGS, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*own, *RECORD_CONFIGS, *TUNING_CONFIGS))
         for topic in topics:
             name = names[topic.name]
@@ -141,12 +143,22 @@ class SameOffsets:
         if self._options.follows_configs:
             wanted = self._wanted_configs(topic)
             warning = self._configs.follow(name, present=present, wanted=wanted)
-        return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning)
+        stop = Stop.parse(values.get(MIRROR_STOP_CONFIG))
+        return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning, stop)
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
+        self._set(topic, MIRROR_CAUGHT_UP_CONFIG, str(time_ms))
+
+    def note_stop(self, topic: TopicName, stop: Stop | None) -> None:
+        self._set(topic, MIRROR_STOP_CONFIG, stop.encode() if stop else None)
+
+    def go_back(self, topic: TopicName, partitions: Collection[int]) -> None:
+        raise AssertionError("a mirror topic can't use an offset twice")
+
+    def _set(self, topic: TopicName, key: str, value: str | None) -> None:
         name = self._options.target_name(topic)
-        if error := set_configs(self._brokers, name, {MIRROR_CAUGHT_UP_CONFIG: str(time_ms)}):
-            raise ClientError(f"can't set {MIRROR_CAUGHT_UP_CONFIG} of {name}: {error}")
+        if error := set_configs(self._brokers, name, {key: value}):
+            raise ClientError(f"can't set {key} of {name}: {error}")
 
     def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:
         wanted = {self._on_target(key): offset for key, offset in offsets.items()}

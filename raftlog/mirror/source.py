@@ -13,8 +13,19 @@ from raftlog.admin.queries.transactions import open_transactions, owners_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.lookups import EARLIEST, LATEST
-from raftlog.ids import MIRROR_SOURCE_CONFIG, NO_UUID, Offset, TopicId, TopicName, TopicPartition
+from raftlog.ids import (
+    MIRROR_CONFIGS,
+    MIRROR_SOURCE_CONFIG,
+    MIRROR_STOP_CONFIG,
+    NO_UUID,
+    Offset,
+    TopicId,
+    TopicName,
+    TopicPartition,
+)
 from raftlog.jobs.work import PossibleLoss
+
+from .losses import Stop
 
 # These configs say what happens to records. The target gets their values even if they are defaults
 # of the source's brokers: its own defaults could delete records that the source keeps.
@@ -66,6 +77,7 @@ class SourceTopic:
     partition_count: int
     configs: Mapping[str, str]
     mirrored_from: Origin | None = None  # Set if the topic is itself a mirror.
+    stop: Stop | None = None  # Set if that mirror has stopped.
 
     @property
     def origin(self) -> Origin:
@@ -78,6 +90,12 @@ class SourceTopic:
     @property
     def compacts(self) -> bool:
         return "compact" in self.configs.get("cleanup.policy", "")
+
+    @property
+    def is_purged(self) -> bool:
+        """True for a repartition topic of Kafka Streams, which deletes only processed records."""
+        limits = {self.configs.get(key) for key in ("retention.ms", "retention.bytes")}
+        return self.name.endswith("-repartition") and limits <= {"-1", str(2**63 - 1)}
 
     @property
     def delete_retention_ms(self) -> int:
@@ -115,7 +133,7 @@ def describe_topics(
         for topic in metadata.topics
         if topic.partitions and not topic.name.startswith("__") and is_wanted(topic.name)
     }
-    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, MIRROR_SOURCE_CONFIG)
+    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS)
     found: dict[TopicName, SourceTopic | ClientError] = {}
     for name, configs in topic_configs(brokers, wanted, names).items():
         if isinstance(configs, ClientError):
@@ -126,14 +144,15 @@ def describe_topics(
             for key, config in configs.items()
             if key in RECORD_CONFIGS or (key in TUNING_CONFIGS and config.is_own)
         }
-        mirror_source = configs.get(MIRROR_SOURCE_CONFIG)
+        values = {key: config.value for key, config in configs.items()}
         found[name] = SourceTopic(
             cluster_id=metadata.cluster_id or "",
             name=name,
             topic_id=wanted[name].topic_id or NO_UUID,
             partition_count=len(wanted[name].partitions),
             configs=needed,
-            mirrored_from=None if mirror_source is None else Origin.parse(mirror_source.value),
+            mirrored_from=Origin.parse(values.get(MIRROR_SOURCE_CONFIG)),
+            stop=Stop.parse(values.get(MIRROR_STOP_CONFIG)),
         )
     return found
 

@@ -12,6 +12,7 @@ from raftlog.jobs.work import PossibleLoss
 from raftlog.protocol.batches import BatchHeader
 from raftlog.records.text.lines import Consumed
 
+from .losses import Stop
 from .source import SourceTopic
 
 Batch: TypeAlias = tuple[BatchHeader, bytes | memoryview]
@@ -66,6 +67,7 @@ class TargetTopic(NamedTuple):
     identity: object
     caught_up_ms: int | None
     warning: str | None = None
+    stop: Stop | None = None
 
 
 class Target(Protocol):
@@ -93,12 +95,17 @@ class Target(Protocol):
     def write(self, chunks: Sequence[Chunk]) -> Mapping[TopicPartition, ClientError]:
         """Append one chunk for each of some partitions, and return the errors of those that fail.
 
-        A part of a failed chunk may have been appended. A returned PossibleLoss stops its topic,
-        and a raised one ends the whole mirror.
+        A part of a failed chunk may have been appended. A raised PossibleLoss ends the mirror.
         """
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
         """Store a time at which the mirror began, or had all records of the topic."""
+
+    def note_stop(self, topic: TopicName, stop: Stop | None) -> None:
+        """Store why a topic has stopped, or clear that."""
+
+    def go_back(self, topic: TopicName, partitions: Collection[int]) -> None:
+        """Clear the stop, and forget these positions, in one step. Only new offsets allow it."""
 
     def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:
         """Delete the records below these offsets, if the target can."""

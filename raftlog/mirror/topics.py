@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Final
 
 from raftlog.backoff import Backoff
 from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicName, TopicPartition
-from raftlog.jobs.work import PossibleLoss
 
+from .losses import Reason, Stop
 from .source import Bounds, SourceTopic
 from .target import LastRecord, Overtaken
 
@@ -33,6 +34,16 @@ def believed_ms(time_ms: int) -> int:
     return time_ms if time_ms <= wall_ms() + CLOCK_SKEW_MS_MAX else LONG_AGO_MS
 
 
+class State(Enum):
+    """The states of a topic, in their order. To copy it again, the mirror makes a new topic."""
+
+    COPYING = auto()
+    STOPPING = auto()  # This mirror has found a loss, and must store it at once.
+    STORING = auto()  # The target does not show the stop yet, so each survey stores it.
+    STOPPED = auto()  # The target has the stop. This lasts until it is cleared there.
+    DROPPED = auto()  # The topic is promoted, refused, replaced, or gone from the source.
+
+
 @dataclass(eq=False)
 class MirroredTopic:
     """One topic of the source. The state is replaced if either cluster recreates the topic."""
@@ -45,13 +56,20 @@ class MirroredTopic:
     caught_up_ms: int
     stored_ms: int | None  # The target's copy of `caught_up_ms`. None until the mirror has begun.
     partitions: list[MirroredPartition] = field(default_factory=list)
-    is_dropped: bool = False
-    loss: PossibleLoss | None = None
+    state: State = State.COPYING
+    stop: Stop | None = None
+    is_accepting: bool = False  # The target has a stop, and this mirror copies past its loss.
     warning: str | None = None
 
     @property
     def is_active(self) -> bool:
-        return not self.is_dropped and self.loss is None
+        return self.state is State.COPYING
+
+    def stop_at(self, stop: Stop) -> None:
+        """Stop copying. A diverged log replaces a lesser reason, which could be accepted."""
+        if self.is_active or stop.reason is Reason.DIVERGED:
+            self.stop = stop
+            self.state = State.STOPPING
 
     def add_partitions(self) -> None:
         new = self.source.partitions[len(self.partitions) :]

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -116,13 +116,13 @@ class TopicWriter:
         ids = destination.ids
         next_generation = stored.generation + 1 if stored else 1
         generation = self.claim.generation if self.claim else next_generation
-        caught_up_ms = stored.caught_up_ms if stored and stored.ids == ids else None
+        claim = stored if stored and stored.ids == ids else Claim(ids, generation, None)
         with self._lock:
             if not self.is_stored(self._positions):
                 self.rewind_count += 1
             elif self.claim and self.claim.ids == ids:
-                caught_up_ms = self.claim.caught_up_ms  # The target may have lost only the claim.
-            self._store_claim(Claim(ids, generation, caught_up_ms))
+                claim = self.claim  # The target may have lost only the claim.
+            self._store_claim(claim._replace(generation=generation))
             self._positions = {
                 number: self._stored.position(self.copy, number, ids) for number in self._positions
             }
@@ -149,16 +149,21 @@ class TopicWriter:
             for number, position in positions.items()
         )
 
-    def note_caught_up(self, time_ms: int) -> None:
+    def change_claim(self, *, forgotten: Collection[int] = (), **fields: Any) -> None:
+        """Store these fields of the claim, and forget the positions of some partitions."""
         with self._lock:
             self._writable()
             assert self.claim is not None
-            self._store_claim(self.claim._replace(caught_up_ms=time_ms))
+            # Even if the commit's result is lost, an earlier position is no loss of the target.
+            self._positions |= dict.fromkeys(forgotten, Position())
+            self._store_claim(self.claim._replace(**fields), forgotten)
 
-    def _store_claim(self, claim: Claim) -> None:
+    def _store_claim(self, claim: Claim, forgotten: Collection[int] = ()) -> None:
         with self._using_producer() as producer:
             producer.begin_transaction()
             producer.produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
+            for number in forgotten:
+                producer.produce(self._stored.topic, None, f"{self.copy}/{number}", partition=0)
             finish(producer.commit_transaction, TRANSACTION_S_MAX)
         self.claim = claim
 

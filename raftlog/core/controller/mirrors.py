@@ -13,7 +13,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import MIRROR_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import InvalidConfig, InvalidRegistration
-from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG, NodeId, TopicName
+from raftlog.ids import MIRROR_CONFIGS, MIRROR_SOURCE_CONFIG, NodeId, TopicName
 
 
 def check_new_topic(image: MetadataImage, name: TopicName, configs: Mapping[str, str]) -> None:
@@ -40,8 +40,11 @@ def staying_mirror(changes: Mapping[str, str | None]) -> dict[str, str | None]:
 
     That request removes all configs that it does not name, which must not promote a topic.
     """
-    own = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG)
-    return {name: value for name, value in changes.items() if value is not None or name not in own}
+    return {
+        name: value
+        for name, value in changes.items()
+        if value is not None or name not in MIRROR_CONFIGS
+    }
 
 
 def check_broker(
