@@ -50,7 +50,7 @@ COMMANDS = {
     "quotas list": "2.6",
     "quotas set --user anna producer_byte_rate=1000000": "2.6",
     "sql 'select count(*) from orders'": "2.1",
-    "topics add-partitions spare --total 3": "2.1",
+    "topics add-partitions spare --to 3": "2.1",
     "topics create defaults": "2.1",
     "topics delete defaults --yes": "2.1",
     "topics delete-records spare --offset 0 --yes": "2.1",
@@ -119,9 +119,9 @@ def test_a_new_topic_has_the_defaults_of_the_broker(kafka: OldKafka) -> None:
 
 
 def test_the_doctor_checks_the_groups(kafka: OldKafka) -> None:
-    _, output, errors = outcome_of("doctor", "-b", kafka.servers)
-    print(output, errors)
-    assert "OffsetFetch" not in output + errors
+    output, _ = run_here("doctor", "-b", kafka.servers)
+    skipped = [line.partition(" (")[0] for line in output.splitlines() if "not checked" in line]
+    assert skipped == ["not checked: voters, voter-count"]
 
 
 def test_a_move_keeps_old_messages_groups_and_settings(pair: Pair) -> None:
