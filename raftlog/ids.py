@@ -57,7 +57,15 @@ MIRROR_MARK: Final = "raftlog mirror"
 MIRROR_SOURCE_CONFIG: Final = "mirror.source"
 MIRROR_CAUGHT_UP_CONFIG: Final = "mirror.caught.up.ms"
 MIRROR_STOP_CONFIG: Final = "mirror.stop"
-MIRROR_CONFIGS: Final = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG, MIRROR_STOP_CONFIG)
+MIRROR_ORIGIN_CONFIG: Final = "mirror.origin"
+MIRROR_CONFIGS: Final = (
+    MIRROR_SOURCE_CONFIG,
+    MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_STOP_CONFIG,
+    MIRROR_ORIGIN_CONFIG,
+)
+# A mirror with new offsets stores its positions in a topic with this prefix.
+MIRROR_POSITIONS_PREFIX: Final = "_mirror."
 # The transactional id that marks the produce requests of a mirror. No coordinator knows it.
 MIRROR_TRANSACTIONAL_ID: Final = "__raftlog_mirror"
 # The batches of one partition in such a request. More would hold a broker's event loop too long.

@@ -177,6 +177,12 @@ class TopicConfig:
         "Why `raftlog mirror` has stopped copying into this topic. The mirror sets it, and every "
         "later mirror and promotion obeys it.",
     )
+    mirror_origin: str = _own(
+        ConfigType.STRING,
+        "",
+        "The topics that this one continues at the same offsets. `raftlog mirror` and its "
+        "promotion set it, so that sinks and mirrors continue after a move.",
+    )
     leader_replication_throttled_replicas: tuple[str, ...] = _throttled(
         "leader.replication.throttled.rate"
     )

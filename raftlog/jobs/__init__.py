@@ -3,6 +3,7 @@
 Start with work.py, then runner.py.
 
 work.py        the interface between a tool and the runtime
+identity.py    tells whether a topic is still the log of a stored position
 job_file.py    reads jobs.toml
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file

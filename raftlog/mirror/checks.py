@@ -14,8 +14,9 @@ from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
-    MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_CONFIGS,
     MIRROR_SOURCE_CONFIG,
+    MIRROR_STOP_CONFIG,
     SCHEMAS_TOPIC,
     GroupId,
     TopicName,
@@ -24,6 +25,7 @@ from raftlog.protocol.acls import Operation
 
 from .acls import AclCopier, rules_of
 from .groups import groups_of
+from .losses import Stop
 from .options import MirrorOptions
 from .positions import positions_topic
 from .same_offsets import check_origin
@@ -121,16 +123,15 @@ class _Checks:
             yield f"target: can't create {name}: {errors[name]}"
 
     def _origins(self, topics: dict[TopicName, SourceTopic]) -> Iterator[str]:
-        keys = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG)
-        for name, configs in topic_configs(self._target, topics, keys).items():
+        for name, configs in topic_configs(self._target, topics, MIRROR_CONFIGS).items():
             if isinstance(configs, ClientError):
                 yield f"target: {name}: {configs}"
                 continue
             values = {key: config.value for key, config in configs.items()}
-            was_mirror = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1)) >= 0
-            origin = values.get(MIRROR_SOURCE_CONFIG)
             try:
-                check_origin(topics[name], name, origin, was_mirror=was_mirror)
+                check_origin(topics[name], name, values)
+                if stop := values.get(MIRROR_STOP_CONFIG):
+                    yield f"target: {name} has stopped: {Stop.parse(stop)}"
             except ClientError as error:
                 yield str(error)
 

@@ -13,13 +13,14 @@ from raftlog.ids import TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 from raftlog.text.shell import shell_command, with_options
 
-STORED: Final = re.compile(r"1 (deleted|tombstones|diverged) (\d{1,9}) (.*)", re.DOTALL)
+STORED: Final = re.compile(r"1 (deleted|tombstones|diverged|restored) (\d{1,9}) (.*)", re.DOTALL)
 
 
 class Reason(StrEnum):
     DELETED = "deleted"  # The source has deleted records that were not copied.
     TOMBSTONES = "tombstones"  # Compaction may have removed tombstones that were not copied.
     DIVERGED = "diverged"  # The source has other records at offsets that were copied.
+    RESTORED = "restored"  # The target was restored, and its positions may not fit its records.
     UNKNOWN = "unknown"  # A later release, or a person, has stored the stop.
 
 
@@ -43,11 +44,14 @@ class Stop(PossibleLoss):
             return cls(Reason(found[1]), int(found[2]), found[3])
         return cls(Reason.UNKNOWN, 0, f"the target has a stop of an unknown kind: {text}")
 
+    @property
+    def needs_repeat(self) -> bool:
+        """True if continuing at the stored positions could skip records that the source has."""
+        return self.reason in (Reason.DIVERGED, Reason.RESTORED)
+
     def can_be_accepted(self, *, keeps_offsets: bool) -> bool:
-        """A target can't use an offset twice, so it would skip the source's new records."""
-        if self.reason is Reason.DIVERGED:
-            return not keeps_offsets
-        return self.reason is not Reason.UNKNOWN
+        """A mirror topic can't repeat records, because it can't use an offset twice."""
+        return self.reason is not Reason.UNKNOWN and not (self.needs_repeat and keeps_offsets)
 
     def explain(self, *, source: TopicName, target: TopicName, keeps_offsets: bool) -> str:
         """Return the problem and the advice. With new offsets, other sites may share `target`."""
@@ -55,14 +59,12 @@ class Stop(PossibleLoss):
             return f"{source}: {self}. Use the release of raftlog that has stored it"
         if not self.can_be_accepted(keeps_offsets=keeps_offsets):
             return f"{self}. {target} can't continue at the same offsets. {new_copy(target)}"
-        goal = {
-            Reason.DELETED: "continue without them",
-            Reason.TOMBSTONES: "keep such keys",
-            Reason.DIVERGED: "copy what the source has again, which repeats records",
-        }[self.reason]
-        other_way = f". {new_copy(target)}"
-        has_other_way = keeps_offsets and self.reason is Reason.TOMBSTONES
-        return f"{self}. To {goal}, {accepting(source)}{other_way if has_other_way else ''}"
+        if self.reason is Reason.DELETED:
+            return f"{self}. To continue without them, {accepting(source)}"
+        if self.reason is Reason.TOMBSTONES:
+            other_way = f". {new_copy(target)}" if keeps_offsets else ""
+            return f"{self}. To keep such keys, {accepting(source)}{other_way}"
+        return f"{self}. To copy again what the source has, with repeats, {accepting(source)}"
 
 
 def accepting(name: TopicName) -> str:

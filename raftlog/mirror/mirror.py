@@ -341,7 +341,7 @@ class Mirror:
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic. It is reset after a new topic id or a cleared stop."""
         topic = self.topics.get(source.name)
-        if target.stop and target.stop.reason is Reason.DIVERGED and self._accepts(target.stop):
+        if target.stop and target.stop.needs_repeat and self._accepts(target.stop):
             self._go_back(source, target.stop)
             target = target._replace(caught_up_ms=None, stop=None)
             topic = None
@@ -372,11 +372,10 @@ class Mirror:
         return self._options.accepts_loss and stop.can_be_accepted(keeps_offsets=keeps_offsets)
 
     def _go_back(self, source: SourceTopic, stop: Stop) -> None:
-        """Copy a diverged log again, because it is unknown where it begins to differ."""
-        # The others are compared when they start, but compaction may have removed that evidence.
-        keys = [
-            key for key in source.partitions if source.compacts or key.partition == stop.partition
-        ]
+        """Copy a log again, because it is unknown where the target begins to differ from it."""
+        # Other partitions are compared when they start, but compaction may remove that evidence.
+        is_whole = source.compacts or stop.reason is Reason.RESTORED
+        keys = [key for key in source.partitions if is_whole or key.partition == stop.partition]
         with asking("target"):
             self._target.go_back(source.name, [key.partition for key in keys])
         names = ", ".join(map(str, keys))

@@ -104,9 +104,9 @@ class NewOffsets:
             claim = self._writers[name].claim
             assert claim is not None
             identity = claim.ids, self._writers[name].rewind_count
-            found[name] = TargetTopic(
-                identity, claim.caught_up_ms, warnings[name], Stop.parse(claim.stop)
-            )
+            restore = "" if claim.restore == self._stored.restore else self._stored.restore
+            stop = Stop.parse(restore or claim.stop)
+            found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name], stop)
         return found
 
     def _create_missing(
@@ -210,7 +210,9 @@ class NewOffsets:
         self._resumed(topic).change_claim(stop=stop.encode() if stop else "")
 
     def go_back(self, topic: TopicName, partitions: Collection[int]) -> None:
-        self._resumed(topic).change_claim(stop="", caught_up_ms=None, forgotten=partitions)
+        self._resumed(topic).change_claim(
+            stop="", restore=self._stored.restore, caught_up_ms=None, forgotten=partitions
+        )
 
     def _resumed(self, topic: TopicName) -> TopicWriter:
         if error := self._resume([topic]).get(topic):

@@ -16,7 +16,14 @@ from typing import Any, Final, NamedTuple, TypeVar
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.ids import Offset, TopicId, TopicName, TopicPartition
+from raftlog.ids import (
+    MIRROR_POSITIONS_PREFIX,
+    MIRROR_STOP_CONFIG,
+    Offset,
+    TopicId,
+    TopicName,
+    TopicPartition,
+)
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
@@ -51,10 +58,11 @@ class Claim(NamedTuple):
     generation: int
     caught_up_ms: int | None
     stop: str = ""  # See losses.py.
+    restore: str = ""  # The last stop of a restore that does not apply to this copy any more.
 
 
 def positions_topic(cluster_id: str) -> TopicName:
-    return "_mirror." + re.sub(r"[^A-Za-z0-9._-]", "-", cluster_id)
+    return MIRROR_POSITIONS_PREFIX + re.sub(r"[^A-Za-z0-9._-]", "-", cluster_id)
 
 
 def encode_claim(claim: Claim) -> bytes:
@@ -82,6 +90,8 @@ class StoredPositions:
         self.topic = topic
         self._on_truncation = on_truncation
         self.values: dict[bytes, bytes] = {}
+        # A restore without one moment leaves a stop in the topic's config, for all copies.
+        self.restore = ""
         self._key = TopicPartition(topic, 0)
         self._topic_id: TopicId | None = None
         self._offset: Offset = 0
@@ -92,7 +102,8 @@ class StoredPositions:
 
         def parse(ids: TopicIds, fields: Any) -> Claim:
             time_ms = None if fields["caught_up_ms"] is None else int(fields["caught_up_ms"])
-            return Claim(ids, int(fields["generation"]), time_ms, str(fields.get("stop") or ""))
+            stop, restore = (str(fields.get(name, "")) for name in ("stop", "restore"))
+            return Claim(ids, int(fields["generation"]), time_ms, stop, restore)
 
         return self._decode(copy, parse)
 
@@ -131,22 +142,24 @@ class StoredPositions:
         if found is None:
             raise ClientError(f"{name}, which has the mirror's positions, is missing")
         if self._topic_id is None:
-            self._check_policy(brokers)
             self._topic_id = found.topic_id
         if found.topic_id != self._topic_id:
             raise PossibleLoss(
                 f"{name} was deleted and created again, so the mirror's positions are lost. "
                 "A new start copies all records again"
             )
+        self._read_configs(brokers)
 
-    def _check_policy(self, brokers: Brokers) -> None:
-        configs = topic_configs(brokers, [self.topic], ["cleanup.policy"])[self.topic]
+    def _read_configs(self, brokers: Brokers) -> None:
+        names = ["cleanup.policy", MIRROR_STOP_CONFIG]
+        configs = topic_configs(brokers, [self.topic], names)[self.topic]
         if isinstance(configs, ClientError):
             raise ClientError(f"can't read the configs of {self.topic}: {configs}")
         if configs["cleanup.policy"].value != "compact":
             raise ClientError(
                 f"{self.topic} needs cleanup.policy=compact, or it loses the mirror's positions"
             )
+        self.restore = configs[MIRROR_STOP_CONFIG].value if MIRROR_STOP_CONFIG in configs else ""
 
     def read_stable(self, brokers: Brokers) -> bool:
         """Read up to the first open transaction. Return False if one may hide newer values."""

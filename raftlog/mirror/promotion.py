@@ -42,6 +42,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
+from raftlog.jobs.identity import Origin
 from raftlog.jobs.work import OnReport, WorkReport
 from raftlog.records.text.lines import Consumed
 from raftlog.text.display import counted, iso_time
@@ -50,9 +51,9 @@ from .groups import Ends, copy_for_good, forget_deleted, groups_of, groups_with_
 from .last_records import last_records
 from .mirror import Mirror
 from .options import MirrorOptions, matches
+from .same_offsets import closed_moves
 from .source import (
     Bounds,
-    Origin,
     asking,
     bounds_in,
     cluster_id_of,
@@ -306,7 +307,10 @@ def _open_topics(target: Brokers, topics: Collection[TopicName]) -> None:
         # This config stays, and tells a running mirror that the topic was promoted.
         Change(MIRROR_CAUGHT_UP_CONFIG, SET, str(wall_ms())),
     ]
-    outcomes = alter_configs(target, {Resource(TOPIC, name): changes for name in topics})
+    moves = closed_moves(target, topics)
+    outcomes = alter_configs(
+        target, {Resource(TOPIC, name): changes + moves[name] for name in topics}
+    )
     for resource, error in outcomes.items():
         if error is not None:
             raise ClientError(f"target: {resource} may not be promoted: {error}; try again")

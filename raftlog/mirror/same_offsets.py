@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftlog.admin.queries.configs import SET, Change
 from raftlog.admin.queries.offsets import delete_records
 from raftlog.client.brokers import NO_LEADER, Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, Refused
@@ -24,15 +25,16 @@ from raftlog.ids import (
     MIRROR_BATCHES_MAX,
     MIRROR_CAUGHT_UP_CONFIG,
     MIRROR_CONFIGS,
+    MIRROR_ORIGIN_CONFIG,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
     MIRROR_TRANSACTIONAL_ID,
-    NO_UUID,
     Offset,
     TopicId,
     TopicName,
     TopicPartition,
 )
+from raftlog.jobs.identity import Move, encode_moves, moves_in
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.broker_threads import ANSWER_S_MAX, Address, BrokerThreads, Request
 from raftlog.records.fetching.request_size import RequestSize
@@ -46,7 +48,6 @@ from .source import (
     TUNING_CONFIGS,
     Bounds,
     Config,
-    Origin,
     SourceTopic,
     bounds_in,
     topic_configs,
@@ -76,8 +77,9 @@ class SameOffsets:
 
     keeps_offsets = True
 
-    def __init__(self, session: Session, options: MirrorOptions) -> None:
+    def __init__(self, session: Session, options: MirrorOptions, *, source: Brokers) -> None:
         self._options = options
+        self._source = source
         self._brokers = Brokers(session)
         self._configs = TargetConfigs(self._brokers, options.topic_configs)
         self._writers = BrokerThreads(session)
@@ -135,8 +137,14 @@ class SameOffsets:
         name = target.name
         values = {key: config.value for key, config in present.items()}
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
-        check_origin(topic, name, values.get(MIRROR_SOURCE_CONFIG), was_mirror=stored_ms >= 0)
+        is_moved = check_origin(topic, name, values)
         self._topic_ids[topic.name] = target.topic_id
+        if is_moved:
+            self._require_prefix(topic, target)
+        moves = encode_moves((*topic.moves, Move(topic.origin)))
+        if moves != encode_moves(moves_in(values)):
+            # A target of an earlier release refuses this, and is then compared at each survey.
+            set_configs(self._brokers, name, {MIRROR_ORIGIN_CONFIG: moves})
 
         add_partitions(self._brokers, target, topic.partition_count)
         warning = None
@@ -145,6 +153,34 @@ class SameOffsets:
             warning = self._configs.follow(name, present=present, wanted=wanted)
         stop = Stop.parse(values.get(MIRROR_STOP_CONFIG))
         return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning, stop)
+
+    def _require_prefix(self, topic: SourceTopic, target: Fields) -> None:
+        """Raise PossibleLoss unless a moved or restored source has the target's last records.
+
+        This stores no stop, because the first source may still be able to continue the topic.
+        """
+        keys = [TopicPartition(topic.name, each.partition_index) for each in target.partitions]
+        bounds = bounds_in(self._source, topic.partitions)
+        for key, position in self.positions(keys).items():
+            present = bounds.get(key, Bounds(0, 0, 0))
+            if isinstance(position, ClientError):
+                raise position
+            if isinstance(present, ClientError):
+                raise present
+            last = position.last
+            is_prefix = position.offset <= present.end
+            if is_prefix and last is not None:
+                offsets = range(max(last.offset, present.start), last.offset + 1)
+                if isinstance(
+                    found := last_records(self._source, {key: offsets})[key], ClientError
+                ):
+                    raise found
+                is_prefix = found is not None and LastRecord.of(found) == last
+            if not is_prefix:
+                raise PossibleLoss(
+                    f"{key}: the source was restored or moved, and lacks the last records of "
+                    f"{target.name}. {new_copy(target.name)}"
+                )
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
         self._set(topic, MIRROR_CAUGHT_UP_CONFIG, str(time_ms))
@@ -302,27 +338,46 @@ class _Sent(NamedTuple):
     time_s: float
 
 
-def check_origin(
-    topic: SourceTopic, name: TopicName, stored: str | None, *, was_mirror: bool
-) -> None:
-    """Raise PossibleLoss unless the target's topic is a mirror of exactly this source topic."""
-    origin = Origin.parse(stored)
-    if origin == topic.origin:
-        return
-    if origin is None and was_mirror:
-        raise Promoted(
-            f"{name} was promoted, so it takes no records from a mirror, and may have records "
-            "that the source lacks. Remove it from this mirror or job"
-        )
-    if origin is None:
+def closed_moves(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Change]]:
+    """Return the changes that store where the mirrored records end. Raises ClientError."""
+    bounds = bounds_in(target, target.leaders(topics), retry_s=target.retry_s)
+    ends: dict[TopicName, list[Offset]] = {name: [] for name in topics}
+    for key, each in sorted(bounds.items()):
+        # A partition without a leader must not hold up a failover. It then shares no records.
+        ends[key.topic].append(each.end if isinstance(each, Bounds) else 0)
+    changes: dict[TopicName, list[Change]] = {name: [] for name in topics}
+    for name, configs in topic_configs(target, topics, MIRROR_CONFIGS).items():
+        if isinstance(configs, ClientError):
+            raise configs
+        values = {key: config.value for key, config in configs.items()}
+        # A target of an earlier release does not know this config.
+        if MIRROR_ORIGIN_CONFIG in values and (moves := moves_in(values)):
+            closed = (*moves[:-1], Move(moves[-1].origin, ends[name]))
+            text = encode_moves(() if values.get(MIRROR_STOP_CONFIG) else closed)
+            changes[name].append(Change(MIRROR_ORIGIN_CONFIG, SET, text))
+    return changes
+
+
+def check_origin(topic: SourceTopic, name: TopicName, configs: Mapping[str, str]) -> bool:
+    """Raise PossibleLoss unless the target's topic, with these configs, mirrors the source's log.
+
+    Return True if it has mirrored that log from elsewhere so far, as before a move or a restore.
+    """
+    if not configs.get(MIRROR_SOURCE_CONFIG):
+        if int(configs.get(MIRROR_CAUGHT_UP_CONFIG, -1)) >= 0:
+            raise Promoted(
+                f"{name} was promoted, so it takes no records from a mirror, and may have records "
+                "that the source lacks. Remove it from this mirror or job"
+            )
         problem = f"{name} exists on the target, and a mirror begins only in a new topic"
-    elif (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
+        raise PossibleLoss(f"{problem}. {new_copy(name)}")
+    stored = [move.origin for move in moves_in(configs)]
+    origin = stored[-1]
+    present = (topic.origin, *(move.origin for move in topic.moves))
+    if any(each.is_same(earlier) for each in present for earlier in stored):
+        return origin != topic.origin
+    if (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
         problem = f"{topic.name} was deleted and created again on the source"
-    elif topic.topic_id != NO_UUID and origin.topic_id == topic.origin.topic_id:
-        problem = (
-            f"the source was restored from the cluster {origin.cluster_id}, "
-            f"so it may lack records of {name}"
-        )
     else:
         problem = f"{name} is a mirror of {origin.topic} in the cluster {origin.cluster_id}"
     raise PossibleLoss(f"{problem}. {new_copy(name)}")

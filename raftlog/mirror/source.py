@@ -23,6 +23,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
+from raftlog.jobs.identity import Move, Origin, moves_in
 from raftlog.jobs.work import PossibleLoss
 
 from .losses import Stop
@@ -47,26 +48,6 @@ TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.rat
 DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
 
 
-class Origin(NamedTuple):
-    """Where the records of a mirror topic come from. `str()` is the value of `mirror.source`."""
-
-    cluster_id: str
-    topic: TopicName
-    topic_id: str
-
-    def __str__(self) -> str:
-        return "/".join(self)
-
-    @classmethod
-    def parse(cls, text: str | None) -> Origin | None:
-        """Return None for a topic that is not a mirror."""
-        if not text:
-            return None
-        rest, _, topic_id = text.rpartition("/")
-        cluster_id, _, topic = rest.rpartition("/")
-        return cls(cluster_id, topic, topic_id)
-
-
 @dataclass(frozen=True, kw_only=True)
 class SourceTopic:
     """A topic of the source. `configs` are those that its copy needs."""
@@ -78,6 +59,7 @@ class SourceTopic:
     configs: Mapping[str, str]
     mirrored_from: Origin | None = None  # Set if the topic is itself a mirror.
     stop: Stop | None = None  # Set if that mirror has stopped.
+    moves: Sequence[Move] = ()  # The topics that it continues, oldest first.
 
     @property
     def origin(self) -> Origin:
@@ -145,13 +127,15 @@ def describe_topics(
             if key in RECORD_CONFIGS or (key in TUNING_CONFIGS and config.is_own)
         }
         values = {key: config.value for key, config in configs.items()}
+        moves = moves_in(values)
         found[name] = SourceTopic(
             cluster_id=metadata.cluster_id or "",
             name=name,
             topic_id=wanted[name].topic_id or NO_UUID,
             partition_count=len(wanted[name].partitions),
             configs=needed,
-            mirrored_from=Origin.parse(values.get(MIRROR_SOURCE_CONFIG)),
+            mirrored_from=moves[-1].origin if values.get(MIRROR_SOURCE_CONFIG) else None,
+            moves=moves,
             stop=Stop.parse(values.get(MIRROR_STOP_CONFIG)),
         )
     return found

@@ -21,7 +21,7 @@ def open_target(
     with asking("target"):
         reason = why_new_offsets(target, options)
     if reason is None:
-        return SameOffsets(target.session, options)
+        return SameOffsets(target.session, options, source=source)
     if options.copies_groups or options.follows_deletions:
         raise InvalidArgument(f"--groups and --deletions need the same offsets, but {reason}")
 

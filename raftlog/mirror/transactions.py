@@ -116,7 +116,9 @@ class TopicWriter:
         ids = destination.ids
         next_generation = stored.generation + 1 if stored else 1
         generation = self.claim.generation if self.claim else next_generation
-        claim = stored if stored and stored.ids == ids else Claim(ids, generation, None)
+        claim = Claim(ids, generation, None, restore=self._stored.restore)
+        if stored and stored.ids == ids:
+            claim = stored
         with self._lock:
             if not self.is_stored(self._positions):
                 self.rewind_count += 1

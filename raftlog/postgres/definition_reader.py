@@ -7,13 +7,20 @@ import threading
 import time
 from typing import Final
 
-from raftlog.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized, NotFound
-from raftlog.ids import MIRROR_SOURCE_CONFIG, Offset, TopicName, TopicPartition
+from raftlog.ids import (
+    MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_ORIGIN_CONFIG,
+    MIRROR_SOURCE_CONFIG,
+    Offset,
+    TopicName,
+    TopicPartition,
+)
+from raftlog.jobs.identity import Origin, mirror_configs, moves_in
 
 from .definitions import Definition, decode_definition, places_of
-from .topics import TopicIdentity, identity_of, offsets_of, records_in
+from .topics import identity_of, offsets_of, records_in
 
 # A commit reaches its partitions one by one. A killed capture leaves its transaction open.
 COMMIT_WAIT_S_MAX: Final = 2.0
@@ -62,13 +69,17 @@ class DefinitionReader:
         identity = identity_of(self._brokers, topic)
         if identity is None:
             return False
-        if identity.cluster_id == definition.cluster_id:
-            return identity.topic_id == definition.topic_id
-        try:
-            configs = config_values(self._brokers, Resource(TOPIC, topic), [MIRROR_SOURCE_CONFIG])
-        except NotAuthorized:
+        described = Origin(definition.cluster_id, topic, definition.topic_id)
+        if identity.is_same(described):
+            return True
+        configs = mirror_configs(self._brokers, topic)
+        if any(move.origin.is_same(described) for move in moves_in(configs)):
+            return True
+        if configs.get(MIRROR_ORIGIN_CONFIG) or identity.cluster_id == definition.cluster_id:
             return False
-        return bool(configs.get(MIRROR_SOURCE_CONFIG))
+        # An earlier release has stored no moves, so any mirror topic counts, also a promoted one.
+        was_mirror = int(configs.get(MIRROR_CAUGHT_UP_CONFIG) or -1) >= 0
+        return was_mirror or bool(configs.get(MIRROR_SOURCE_CONFIG))
 
 
 class _Log:
@@ -81,7 +92,7 @@ class _Log:
         self.is_denied = False
         self._brokers = brokers
         self._key = TopicPartition(topic, 0)
-        self._identity: TopicIdentity | None = None
+        self._identity: Origin | None = None
         self._offset: Offset = 0
         self._awaited_end: Offset = 0
 
@@ -124,7 +135,7 @@ class _Log:
                 return offsets
             time.sleep(POLL_S)
 
-    def _forget(self, identity: TopicIdentity | None) -> None:
+    def _forget(self, identity: Origin | None) -> None:
         self.values = {}
         self.decoded = {}
         self._identity = identity

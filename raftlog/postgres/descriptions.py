@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from typing import Final
+from uuid import UUID
 
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.client.brokers import Brokers
@@ -128,7 +129,8 @@ class Descriptions:
         omitted = (*(name for name in names if name in hidden), *table.unpublished)
         self._state.describe(table.name, columns=columns, omitted=omitted)
         if (topic := identity_of(self._brokers, known.topic)) is not None:
-            self._state.describe(table.name, cluster_id=topic.cluster_id, topic_id=topic.topic_id)
+            topic_id = str(UUID(topic.topic_id))
+            self._state.describe(table.name, cluster_id=topic.cluster_id, topic_id=topic_id)
         self._described.add(table.name)
 
 

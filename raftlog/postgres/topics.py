@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import bounds_of
@@ -15,6 +15,7 @@ from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachab
 from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition
+from raftlog.jobs.identity import Origin
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
@@ -40,14 +41,7 @@ KEYED_CONFIGS: Final = {
 LIMITS: Final = FetchLimits(256 * 1024, 256 * 1024, wait_ms=100)
 
 
-class TopicIdentity(NamedTuple):
-    """What tells a topic from an earlier one of its name, and from its copy in another cluster."""
-
-    cluster_id: str
-    topic_id: str
-
-
-def identity_of(brokers: Brokers, topic: TopicName) -> TopicIdentity | None:
+def identity_of(brokers: Brokers, topic: TopicName) -> Origin | None:
     """Return None if the topic does not exist."""
     answer = brokers.retry(lambda: brokers.metadata([topic]))
     (found,) = answer.topics
@@ -56,7 +50,7 @@ def identity_of(brokers: Brokers, topic: TopicName) -> TopicIdentity | None:
         return None
     check(found.error_code, about=f"topic {topic}")
     topic_id = getattr(found, "topic_id", None) or NO_UUID
-    return TopicIdentity(getattr(answer, "cluster_id", None) or "", str(topic_id))
+    return Origin(getattr(answer, "cluster_id", None) or "", topic, topic_id.hex)
 
 
 def partition_count_of(brokers: Brokers, topic: TopicName) -> int:

@@ -24,6 +24,8 @@ from raftlog.errors import StoreError
 from raftlog.ids import (
     DIRECTORY_UNASSIGNED,
     EPOCH_MAX,
+    MIRROR_POSITIONS_PREFIX,
+    MIRROR_STOP_CONFIG,
     NO_BROKER_EPOCH,
     NO_NODE,
     LeaderEpoch,
@@ -148,6 +150,21 @@ def _fitted(configs: Mapping[str, str], node_count: int) -> dict[str, str]:
     if min_isr.isdecimal() and int(min_isr) > node_count:
         fitted[MIN_ISR_CONFIG] = str(node_count)
     return fitted
+
+
+def stopping_mirrors(topic: NewTopic, *, cluster_id: str) -> NewTopic:
+    """Return the topic, with a stop if it has the positions of mirrors. See mirror/losses.py.
+
+    Records from after the moment end at different times in each partition. So these positions may
+    be before or after the records that they were committed with.
+    """
+    if not topic.name.startswith(MIRROR_POSITIONS_PREFIX):
+        return topic
+    stop = (
+        f"1 restored 0 the target {cluster_id} was restored without --at, so the mirror's "
+        "positions may not fit its records. A restore with `--at latest` continues exactly"
+    )
+    return topic._replace(configs={**topic.configs, MIRROR_STOP_CONFIG: stop})
 
 
 def first_records(

@@ -71,6 +71,7 @@ from raftlog.restore.metadata import (
     notices_of,
     numbers_after,
     place,
+    stopping_mirrors,
 )
 from raftlog.restore.moments import At, choose_basis, listed_moments, restorable_moments
 from raftlog.restore.plan import Plan, make_plan
@@ -589,6 +590,11 @@ class _Restorer:
         nodes = cluster.nodes
         numbers = _first_numbers(planned.survey, planned.generation)
         topics = dict(planned.survey.chosen.topics)
+        if not planned.survey.is_one_moment():
+            topics = {
+                name: stopping_mirrors(topic, cluster_id=cluster_id)
+                for name, topic in topics.items()
+            }
         if cluster.remote_metadata is not None:
             topics[REMOTE_METADATA_TOPIC] = cluster.remote_metadata
         placed = place(topics.values(), self._options.node_ids)

@@ -100,6 +100,13 @@ class Survey:
     def all(self) -> list[RestoredPartition]:
         return [partition for partitions in self.partitions.values() for partition in partitions]
 
+    def is_one_moment(self) -> bool:
+        """True if no topic of the users has records from after the moment."""
+        own = (each for each in self.all() if each.name.topic not in INTERNAL_TOPICS)
+        return not self.keeps_later or all(
+            each.end_offset <= (each.moment_end or 0) for each in own
+        )
+
     @property
     def losses(self) -> list[str]:
         return [

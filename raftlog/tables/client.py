@@ -34,6 +34,7 @@ from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, NO_UUID, SCHEMAS_TOPIC, TopicId, TopicPartition
+from raftlog.jobs.identity import mirror_configs, shared_ends
 from raftlog.postgres.definition_reader import DefinitionReader
 from raftlog.records.admin import RecordAdmin, as_client_errors
 from raftlog.records.consuming import partitions_of
@@ -109,6 +110,12 @@ class TableClient(RecordAdmin):
             described[name].topic_id or NO_UUID,
             {key.partition: range(*bounds[key]) for key in chosen},
         )
+
+    def moves_of(self, name: str) -> dict[str, dict[int, int]]:
+        """Return the topics that a topic continues, as `shared_ends` does."""
+        # The ends come first. After a promotion in between, they could cover new records.
+        ends = {partition: each.stop for partition, each in self.find(name).offsets.items()}
+        return shared_ends(mirror_configs(self._brokers, name), ends)
 
     def retained(
         self, topic: Topic, offsets: Offsets, warn: Callable[[str], None] = lambda text: None

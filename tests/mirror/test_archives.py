@@ -12,6 +12,7 @@ from mirror_helpers import Pair, delete_records, offsets, read, send, transact, 
 
 from raftlog.local.ports import free_ports
 from raftlog.mirror import promotion
+from raftlog.restore.survey import Survey
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.restored import in_kit
@@ -75,6 +76,38 @@ def test_a_restored_source_stops(pair: Pair, topic: str, archived, tmp_path: Pat
         send(again.source, topic, 9, value="foreign")
         assert "the source was restored" in again.copy(topic, status=1)
     pair.assert_same(topic)
+
+
+def test_a_restored_source_with_all_records_continues(pair, topic, archived, tmp_path, monkeypatch):
+    monkeypatch.setattr(promotion, "QUIET_S", 0)
+    pair = Pair(archived.bootstrap_servers, pair.target)
+    send(pair.source, topic, 5)
+    pair.copy(topic)
+    with in_kit(restore(archived, tmp_path)) as restored:
+        again = Pair(restored.bootstrap_servers, pair.target)
+        send(again.source, topic, 3, value="new")
+        assert "copied 3 records" in again.copy(topic)
+        again.command("promote", topic)
+        again.assert_same(topic)
+
+
+@pytest.mark.parametrize("is_one_moment", [True, False])
+def test_new_offsets_in_a_restored_target(
+    pair, topic, archived, tmp_path, monkeypatch, is_one_moment
+):
+    pair = Pair(pair.source, archived.bootstrap_servers)
+    send(pair.source, topic, 5)
+    pair.copy(topic, "--into", "all")
+    if not is_one_moment:  # Whether records arrive after the last moment is a matter of timing.
+        monkeypatch.setattr(Survey, "is_one_moment", lambda _: False)
+    with in_kit(restore(archived, tmp_path)) as restored:
+        again = Pair(pair.source, restored.bootstrap_servers)
+        if not is_one_moment:
+            assert "restored without --at" in again.copy(topic, "--into", "all", status=1)
+            assert "copied 5 records" in again.copy(topic, "--into", "all", "--accept-loss")
+        assert "copied 0 records" in again.copy(topic, "--into", "all")
+        send(pair.source, f"{topic}.new", 1)
+        assert "copied 1 record" in again.copy(f"{topic}.new", "--into", "all")
 
 
 def test_a_restored_target_continues(pair: Pair, topic: str, archived, tmp_path: Path) -> None:

@@ -100,10 +100,8 @@ def test_a_source_from_an_earlier_copy_stops(pair, topic, node, tmp_path, is_run
     assert {name: read(pair.target, name) for name in counts} == copied
 
     grown = f"{topic}.delete.9"
-    pair.copy(grown, "--accept-loss")
-    send(pair.source, grown, 1)
-    pair.copy(grown)
-    assert read(pair.target, grown) == copied[grown] + read(pair.source, grown)[10:]
+    assert "can't continue at the same offsets" in pair.copy(grown, "--accept-loss", status=1)
+    assert read(pair.target, grown) == copied[grown]
 
 
 def test_a_source_that_is_put_back_during_a_slow_write_stops(

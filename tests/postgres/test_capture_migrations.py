@@ -468,3 +468,5 @@ def test_a_mirror_says_that_it_lacks_the_definitions(pipeline: Pipeline) -> None
         assert f"{name}._definitions is not copied" in target.command(*mirror, f"{name}.public.*")
         assert "not copied" not in target.command(*mirror, f"{name}.*")
         check_equal(target, "users")
+        target.command("mirror", "promote", "--from", pipeline.servers, "--to", target.servers)
+        assert target.definition("users") == pipeline.definition("users")

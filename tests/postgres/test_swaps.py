@@ -8,6 +8,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 from unittest import mock
+from uuid import UUID
 
 import pytest
 from deltalake import DeltaTable, Field
@@ -71,7 +72,7 @@ class Source:
         assert identity is not None
         definition = Definition(
             cluster_id=identity.cluster_id,
-            topic_id=identity.topic_id,
+            topic_id=str(UUID(identity.topic_id)),
             capture="shop",
             schema="public",
             table="orders",

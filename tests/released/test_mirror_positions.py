@@ -1,15 +1,18 @@
-"""Version 1 of a mirror's positions. The sample never changes: later releases must read it."""
+"""Version 1 of a mirror's positions, stops and moves. Later releases must read these samples."""
 
 from pathlib import Path
 
 import pytest
 
+from raftlog.jobs.identity import encode_moves, moves_in, shared_ends
 from raftlog.jobs.work import PossibleLoss
+from raftlog.mirror.losses import Reason, Stop
 from raftlog.mirror.positions import Claim, StoredPositions, TopicIds, positions_topic
 from raftlog.mirror.target import LastRecord, Position
 from raftlog.records.text.lines import Consumed
 
 SAMPLE = Path(__file__).with_name("mirror-positions-1") / "records.tsv"
+STOPPED = Path(__file__).with_name("mirror-stops-1") / "records.tsv"
 IDS = TopicIds("0f6c1d0a5b7e4c39a1d2e3f405162738", "7e0102973d74ad0eff38e1ee4892caaa")
 
 
@@ -23,6 +26,33 @@ def test_the_claim_and_the_positions():
     assert stored.position("orders/all", 0, IDS) == Position(43, LastRecord.of(last))
     assert stored.position("orders/all", 1, IDS) == Position(7)
     assert stored.position("orders/all", 2, IDS) == Position()
+
+
+def test_the_stops():
+    stored = StoredPositions("_mirror.a")
+    stored.values = dict(line.split(b"\t") for line in STOPPED.read_bytes().splitlines())
+    claim = stored.claim("orders/all")
+    stop = Stop.parse(claim.stop)
+    assert (stop.reason, stop.partition, str(stop)) == (Reason.DIVERGED, 2, "orders-2: it differs")
+    assert stop.encode() == claim.stop
+    assert Stop.parse(claim.restore).reason is Reason.RESTORED
+
+
+@pytest.mark.parametrize("text", ["2 deleted 0 later", "1 other 0 later", "by hand"])
+def test_an_unknown_stop_is_never_accepted(text):
+    assert not Stop.parse(text).can_be_accepted(keeps_offsets=False)
+
+
+def test_the_moves():
+    text = STOPPED.with_name("origin.txt").read_text().strip()
+    configs = {"mirror.origin": text}
+    assert encode_moves(moves_in(configs)) == text
+    assert shared_ends(configs, {0: 90, 1: 90, 2: 90}) == {
+        "7e010297-3d74-ad0e-ff38-e1ee4892caaa": {0: 50, 1: 5, 2: 8},
+        "0f6c1d0a-5b7e-4c39-a1d2-e3f405162738": {0: 43, 1: 5, 2: 0},
+    }
+    assert shared_ends({"mirror.origin": "2" + text[1:]}, {0: 90}) == {}
+    assert shared_ends({**configs, "mirror.stop": "1 diverged 0 x"}, {0: 90}) == {}
 
 
 @pytest.mark.parametrize(

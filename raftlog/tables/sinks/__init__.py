@@ -11,6 +11,7 @@ checks.py         finds what would keep a sink from working, for `raftlog jobs c
 bad_records.py    the rows and reasons of bad records
 repair.py         moves bad records into the main table
 truncations.py    detects records that a restore or an unclean election has replaced
+moves.py          continues in the mirror of a topic, on another cluster
 last_records.py   detects such records if the leader epoch is repeated
 
 Changes (see ../changes)

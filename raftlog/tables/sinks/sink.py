@@ -50,6 +50,7 @@ from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
 from .column_choice import ColumnChoice
 from .late_fields import WHOLE_VALUE_COLUMN
 from .layout import Layout
+from .moves import move_bad_records, not_moved
 from .partitions import PartitionField, check_partitions
 from .reading import LayoutReader
 from .repair import Repair
@@ -223,6 +224,7 @@ class Sink:
         self.errors = store.for_errors()
         store.on_loss = self.errors.on_loss = self._report_loss
         store.on_recovery = self.errors.on_recovery = warn
+        store.find_moves = self.errors.find_moves = partial(client.moves_of, topic)
         self._events = _ScanEvents(warn, self._report_lag_if_due)
         self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self._topic = client.find(topic)
@@ -633,7 +635,13 @@ class Sink:
             self._refuse_other_mode(state.layout)
             self._check_for_loss(state)
             self._refuse_other_partitions(state.layout)
+            missing = not_moved(self._store, self._topic.name)
+            for truncation in missing:
+                self._report_replacement(truncation.problem)
+            move_bad_records(self.errors)
             self._continue_from(state)
+            if missing:
+                self._rewind(missing)
         self._is_loaded = True
 
     def _load_errors(self) -> None:
@@ -645,6 +653,7 @@ class Sink:
         other = self._store.for_errors(OTHER_ERRORS_SUFFIX)
         other.on_loss = self.errors.on_loss
         other.on_recovery = self.errors.on_recovery
+        other.find_moves = self.errors.find_moves
         other.load(self._topic_id)
         if state or other.state or self._client.definitions.of(self._topic.name + ERRORS_SUFFIX):
             self._use_errors(other)

@@ -82,6 +82,13 @@ class State(NamedTuple):
     last_records: Mapping[int, LastRecord] = {}  # Only a table of changes has them.
 
 
+class Moved(NamedTuple):
+    """An earlier id of the topic, and the offsets up to which both have the same records."""
+
+    topic_id: str
+    ends: Mapping[int, int]
+
+
 class Overtaken(Exception):
     """Another sink has committed to the table, or the table was rolled back.
 
@@ -144,6 +151,9 @@ class Store(ABC):
         self.on_loss: Callable[[str], None] | None = None
         # Called after `load` has repaired what a power cut left. Without it, nothing is repaired.
         self.on_recovery: Callable[[str], None] | None = None
+        # Returns the topics that the topic continues, newest first. It may raise ClientError.
+        self.find_moves: Callable[[], Mapping[str, Mapping[int, int]]] = dict
+        self.moved: Moved | None = None  # Set if the last commit was for one of them.
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
         self._are_files_checked = False
@@ -179,10 +189,26 @@ class Store(ABC):
                 self.state = self._load(topic_id)
                 if self.state is None:
                     raise self._occupied(file)
+            self.moved = None
+            if self.state is not None and self.state.topic_id is None and not self.state.offsets:
+                self._load_moved(topic_id)
             self.needs_commit &= self.state is not None
             if self.state is not None:
                 self._partition_by = self.state.layout.partition_by
                 self._check_files()
+
+    def _load_moved(self, topic_id: str) -> None:
+        """Take the state of an earlier id of the topic, if the last commit was for that one."""
+        moves = self.find_moves()
+        for earlier_id, ends in moves.items():
+            self.state = self._load(earlier_id)
+            if self.state is not None and self.state.topic_id is not None:
+                # Each cluster has its own leader epochs.
+                self.state = self.state._replace(topic_id=topic_id, epochs={})
+                self.moved = Moved(earlier_id, ends)
+                return
+        if moves:
+            self.state = self._load(topic_id)
 
     def _check_files(self) -> None:
         """Report a loss if the offsets cover rows whose file is missing or incomplete.
@@ -268,6 +294,7 @@ class Store(ABC):
                 write(state)
                 self._flush()
                 self.state = state
+                self.moved = None
                 self.needs_commit = False
                 return
         raise ClientError(

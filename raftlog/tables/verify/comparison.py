@@ -89,6 +89,7 @@ class Comparison:
     def _loaded_store(self) -> Store:
         # A store that is kept would hold the list of its files, for each of many tables.
         store = self._stores.store_of(self.topic)
+        store.find_moves = lambda: self._client.moves_of(self.topic)
         store.load(str(self._client.find(self.topic).id))
         return store
 

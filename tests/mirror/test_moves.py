@@ -1,0 +1,93 @@
+"""Sinks and mirrors continue after their topic has moved to another cluster."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from mirror_helpers import Pair, create, read, send
+
+from raftlog import Admin, Record
+from raftlog.mirror import promotion
+from tests.in_process import run_here
+from tests.tables.lakes import Lake
+from tests.waiting import WAIT_S
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(autouse=True)
+def short_watch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(promotion, "QUIET_S", 0)
+
+
+@pytest.fixture(params=["delta", "iceberg"])
+def lake(request: pytest.FixtureRequest, tmp_path) -> Lake:
+    return Lake(request.param, tmp_path / "lake" / "orders")
+
+
+def produce(servers: str, topic: str, *values: int | str) -> None:
+    """A string is a bad record."""
+    texts = [each if isinstance(each, str) else json.dumps({"n": each}) for each in values]
+    with Admin(servers, timeout_s=WAIT_S) as admin:
+        admin.produce(topic, [Record(text) for text in texts])
+
+
+def test_a_sink_continues_after_a_move_and_the_way_back(pair: Pair, topic: str, lake) -> None:
+    create(pair.source, topic)
+    produce(pair.source, topic, 1, 2)
+    lake.notes(topic, "-b", pair.source)
+    produce(pair.source, topic, "bad")
+    lake.notes(topic, "-b", pair.source)
+    (first_id,) = lake.errors.column("_topic_id")
+    produce(pair.source, topic, 3)
+    pair.copy(topic)
+    pair.command("promote", topic)
+    produce(pair.target, topic, 4)
+    lake.notes(topic, "-b", pair.target)
+    assert sorted(lake.column()) == [1, 2, 3, 4]
+    (second_id,) = lake.errors.column("_topic_id")
+    assert second_id != first_id  # Otherwise --repair would not find it.
+    assert "not the cluster" in lake.refusal(topic, "-b", pair.source)
+
+    run_here("topics", "delete", topic, "-y", "-b", pair.source)
+    back = Pair(pair.target, pair.source)
+    produce(pair.target, topic, 5)
+    back.copy(topic)
+    lake.notes(topic, "-b", pair.source)  # A sink may also move before the promotion.
+    assert sorted(lake.column()) == [1, 2, 3, 4, 5]
+
+
+def test_a_sink_that_is_ahead_of_a_standby_skips_nothing(pair: Pair, topic: str, lake) -> None:
+    create(pair.source, topic)
+    produce(pair.source, topic, 1, 2)
+    pair.copy(topic)
+    produce(pair.source, topic, 3)
+    lake.notes(topic, "-b", pair.source)
+    pair.command("promote", topic, "--force", "--yes")
+    produce(pair.target, topic, 4, 5)
+    assert "has the offsets 2 to 2" in lake.refusal(topic, "-b", pair.target)
+    lake.notes(topic, "-b", pair.target, "--accept-loss")
+    lake.notes(topic, "-b", pair.target)
+    assert sorted(lake.column()) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("is_ahead", [False, True])
+def test_a_mirror_continues_from_a_moved_source(pair: Pair, topic: str, is_ahead: bool) -> None:
+    """The topic moves to another name in its cluster, which is the same to a mirror."""
+    within = Pair(pair.source, pair.source)
+    moved = f"moved.{topic}"
+    send(pair.source, topic, 2)
+    within.copy(topic, "--as", moved)
+    send(pair.source, topic, int(is_ahead), value="lost")
+    pair.copy(topic)
+    within.command("promote", moved, "--force", "--yes")
+    send(pair.source, moved, 3, value="new")
+
+    printed = pair.copy(moved, "--as", topic, status=int(is_ahead))
+    if is_ahead:
+        assert "lacks the last records" in printed
+        pair.copy(topic)
+        pair.assert_same(topic)
+    else:
+        assert read(pair.target, topic) == read(pair.source, moved)

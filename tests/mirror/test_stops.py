@@ -1,0 +1,129 @@
+"""The target stores a stop, and every mirror obeys it until it is cleared."""
+
+from __future__ import annotations
+
+import pytest
+from mirror_helpers import Pair, create, delete_records, read, send
+from test_lost_records import copy_directory, put_back
+from test_mirroring import COMPACTED, compact_until
+
+from raftlog.client.errors import ClientError
+from raftlog.mirror import mirror as mirror_module
+from raftlog.mirror.same_offsets import SameOffsets
+from raftlog.testing import Cluster
+from tests.waiting import PATIENT, eventually
+
+pytestmark = pytest.mark.long
+
+
+def values(servers: str, topic: str, partition: int = 0) -> list[str]:
+    return [value.decode() for _, _, value, *_ in read(servers, topic, partition)]
+
+
+def test_a_stop_outlasts_its_evidence(pair: Pair, topic: str, tmp_path) -> None:
+    with Cluster(1, PATIENT | {"log.cleaner.backoff.ms": 100}) as source:
+        pair = Pair(source.bootstrap_servers, pair.target)
+        create(pair.source, topic, **COMPACTED)
+        copy_directory(source, tmp_path)
+        send(pair.source, topic, 2, value="lost")
+        pair.copy(topic)
+        put_back(source, tmp_path)
+        send(pair.source, topic, 3, value="new")
+        assert "has lost records" in pair.copy(topic, status=1)
+
+        send(pair.source, topic, 2, value="later")
+        compact_until(pair, topic, lambda records: records[0][0] >= 2)
+        assert "has lost records" in pair.copy(topic, status=1)
+        assert "has lost records" in pair.copy(topic, "--accept-loss", status=1)
+        assert "has lost records" in pair.command("promote", topic, status=1)
+    assert values(pair.target, topic) == ["lost0", "lost1"]
+
+
+@pytest.mark.parametrize("new_count", [1, 3], ids=["shorter", "longer"])
+def test_new_offsets_repeat_rather_than_skip(pair, topic, tmp_path, monkeypatch, new_count) -> None:
+    monkeypatch.setattr(mirror_module, "DOUBT_S", 0)
+    into = (topic, "--into", topic)
+    with Cluster(1, PATIENT) as source:
+        pair = Pair(source.bootstrap_servers, pair.target)
+        create(pair.source, topic, 2)
+        send(pair.source, topic, 2, value="old")
+        send(pair.source, topic, 1, value="intact", partition=1)
+        delete_records(pair.source, topic, 1)
+        send(pair.source, topic, 1, value="intact", partition=1)
+        copy_directory(source, tmp_path)
+        send(pair.source, topic, 2, value="lost")
+        pair.copy(*into)
+        put_back(source, tmp_path)
+        send(pair.source, topic, new_count, value="new")
+
+        if new_count > 1:  # The other run accepts a stop that is not stored yet.
+            advice = pair.copy(*into, status=1)
+            assert f"for only {topic}" in advice
+            assert "topics delete" not in advice
+        assert "repeats records" in pair.copy(*into, "--accept-loss")
+        assert "copied 0 records" in pair.copy(*into)
+    new = [f"new{number}" for number in range(new_count)]
+    assert values(pair.target, topic) == ["old1", "lost0", "lost1", "old1", *new]
+    assert values(pair.target, topic, 1) == ["intact0"]
+
+
+@pytest.mark.parametrize("is_merged", [False, True], ids=["same offsets", "new offsets"])
+def test_accepting_one_topic_clears_no_other(pair: Pair, topic: str, is_merged: bool) -> None:
+    options = ("--into", f"all.{topic}") if is_merged else ()
+    names = (f"{topic}.a", f"{topic}.b")
+    for name in names:
+        send(pair.source, name, 1)
+    pair.copy(*names, *options)
+    for name in names:
+        send(pair.source, name, 3)
+        delete_records(pair.source, name, 3)
+    assert "2 topics have stopped" in pair.copy(*names, *options, status=1)
+    assert "copied 1 record" in pair.copy(names[0], *options, "--accept-loss")
+    printed = pair.copy(*names, *options, status=1)
+    assert f"for only {names[1]}" in printed
+    assert f"for only {names[0]}" not in printed
+
+
+def test_a_stop_that_the_target_refuses_is_kept_and_stored_later(pair, topic, monkeypatch) -> None:
+    other = f"{topic}.other"
+    for name in (topic, other):
+        send(pair.source, name, 1)
+    pair.copy(f"{topic}*")
+    send(pair.source, topic, 3)
+    delete_records(pair.source, topic, 3)
+
+    def refuse(*_) -> None:
+        raise ClientError("not now")
+
+    monkeypatch.setattr(SameOffsets, "note_stop", refuse)
+    with pair.running(f"{topic}*") as mirror:
+        eventually(lambda: "may miss the stop" in str(mirror.report.warnings))
+        send(pair.source, other, 1)
+        pair.wait_for(other)
+        monkeypatch.undo()
+        eventually(lambda: not mirror.report.warnings)
+        assert mirror.report.losses
+
+
+@pytest.mark.parametrize(("retention_ms", "status"), [("-1", 0), ("86400000", 1)])
+def test_only_what_streams_has_purged_is_no_loss(pair, topic, retention_ms, status) -> None:
+    name = f"{topic}-repartition"
+    create(pair.source, name, **{"retention.ms": retention_ms})
+    send(pair.source, name, 2)
+    pair.copy(name)
+    send(pair.source, name, 3)
+    delete_records(pair.source, name, 4)
+    pair.copy(name, status=status)
+    assert [offset for offset, *_ in read(pair.target, name)] == [0, 1, *[4] * (1 - status)]
+
+
+def test_each_refused_topic_is_named(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    for letter in "ab":
+        create(pair.source, f"{topic}.{letter}")
+        create(pair.target, f"{topic}_{letter}")  # Metrics can't tell these names apart.
+    with pair.running(f"{topic}*") as mirror:
+        error = eventually(lambda: mirror.report.error)
+    for printed in (error, pair.copy(f"{topic}.?", status=1)):
+        assert f"{topic}.a" in printed
+        assert f"{topic}.b" in printed
