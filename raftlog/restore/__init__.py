@@ -37,6 +37,7 @@ Reading the archive
 Planning the new cluster
     plan.py              decides the content of each new log
     groups.py            PURE: builds new logs for consumer groups and share groups
+    deleted_offsets.py   PURE: finds the group offsets of a topic of --deleted
     rewinds.py           PURE: moves groups back that would skip input, if there is no moment
     transactions.py      PURE: aborts open transactions, and finds the torn ones
     schemas.py           PURE: skips schema ids that may be in use

@@ -118,6 +118,7 @@ def restore_groups(
     logs: Mapping[ArchiveName, range],
     *,
     earlier: Mapping[OffsetKey, EarlierOffset] = {},
+    undeleted: Mapping[TopicName, Mapping[OffsetKey, OffsetValue]] = {},
     unwritten: Container[tuple[TopicName, int]] = (),
     now_ms: int,
 ) -> RestoredGroups:
@@ -126,8 +127,9 @@ def restore_groups(
     `offsets` and `share_states` have each partition of the two topics. `logs` has the offset range
     of each restored partition.
 
-    `earlier` replaces archived offsets. `unwritten` are the partitions that got their first record
-    after the moment. Raises CorruptMessage, InvalidRecord.
+    `earlier` replaces archived offsets. `undeleted` has all offsets of the topics of --deleted: the
+    archived ones belong to later topics with these names. `unwritten` are the partitions that got
+    their first record after the moment. Raises CorruptMessage, InvalidRecord.
     """
     archived: dict[ValueKey, Struct | None] = {
         key: value for backup in offsets for key, value in newest_values(backup.at_moment).items()
@@ -146,7 +148,8 @@ def restore_groups(
     moved: list[MovedGroup] = []
     for (kind, key), value in archived.items():
         if isinstance(key, OffsetKey) and isinstance(value, OffsetValue | None):
-            if (log := by_name.get((key.topic, key.partition))) is None:
+            log = by_name.get((key.topic, key.partition))
+            if log is None or key.topic in undeleted:
                 continue
             chosen = earlier.get(key, EarlierOffset(value, "moment"))
             if value is not None and value.offset > 0 and (key.topic, key.partition) in unwritten:
@@ -164,6 +167,12 @@ def restore_groups(
             )
         elif value is not None and not isinstance(key, ByMember | RegexKey):
             values[kind, key] = value
+    for key, value in chain.from_iterable(each.items() for each in undeleted.values()):
+        if (log := by_name.get((key.topic, key.partition))) is not None:
+            chosen = EarlierOffset(value, "moment")
+            values[OffsetKey, key], move = _offset(key, chosen, None, log, now_ms=now_ms)
+            if move.offset != move.former_offset:
+                moved.append(move)
 
     snapshots = _share_snapshots(share_states, values, logs, moved, now_ms=now_ms)
     _note_share_states(values, snapshots, {name.topic_id: name.topic for name in logs})

@@ -13,10 +13,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.core.archive import records
 from raftlog.core.archive.segments import ArchiveName, SegmentState
+from raftlog.core.coordinators.groups.records import OffsetKey, OffsetValue
 from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
@@ -29,6 +30,7 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.protocol.batches import Record, encode_batch
+from raftlog.restore.deleted_offsets import TOMBSTONES_MS_MAX, offsets_at_deletion
 from raftlog.restore.groups import GroupLog, RestoredGroups, restore_groups
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
@@ -46,8 +48,8 @@ from raftlog.restore.transactions import (
 )
 
 RECORDS_PER_BATCH: Final = 500
-# We assume that coordinators remove the offsets of a deleted topic within this time.
-TOMBSTONES_MS_MAX: Final = 30_000
+
+_OffsetsByTopic: TypeAlias = Mapping[TopicName, Mapping[OffsetKey, OffsetValue]]
 
 
 class NewLog(NamedTuple):
@@ -67,6 +69,7 @@ class Plan:
     groups: RestoredGroups
     schemas: list[RestoredSchemas]
     torn: list[TornTransactions]
+    undeleted_offsets: _OffsetsByTopic
 
 
 def make_plan(
@@ -93,10 +96,11 @@ def _make_plan(
     }
     last = _last_transactions(survey, ends)
     rewound = _rewound(survey, last)
-    groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
+    undeleted = _undeleted_offsets(survey)
+    groups = _restored_groups(survey, own, rewound, undeleted, now_ms=now_ms)
     if _continue_after_groups(own, groups):
         # Some empty logs have moved up to their groups, so those groups can keep their offsets.
-        groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
+        groups = _restored_groups(survey, own, rewound, undeleted, now_ms=now_ms)
 
     logs = []
     schemas = []
@@ -114,7 +118,7 @@ def _make_plan(
     if remote_metadata is not None:
         logs += _remote_metadata_logs(remote_metadata, own, now_ms=now_ms)
     torn = [] if last is None else last.torn(rewound.applied)
-    return Plan(logs, groups, schemas, torn)
+    return Plan(logs, groups, schemas, torn, undeleted)
 
 
 def _rewound(survey: Survey, last: LastTransactions | None) -> Rewound:
@@ -129,21 +133,37 @@ def _rewound(survey: Survey, last: LastTransactions | None) -> Rewound:
     return rewind_groups(backups, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
 
 
+def _undeleted_offsets(survey: Survey) -> _OffsetsByTopic:
+    """Return the group offsets of each topic of --deleted."""
+    logs = _group_logs(survey.partitions.get(GROUP_METADATA_TOPIC, []))
+    noted_ms = {note.topic.topic_id: note.head.written_ms for note in survey.deleted}
+    return {
+        name: offsets_at_deletion(
+            logs, name, noted_ms=noted_ms[survey.chosen.topics[name].topic_id]
+        )
+        for name in sorted(survey.chosen.undeleted)
+    }
+
+
 def _restored_groups(
-    survey: Survey, own: Sequence[RestoredPartition], rewound: Rewound, *, now_ms: int
+    survey: Survey,
+    own: Sequence[RestoredPartition],
+    rewound: Rewound,
+    undeleted: _OffsetsByTopic,
+    *,
+    now_ms: int,
 ) -> RestoredGroups:
     offsets = survey.partitions.get(GROUP_METADATA_TOPIC, [])
     share_states = survey.partitions.get(SHARE_STATE_TOPIC, []) if offsets else []
-    # A topic of --deleted gets no offsets, because they may be for a later topic with its name.
-    read = [each for each in own if each.name.topic not in survey.chosen.undeleted]
     return restore_groups(
         _group_logs(offsets),
         _group_logs(share_states),
-        {each.name: range(each.start_offset, each.end_offset) for each in read},
+        {each.name: range(each.start_offset, each.end_offset) for each in own},
         earlier=rewound.offsets,
+        undeleted=undeleted,
         unwritten={
             _topic_partition(each.name)
-            for each in read
+            for each in own
             if each.moment_end == 0 and each.end_offset > 0
         },
         now_ms=now_ms,

@@ -102,6 +102,12 @@ def findings_of(
     notices += _excluded(own)
     notices += _unknown_completeness(times_ms)
     notices += _unknown_starts(own, survey.chosen.undeleted)
+    for name, offsets in plan.undeleted_offsets.items():
+        groups = ", ".join(sorted({key.group_id for key in offsets})) or "no group"
+        notices.append(
+            f"the deleted topic {name} has the offsets of {groups}. "
+            "If one is missing, restore with --at and a time before the deletion"
+        )
     if survey.keeps_later:
         wait_ms_max = max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms)
         notices += _overdue(own, wait_ms_max=wait_ms_max)

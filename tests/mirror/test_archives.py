@@ -139,6 +139,7 @@ def test_a_deleted_topic_returns_under_its_own_name(topic, archived, tmp_path, m
         pair.copy(topic)
         pair.command("promote", topic)
     assert read(servers, topic) == records
+    assert archived.committed(topic) == {(topic, 0): 7}
     send(servers, topic, 1)
     assert offsets(servers, topic) == range(3, 11)
 

@@ -16,6 +16,7 @@ from raftlog.core.coordinators.share import records as share
 from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.control_records import encode_end_marker
+from raftlog.restore.deleted_offsets import offsets_at_deletion
 from raftlog.restore.groups import GroupLog, MovedGroup, RestoredGroups, restore_groups
 
 NOW_MS = 10**12
@@ -24,14 +25,14 @@ GONE = UUID(int=8)
 ENDS = {ArchiveName("orders", ORDERS, number): range(100) for number in range(2)}
 
 
-def batch(key, value, producer_id: int = -1) -> bytes:
+def batch(key, value, producer_id: int = -1, *, time_ms: int = 0) -> bytes:
     encoded = (
         share.encode(share.StateRecord(key, value))
         if isinstance(key, share.SharePartition)
         else codec.encode(CoordinatorRecord(key, value))
     )
     return encode_batch(
-        [Record(0, 0, *encoded)], producer_id=producer_id, transactional=producer_id >= 0
+        [Record(0, time_ms, *encoded)], producer_id=producer_id, transactional=producer_id >= 0
     )
 
 
@@ -242,3 +243,30 @@ def test_share_groups_keep_what_they_finished_below_the_end() -> None:
         6,
         {ORDERS: share_group.TopicStates("orders", frozenset({0, 1}))},
     )
+
+
+def test_a_deleted_topic_gets_the_offsets_from_before_its_deletion() -> None:
+    def change(group: str, offset: int | None, time_s: int, producer_id: int = -1) -> bytes:
+        value = None if offset is None else OffsetValue(offset, 3, "note", 5)
+        return batch(OffsetKey(group, "orders", 0), value, producer_id, time_ms=time_s * 1000)
+
+    copy = log(
+        change("expired", 1, 10),
+        change("expired", None, 20),
+        change("billing", 50, 30),
+        change("billing", 60, 40, producer_id=1),
+        marker(1),
+        change("billing", 70, 50, producer_id=1),
+        marker(1, committed=False),
+        change("billing", None, 100),
+        # These are for a later topic with the same name.
+        change("billing", 2, 110),
+        change("later", 3, 110),
+    )
+    logs = [GroupLog(copy)]
+    found = offsets_at_deletion(logs, "orders", noted_ms=120_000)
+    assert {key.group_id: value.offset for key, value in found.items()} == {"billing": 60}
+
+    groups = restore_groups(logs, [], ENDS, undeleted={"orders": found}, now_ms=NOW_MS)
+    (record,) = decode_records(b"".join(groups.offsets[0]))
+    assert codec.decode(record.key, record.value).value.offset == 60
