@@ -19,7 +19,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.work import OnReport, Task
-from raftlog.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
+from raftlog.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions, is_pattern
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -66,6 +66,10 @@ def mirror(
     ] = None,
     target_config: Annotated[
         Path | None, option("--to-config", "FILE", "The client properties of the target.")
+    ] = None,
+    excluded: Annotated[
+        list[str] | None,
+        option("--exclude", "TOPIC", "Leave out this topic or pattern. Can be repeated."),
     ] = None,
     groups: Annotated[bool, option("--groups", None, "Also copy the offsets of groups.")] = False,
     acls: Annotated[bool, option("--acls", None, "Also copy the ACLs of the topics.")] = False,
@@ -140,13 +144,14 @@ def mirror(
         _refuse_options({"--force": force}, "is only an option of promote")
     if sum(name is not None for name in (prefix, new_name, into)) > 1:
         raise InvalidArgument("give only one of --prefix, --as and --into")
-    if new_name is not None and (len(topics) > 1 or any(sign in topics[0] for sign in "*?[")):
+    if new_name is not None and (len(topics) > 1 or is_pattern(topics[0])):
         raise InvalidArgument("--as needs the name of one topic; --prefix renames several")
     if "" in (new_name, into):
         raise InvalidArgument("the name of the target's topic is empty")
 
     options = MirrorOptions(
         patterns=topics,
+        excluded=tuple(excluded or ()),
         prefix=prefix or "",
         names={} if new_name is None else {topics[0]: new_name},
         into=into,

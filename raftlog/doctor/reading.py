@@ -14,8 +14,8 @@ from raftlog.admin.queries.groups import (
     WITHOUT_MEMBERS,
     commits_of,
     committed_by_group,
-    committed_metadata,
     describe_groups,
+    is_copy,
     list_groups,
 )
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets
@@ -120,8 +120,12 @@ def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) ->
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
     # The groups of sinks and mirrors never have members, and lag between two commits.
+    listed = {group.name: group for group in list_groups(brokers)} if late else {}
     late = {
-        group for group in late if committed_metadata(brokers, group) - {SINK_MARK, MIRROR_MARK}
+        group
+        for group in late
+        for commit in commits_of(brokers, group).values()
+        if commit.metadata != SINK_MARK and not is_copy(commit, listed.get(group))
     }
     backlogs: Counter[str] = Counter()
     for one in growing:

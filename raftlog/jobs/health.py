@@ -85,4 +85,6 @@ class Health:
         """Return the last report, without the numbers if they are out of date."""
         if now_s - self._reported_s <= FRESH_S:
             return self._report
-        return replace(self._report, lag_records=None, lag_s=None, retention_left_s=None)
+        return replace(
+            self._report, lag_records=None, lag_s=None, retention_left_s=None, moment_age_s=None
+        )

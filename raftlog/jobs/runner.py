@@ -279,6 +279,7 @@ class _Reporter:
             reported_ms=int(time.time() * 1000),
             lag_records=report.lag_records,
             lag_s=report.lag_s,
+            moment_age_s=report.moment_age_s,
             retention_left_s=report.retention_left_s,
             last_error=None if error is None else self._public(error),
             warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),

@@ -75,6 +75,8 @@ class JobStatus:
     retained_wal_bytes: int | None = None
     differences: tuple[Difference, ...] = ()
     destination: Destination | None = None  # Only a sink has one.
+    # The groups on the target of a mirror are as they were on its source this long ago.
+    moment_age_s: float | None = None
 
 
 def job_topic(name: str) -> str:
@@ -156,6 +158,7 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
         state=status.state if status.state in FINAL_STATES else "dead",
         lag_records=None,
         lag_s=None,
+        moment_age_s=None,
         retention_left_s=None if left_s is None or age_s < 0 else max(left_s - age_s, 0),
         warnings=warnings,
     )
@@ -190,6 +193,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
         reported_ms=record.timestamp_ms,
         lag_records=None if lag_records is None else int(lag_records),
         lag_s=_number(fields.get("lag_s")),
+        moment_age_s=_number(fields.get("moment_age_s")),
         retention_left_s=_number(fields.get("retention_left_s")),
         last_error=_text(fields.get("last_error")),
         warnings=tuple(filter(None, map(_text, warnings))) if isinstance(warnings, list) else (),

@@ -33,6 +33,7 @@ class WorkReport:
     copied_count: int = 0  # The records that this attempt has delivered.
     lag_records: int | None = None
     lag_s: float | None = None  # All that the source had this long ago is delivered.
+    moment_age_s: float | None = None  # A mirror has copied the groups as they were this long ago.
     # How long it takes until the source's retention may delete records that are not delivered.
     retention_left_s: float | None = None
     # The WAL that the slot of a capture keeps on the database's disk.

@@ -10,6 +10,7 @@ and may be killed at any time.
     losses.py        the reasons for which a topic stops
     reporting.py     the lag, and the warnings
     promotion.py     ends a mirror, and opens its topics for producers
+    differences.py   what the copies lack: configs, replicas, and what was left behind
     checks.py        finds missing rights beforehand
 
 The two clusters
@@ -26,7 +27,7 @@ The two clusters
 
 Groups, schemas and ACLs
     followers.py     calls the copiers of groups, schemas and ACLs
-    groups.py        the committed offsets of groups
+    groups.py        the committed offsets of groups, as of one moment
     schemas.py       schemas, with their ids
     schema_plan.py   PURE: the subjects and versions that schemas get on the target
     registries.py    reads and writes a registry: a server, or the topic `_schemas`

@@ -24,7 +24,7 @@ from raftlog.ids import (
 from raftlog.protocol.acls import Operation
 
 from .acls import AclCopier, rules_of
-from .groups import groups_of
+from .groups import read_groups
 from .losses import Stop
 from .options import MirrorOptions
 from .positions import positions_topic
@@ -138,8 +138,9 @@ class _Checks:
     def _groups(self) -> Iterator[str]:
         partitions = {key for topic in self._topics for key in topic.partitions}
         with asking("source"):
-            groups = groups_of(self._source, partitions)
-        for name in sorted(groups):
+            groups = read_groups(self._source)
+            yield from (f"source: {text}" for text in groups.doubts(self._source, partitions))
+        for name in sorted(groups.within(partitions)):
             with asking("target"):
                 may_commit = _may_commit(self._target, name)
             if not may_commit:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from raftlog.client.brokers import Brokers
-from raftlog.ids import TopicName, TopicPartition
+from raftlog.ids import Offset, TopicName
 
-from .groups import Ends, GroupCopier
+from .groups import LATE_S, GroupCopier
 from .options import MirrorOptions
-from .topics import MirroredTopic
+from .topics import MirroredPartition, MirroredTopic
 
 if TYPE_CHECKING:
     from .acls import AclCopier
@@ -24,6 +25,7 @@ class Followers:
     def __init__(self, source: Brokers, target: Brokers, options: MirrorOptions) -> None:
         self._options = options
         self._groups = GroupCopier(source, target) if options.copies_groups else None
+        self._waiting_s: float | None = None
         self._schemas: SchemaCopier | None = None
         self._schemas_lock = threading.Lock()
         self._topics: Collection[TopicName] = ()
@@ -45,6 +47,11 @@ class Followers:
     @property
     def warnings(self) -> list[str]:
         return [text for texts in self._warnings.values() for text in texts]
+
+    def before_topics(self) -> None:
+        """Read the groups, so that the topics and ends that are read next have their output."""
+        if self._groups is not None:
+            self._groups.read()
 
     def before_records(self, topics: Collection[TopicName]) -> None:
         """Copy the schemas. Raises ClientError, and PossibleLoss for conflicting ids."""
@@ -68,19 +75,30 @@ class Followers:
             with self._schemas_lock:
                 self._warnings["schemas"] = self._schemas.copy(self._topics)
 
-    def after_records(self, topics: Sequence[MirroredTopic]) -> None:
-        """Copy the ACLs and the group offsets. Raises ClientError."""
+    def after_records(
+        self, topics: Sequence[MirroredTopic], stopped: Collection[TopicName]
+    ) -> None:
+        """Copy the ACLs and the group offsets of the active `topics`. Raises ClientError."""
         if self._acls is not None:
             self._warnings["acls"] = self._acls.copy([topic.source.name for topic in topics])
         if self._groups is not None:
-            self._warnings["groups"] = self._groups.copy(ends_of(topics))
+            self._warnings["groups"] = self._groups.copy(topics, stopped)
 
+    def moment_age_s(self) -> float | None:
+        """Return how old the target's group offsets can be, or None if that is unknown."""
+        moment = self._groups and self._groups.reached
+        return None if moment is None else time.monotonic() - moment.time_s
 
-def ends_of(topics: Sequence[MirroredTopic]) -> Ends:
-    """Return the target's end of each partition that is known to be a prefix of its source."""
-    return {
-        partition.key: (TopicPartition(topic.target_name, partition.key.partition), offset)
-        for topic in topics
-        for partition in topic.partitions
-        if (offset := partition.offset) is not None and partition.has_reached(offset)
-    }
+    def is_waiting(self) -> bool:
+        """True if a mirror that has its records should not end yet, for the sake of the groups."""
+        if self._groups is None or self._groups.reached or not self._groups.next:
+            return False
+        self._waiting_s = self._waiting_s or time.monotonic()
+        return time.monotonic() - self._waiting_s <= LATE_S
+
+    def source_start(self, partition: MirroredPartition) -> Offset:
+        """Return the source's start at the moment. Its groups may still need later records."""
+        bounds = partition.bounds
+        if self._groups is not None:
+            bounds = self._groups.reached and self._groups.reached.bounds.get(partition)
+        return bounds.start if bounds else 0

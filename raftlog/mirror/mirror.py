@@ -18,6 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from typing import Final
 
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
@@ -32,7 +33,9 @@ from raftlog.records.fetching.leaders import DOUBT_S
 from raftlog.text.display import offsets_text
 
 from .copier import Copier
-from .followers import Followers, ends_of
+from .differences import other_settings
+from .followers import Followers
+from .groups import ends_of
 from .losses import Reason, Stop, diverged
 from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
@@ -186,13 +189,14 @@ class Mirror:
         )
         if self._unseen and not (self.topics or self._refusals or self._promoted):
             problems.append(ClientError(f"source: each topic to copy {unseen}"))
-        return summarize(
+        report = summarize(
             self.topics.values(),
             problems,
             warnings,
             copied_count=self._copier.copied_count,
             keeps_offsets=self._target.keeps_offsets,
         )
+        return replace(report, moment_age_s=self._followers.moment_age_s())
 
     def _say_once(self, text: str) -> None:
         if text not in self._said:
@@ -207,12 +211,13 @@ class Mirror:
             try:
                 self._start_waiting()
                 is_at_end = self._is_at_end()
+                is_last = is_at_end and not self._followers.is_waiting()
                 is_urgent = is_at_end or any(map(_must_store, self.topics.values()))
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
                     self._error = None
-                    if is_at_end and self._is_at_end():
+                    if is_last and self._is_at_end():
                         self._is_done = True
                         ended.set()
                 elif time.monotonic() - self._observed_s > OBSERVE_S_MAX:
@@ -249,6 +254,7 @@ class Mirror:
             names.add(name)
             return self._options.matches(name) and name not in self._promoted
 
+        self._followers.before_topics()
         with asking("source"):
             found = describe_topics(self._source, is_wanted)
         # Skip the mirrors of topics of the target, which would form a replication loop.
@@ -267,7 +273,10 @@ class Mirror:
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
-        self._followers.after_records([each for each in self.topics.values() if each.is_active])
+        active = {name: topic for name, topic in self.topics.items() if topic.is_active}
+        promoted = {name for name, error in self._refusals.items() if isinstance(error, Promoted)}
+        stopped = {*self.topics, *self._refusals} - {*active, *promoted}
+        self._followers.after_records(list(active.values()), stopped)
 
     def _store_stops(self) -> None:
         """Store the stops that this mirror has found. A failure holds up no other topic."""
@@ -323,7 +332,12 @@ class Mirror:
                 self._say(f"the source no longer has {name}; the target keeps {topic.target_name}")
         self._unseen = self._unseen_among({*found, *self._promoted})
         self._refusals = refusals
+        new = {name: each.target_name for name, each in topics.items() if name not in self.topics}
         self.topics = topics
+        # Copies with new offsets have no promotion, which would say this.
+        if new and not self._target.keeps_offsets and self._options.into is None:
+            for text in other_settings(self._source, self._target_brokers, new):
+                self._say_once(text)
 
     def _stays_stopped(self, name: TopicName, error: ClientError) -> bool:
         """True if a stopped topic has a passing error. A new start might not see its loss."""
@@ -446,8 +460,8 @@ class Mirror:
 
     def _wanted_start(self, partition: MirroredPartition) -> Offset:
         start = partition.first_offset
-        if self._options.follows_deletions and partition.bounds is not None:
-            start = partition.bounds.start
+        if self._options.follows_deletions:
+            start = max(start, self._followers.source_start(partition))
         return min(start, partition.offset or 0) if partition.unconfirmed is None else 0
 
     def _start_waiting(self) -> None:

@@ -119,7 +119,9 @@ class NewOffsets:
         for topic in missing:
             configs = self._wanted_configs(topic)
             name = names[topic.name]
-            if error := create_topic(self._brokers, name, topic.partition_count, configs):
+            if error := create_topic(
+                self._brokers, name, topic.partition_count, configs, like=topic
+            ):
                 errors[topic.name] = error
             else:
                 limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}

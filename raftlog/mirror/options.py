@@ -21,6 +21,7 @@ class MirrorOptions:
     """
 
     patterns: tuple[str, ...]
+    excluded: tuple[str, ...] = ()
     prefix: str = ""
     names: Mapping[TopicName, TopicName] = field(default_factory=dict)
     into: TopicName | None = None
@@ -43,15 +44,24 @@ class MirrorOptions:
         for pattern in self.patterns:
             if pattern.startswith("__"):
                 raise InvalidArgument(f"{pattern}: internal topics can't be mirrored")
+            if self.excludes(pattern) and not is_pattern(pattern):
+                raise InvalidArgument(f"{pattern} is both named and excluded")
         for name in MIRROR_CONFIGS:
             if name in self.topic_configs:
                 raise InvalidArgument(f"the mirror sets {name} itself")
 
     def matches(self, name: TopicName) -> bool:
-        return matches(name, self.patterns)
+        return matches(name, self.patterns) and not self.excludes(name)
+
+    def excludes(self, name: TopicName) -> bool:
+        return any(fnmatchcase(name, pattern) for pattern in self.excluded)
 
     def target_name(self, name: TopicName) -> TopicName:
         return self.into or self.names.get(name, self.prefix + name)
+
+
+def is_pattern(text: str) -> bool:
+    return any(sign in text for sign in "*?[")
 
 
 def matches(name: TopicName, patterns: tuple[str, ...]) -> bool:

@@ -9,14 +9,14 @@ A planned promotion loses and repeats nothing, if the clients of the source have
 5. Remove `mirror.source` from the topics.
 6. Look at the source again, because nothing keeps a forgotten client from writing there.
 
-Until step 5, the topics are still mirrors. After step 4, the copied group offsets only move
-forward: see groups.py. After an interruption, a second call promotes the remaining topics.
+Until step 5, the topics are still mirrors. A running mirror does not undo step 4: see
+groups.py. After an interruption, a second call promotes the remaining topics.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -29,13 +29,19 @@ from raftlog.admin.queries.configs import (
     Resource,
     alter_configs,
 )
-from raftlog.admin.queries.groups import SHARE, committed_by_name, describe_groups, list_groups
+from raftlog.admin.queries.groups import (
+    WITHOUT_MEMBERS,
+    committed_by_name,
+    describe_groups,
+    list_groups,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import RETRY_PAUSE_S
-from raftlog.codes import ApiKey
+from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
     MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_MARK,
     MIRROR_SOURCE_CONFIG,
     GroupId,
     Offset,
@@ -43,11 +49,21 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.jobs.identity import Origin
-from raftlog.jobs.work import OnReport, WorkReport
+from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.text.lines import Consumed
-from raftlog.text.display import counted, iso_time
+from raftlog.text.display import counted, iso_time, offsets_text
+from raftlog.text.shell import shell_command
 
-from .groups import Ends, copy_for_good, forget_deleted, groups_of, groups_with_members
+from .differences import left_behind, other_settings
+from .groups import (
+    Commits,
+    Ends,
+    copy_group,
+    forget_deleted,
+    hidden_text,
+    read_groups,
+    remove_marks,
+)
 from .last_records import last_records
 from .mirror import Mirror
 from .options import MirrorOptions, matches
@@ -59,14 +75,12 @@ from .source import (
     cluster_id_of,
     describe_topics,
     name_open_transaction,
-    topic_configs,
 )
-from .target_configs import POLICY
 from .topics import wall_ms
 
 # The source must not change for this long before a promotion, and it is watched as long after it.
 QUIET_S: Final = 2.0
-NAMED_MAX: Final = 5
+NAMED_MAX: Final = 5  # Open transactions. Each name takes some requests.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,7 +105,8 @@ class _Activity(NamedTuple):
     """All that clients can change in the mirrored topics of the source."""
 
     bounds: Mapping[TopicPartition, Bounds]
-    groups: Mapping[GroupId, Mapping[TopicPartition, Offset]]
+    groups: Mapping[GroupId, Commits]
+    hidden: Collection[GroupId]
 
 
 def promote(
@@ -105,7 +120,14 @@ def promote(
     """Promote the mirrors of the source's topics that match. Raises ClientError."""
     with asking("source"):
         cluster_id = cluster_id_of(source)
-    mirrors = _mirrors(target, options, cluster_id=cluster_id)
+    mirrors, notes = _mirrors(target, options, cluster_id=cluster_id)
+    if gone := _without_source(source, mirrors):
+        advice = shell_command("raftlog", "mirror", "promote", *gone, "--to", "TARGET", "--force")
+        problem = f"the source has deleted the topics of these mirrors: {', '.join(gone)}"
+        if len(gone) == len(mirrors):
+            raise ClientError(f"{problem}. `{advice}` promotes them as they are")
+        notes.append(f"{problem}. They are not promoted: delete them, or run `{advice}`")
+        mirrors = {name: origin for name, origin in mirrors.items() if name not in gone}
     names = {origin.topic: name for name, origin in mirrors.items()}
     if len(names) < len(mirrors):
         raise InvalidArgument("the target has two mirrors of one topic; name the one to promote")
@@ -113,41 +135,68 @@ def promote(
     seen_s = time.monotonic()
     _refuse_clients(source, target, before, names)
 
-    catching_up = replace(
-        options, patterns=tuple(names), names=names, until_end=True, follows_configs=False
-    )
-    mirror = Mirror(source.session, target.session, catching_up, say=lambda _text: None)
-    warnings: dict[str, None] = {}
-
-    def note(progress: WorkReport) -> None:
-        warnings.clear()
-        warnings.update(dict.fromkeys(progress.warnings))
-        report(progress)
-
-    mirror.run(lambda: False, note)
+    notes += _catch_up(source, target, options, names, report)
     time.sleep(max(seen_s + QUIET_S - time.monotonic(), 0))
     ends = _require_same_ends(source, target, before, names)
 
-    removed = forget_deleted(source, target, ends)
-    for group in before.groups:
-        copy_for_good(source, target, group, ends)
-    ahead = list(_groups_ahead(target, before, ends))
+    with asking("copying the groups"):
+        notes += forget_deleted(source, target, ends)
+        present = read_groups(target)
+        for name, commits in before.groups.items():
+            copy_group(source, target, name, commits, ends, present)
+    notes += _groups_ahead(target, before, ends)
     _open_topics(target, mirrors)
     say(f"promoted {counted(len(mirrors), 'topic')}; watching the source for {QUIET_S:g} s")
 
     time.sleep(QUIET_S)
+    missing: list[str] = []
     try:
-        missing = tuple(_changes(before, _activity(source, names)))
-        notes = (*_other_policies(source, target, names), *_not_copied(source, names, options))
+        after = _activity(source, names)
+        missing += _changes(before, after)
+        copied = _required_bounds(target, mirrors)
+        missing += _skipped_input(after, ends, copied)
+        notes += _other_starts(after, ends, copied)
+        notes += other_settings(source, target, names)
+        notes += left_behind(source, names, options)
     except ClientError as error:
-        missing = (f"the source could not be checked again: {error}",)
-        notes = ()
+        missing.append(f"the clusters could not be compared again: {error}")
+    if before.hidden:
+        notes.append(hidden_text(before.hidden))
     return Promotion(
         ends=dict(ends.values()),
         groups=tuple(sorted(before.groups)),
-        missing=missing,
-        notes=(*warnings, *removed, *ahead, *notes),
+        missing=tuple(missing),
+        notes=tuple(notes),
     )
+
+
+def _catch_up(
+    source: Brokers,
+    target: Brokers,
+    options: MirrorOptions,
+    names: Mapping[TopicName, TopicName],
+    report: OnReport,
+) -> Sequence[str]:
+    """Copy the missing records, and return the warnings. Raises ClientError."""
+    last = WorkReport()
+
+    def note(progress: WorkReport) -> None:
+        nonlocal last
+        last = progress
+        report(progress)
+
+    once = replace(options, patterns=tuple(names), names=names, until_end=True)
+    once = replace(once, follows_configs=False, copies_groups=False)
+    try:
+        Mirror(source.session, target.session, once, say=lambda _text: None).run(
+            lambda: False, note
+        )
+    except PossibleLoss as error:
+        problems = "\n".join(last.losses) or error
+        raise PossibleLoss(
+            f"nothing was promoted; --exclude promotes the topics other than these:\n{problems}"
+        ) from None
+    return last.warnings
 
 
 def promote_by_force(
@@ -157,34 +206,44 @@ def promote_by_force(
 
     `confirm` gets the expected result first, and raises an exception to cancel the promotion.
     """
-    mirrors = _mirrors(target, options, cluster_id=None)
+    mirrors, notes = _mirrors(target, options, cluster_id=None)
     if len({origin.cluster_id for origin in mirrors.values()}) > 1:
         raise InvalidArgument(
             f"these are mirrors of several clusters: {', '.join(sorted(mirrors))}; "
             "name those of one cluster"
         )
-    confirm(_forced(target, mirrors))
+    planned = _forced(target, mirrors)
+    confirm(planned)
     if options.copies_schemas:
         from .schemas import end_imports
 
         end_imports(target.session, options, mirrors)
+    try:
+        if not remove_marks(target, planned.ends):
+            notes.append("no group has offsets in these topics, as far as this user can see")
+    except ClientError as error:  # This must not keep a site from failing over.
+        notes.append(f"some groups keep the metadata '{MIRROR_MARK}': {error}")
     _open_topics(target, mirrors)
-    return _forced(target, mirrors)
+    result = _forced(target, mirrors)
+    return replace(result, notes=(*notes, *result.notes))
 
 
 def _mirrors(
     target: Brokers, options: MirrorOptions, *, cluster_id: str | None
-) -> dict[TopicName, Origin]:
-    """Return the mirror topics that match. Raises ClientError.
+) -> tuple[dict[TopicName, Origin], list[str]]:
+    """Return the mirror topics that match, and notes on those in doubt. Raises ClientError.
 
     A pattern that matches no name on the target stands for names on the source.
     """
     with asking("target"):
         topics = describe_topics(target, lambda _name: True)
     origins = {}
+    notes = []
     for name, topic in topics.items():
         if isinstance(topic, ClientError):
-            continue  # Without the right to see its configs, it can't be promoted either.
+            if options.matches(name):
+                notes.append(f"{name} is not promoted, although it may be a mirror: {topic}")
+            continue
         origin = topic.mirrored_from
         if origin is not None and cluster_id in (None, origin.cluster_id):
             origins[name] = origin
@@ -199,11 +258,28 @@ def _mirrors(
         if options.patterns == ("*",)
         or options.matches(name)
         or matches(origin.topic, of_source_names)
+        if not options.excludes(name) and not options.excludes(origin.topic)
     }
     if not found:
         of_source = "" if cluster_id is None else " of this source"
         raise ClientError(f"the target has no such mirror topic{of_source}, or it is promoted")
-    return found
+    return found, notes
+
+
+def _without_source(source: Brokers, mirrors: Mapping[TopicName, Origin]) -> list[TopicName]:
+    """Return the mirrors of deleted topics. Raises ClientError if the source hides a topic."""
+    names = sorted({origin.topic for origin in mirrors.values()})
+    with asking("source"):
+        codes = {
+            each.name: each.error_code
+            for each in source.retry(lambda: source.metadata(names)).topics
+        }
+    if hidden := [name for name in names if codes[name] == Code.TOPIC_AUTHORIZATION_FAILED]:
+        raise ClientError(
+            f"nothing was promoted: the source hides {', '.join(hidden)} from this user"
+        )
+    unknown = Code.UNKNOWN_TOPIC_OR_PARTITION
+    return sorted(name for name, origin in mirrors.items() if codes[origin.topic] == unknown)
 
 
 def _required_bounds(
@@ -211,7 +287,7 @@ def _required_bounds(
 ) -> dict[TopicPartition, Bounds]:
     partitions = list(brokers.leaders(topics))
     for name in set(topics) - {key.topic for key in partitions}:
-        raise ClientError(f"there is no topic {name}; --force promotes its mirror as it is")
+        raise ClientError(f"there is no topic {name}")
     found = {}
     for key, bounds in bounds_in(brokers, partitions, retry_s=brokers.retry_s).items():
         if isinstance(bounds, ClientError):
@@ -223,7 +299,8 @@ def _required_bounds(
 def _activity(source: Brokers, topics: Collection[TopicName]) -> _Activity:
     with asking("source"):
         bounds = _required_bounds(source, topics)
-        return _Activity(bounds, groups_of(source, bounds))
+        groups = read_groups(source)
+    return _Activity(bounds, groups.within(bounds), groups.hidden)
 
 
 def _refuse_clients(
@@ -235,7 +312,7 @@ def _refuse_clients(
     places = {name_open_transaction(source, key): key for key in held[:NAMED_MAX]}
     problems = [f"{transaction} is open in {key}" for transaction, key in places.items()]
     with asking("source"):
-        busy = describe_groups(source, sorted(groups_with_members(source)))
+        busy = describe_groups(source, sorted(_with_members(source) - set(activity.hidden)))
     for name, group in busy.items():
         read = {key.topic for member in group.members for key in member.assigned}
         if group.members and (name in activity.groups or not read.isdisjoint(topics)):
@@ -243,17 +320,19 @@ def _refuse_clients(
     with asking("target"):
         problems += (
             f"the group {name} has members on the target"
-            for name in sorted(groups_with_members(target) & activity.groups.keys())
+            for name in sorted(_with_members(target) & activity.groups.keys())
         )
     _refuse(problems)
 
 
+def _with_members(brokers: Brokers) -> set[GroupId]:
+    return {group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS}
+
+
 def _refuse(problems: list[str]) -> None:
     if problems:
-        more = f"; and {len(problems) - NAMED_MAX} more" if len(problems) > NAMED_MAX else ""
         raise ClientError(
-            f"nothing was promoted: {'; '.join(problems[:NAMED_MAX])}{more}. "
-            "Stop these clients, and try again"
+            f"nothing was promoted: {'; '.join(problems)}. Stop these clients, and try again"
         )
 
 
@@ -276,21 +355,54 @@ def _require_same_ends(
     _refuse_clients(source, target, now, names)
     with asking("target"):
         copied = _required_bounds(target, names.values())
-    ends = {}
-    for key, bounds in now.bounds.items():
-        target_key = TopicPartition(names[key.topic], key.partition)
-        if target_key not in copied or copied[target_key].end != bounds.end:
-            raise ClientError(f"nothing was promoted: {key} is not copied to its end; try again")
-        ends[key] = target_key, bounds.end
+    ends = {
+        key: (TopicPartition(names[key.topic], key.partition), bounds.end)
+        for key, bounds in now.bounds.items()
+    }
+    short = [key for key, end in ends.values() if key not in copied or copied[key].end != end]
+    if short:
+        places = ", ".join(map(str, short))
+        raise ClientError(f"nothing was promoted: {places} is not copied to its end; try again")
     return ends
+
+
+def _other_starts(
+    activity: _Activity, ends: Ends, copied: Mapping[TopicPartition, Bounds]
+) -> Iterator[str]:
+    """Yield the records that only one of the clusters still has."""
+    earlier = set()
+    for key, (target_key, _) in ends.items():
+        start = copied[target_key].start
+        source_start = activity.bounds[key].start
+        if start > source_start:
+            offsets = offsets_text(source_start, start)
+            yield f"{target_key} has deleted the offsets {offsets}, which the source still has"
+        elif start < source_start:
+            earlier.add(target_key.topic)
+    if earlier:
+        names = ", ".join(sorted(earlier))
+        yield f"these topics may have records that their sources have deleted: {names}"
+
+
+def _skipped_input(
+    activity: _Activity, ends: Ends, copied: Mapping[TopicPartition, Bounds]
+) -> Iterator[str]:
+    """Yield the groups whose next records are only on the source."""
+    for name, commits in activity.groups.items():
+        for key in commits.keys() & ends.keys():
+            target_key, _ = ends[key]
+            offset = max(commits[key].offset, activity.bounds[key].start)
+            if offset < (start := copied[target_key].start):
+                offsets = offsets_text(offset, start)
+                yield f"{target_key} lacks the offsets {offsets}, which group {name} has not read"
 
 
 def _groups_ahead(target: Brokers, activity: _Activity, ends: Ends) -> Iterator[str]:
     """Yield the groups that will skip records, because they have committed on the target."""
     with asking("target"):
         present = committed_by_name(target, list(activity.groups))
-    for name, offsets in activity.groups.items():
-        for key, offset in offsets.items():
+    for name, commits in activity.groups.items():
+        for key, (offset, _, _) in commits.items():
             target_key, _ = ends[key]
             if (found := present.get(name, {}).get(target_key, 0)) > offset:
                 yield (
@@ -342,45 +454,6 @@ def _is_still_mirror(target: Brokers, topics: Collection[TopicName]) -> bool:
     return any(config.value for result in results for config in result.configs)
 
 
-def _other_policies(
-    source: Brokers, target: Brokers, names: Mapping[TopicName, TopicName]
-) -> Iterator[str]:
-    """Yield the topics that are cleaned in another way than their sources. Raises ClientError."""
-    wanted = _policies(source, names)
-    present = _policies(target, names.values())
-    for name, policy in wanted.items():
-        if present.get(names[name], policy) != policy:
-            yield f"{names[name]} does not have {POLICY}={policy}, unlike its source"
-
-
-def _policies(brokers: Brokers, topics: Collection[TopicName]) -> dict[TopicName, str]:
-    return {
-        name: configs[POLICY].value
-        for name, configs in topic_configs(brokers, topics, [POLICY]).items()
-        if not isinstance(configs, ClientError) and POLICY in configs
-    }
-
-
-def _not_copied(
-    source: Brokers, promoted: Collection[TopicName], options: MirrorOptions
-) -> Iterator[str]:
-    """Yield what the source has that users may expect on the target. Raises ClientError."""
-    names = [topic.name for topic in source.metadata().topics]
-    others = sorted(
-        name for name in names if matches(name, options.patterns) and name not in promoted
-    )
-    if others:
-        listed = ", ".join(others[:NAMED_MAX]) + (", …" if len(others) > NAMED_MAX else "")
-        count = counted(len(others), "topic")
-        yield f"this promotion did not include {count} of the source: {listed}"
-    for group in list_groups(source):
-        if group.type == SHARE:
-            yield (
-                f"the share group {group.name} is not copied; set its start on the target, "
-                "or its workers repeat or skip jobs"
-            )
-
-
 def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
     """Return what the target has, and what a forced promotion may lose."""
     with asking("target"):
@@ -397,7 +470,7 @@ def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
         missing.append(f"{key} lacks what the source had from offset {bounds[key].end} on{newest}")
     notes = (
         "a transaction may be here with its records in only some of its partitions",
-        "groups may be some seconds behind, and then read records again",
+        "groups are at the mirror's last moment, so they may read records again",
         "share groups are not copied: raftlog.work runs all jobs again, and dead letters are "
         "open again; before you start workers, see `raftlog docs standby-site`",
         "new records take offsets that may mean other records on the source",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
@@ -28,6 +28,9 @@ from raftlog.jobs.work import PossibleLoss
 
 from .losses import Stop
 
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
+
 # These configs say what happens to records. The target gets their values even if they are defaults
 # of the source's brokers: its own defaults could delete records that the source keeps.
 RECORD_CONFIGS: Final = (
@@ -45,6 +48,7 @@ RECORD_CONFIGS: Final = (
 )
 # These only tune a topic, so they are copied only if the topic sets them itself.
 TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.ratio")
+MIN_ISR: Final = "min.insync.replicas"
 DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
 
 
@@ -57,6 +61,8 @@ class SourceTopic:
     topic_id: TopicId  # NO_UUID before Kafka 2.8.
     partition_count: int
     configs: Mapping[str, str]
+    replica_count: int = 1
+    min_isr: int = 1
     mirrored_from: Origin | None = None  # Set if the topic is itself a mirror.
     stop: Stop | None = None  # Set if that mirror has stopped.
     moves: Sequence[Move] = ()  # The topics that it continues, oldest first.
@@ -115,7 +121,7 @@ def describe_topics(
         for topic in metadata.topics
         if topic.partitions and not topic.name.startswith("__") and is_wanted(topic.name)
     }
-    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS)
+    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS, MIN_ISR)
     found: dict[TopicName, SourceTopic | ClientError] = {}
     for name, configs in topic_configs(brokers, wanted, names).items():
         if isinstance(configs, ClientError):
@@ -134,11 +140,18 @@ def describe_topics(
             topic_id=wanted[name].topic_id or NO_UUID,
             partition_count=len(wanted[name].partitions),
             configs=needed,
+            replica_count=replica_count(wanted[name]),
+            min_isr=int(values.get(MIN_ISR, 1)),
             mirrored_from=moves[-1].origin if values.get(MIRROR_SOURCE_CONFIG) else None,
             moves=moves,
             stop=Stop.parse(values.get(MIRROR_STOP_CONFIG)),
         )
     return found
+
+
+def replica_count(topic: Fields) -> int:
+    """Return the replication factor in a topic's metadata. A partition that moves has more."""
+    return min(len(partition.replica_nodes) for partition in topic.partitions)
 
 
 class Config(NamedTuple):
@@ -149,7 +162,7 @@ class Config(NamedTuple):
 
 
 def topic_configs(
-    brokers: Brokers, topics: Collection[TopicName], names: Sequence[str]
+    brokers: Brokers, topics: Collection[TopicName], names: Sequence[str] | None
 ) -> dict[TopicName, dict[str, Config] | ClientError]:
     """Return those of these configs that have a value, for each topic. Raises ClientError."""
     if not topics:

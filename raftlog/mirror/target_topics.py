@@ -6,10 +6,16 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
 from raftlog.admin.queries.configs import DELETE, SET, TOPIC, Change, Resource, alter_configs
-from raftlog.admin.queries.topics import create_partitions, create_topics
+from raftlog.admin.queries.topics import (
+    create_partitions,
+    create_topics,
+    default_replication_factor,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused
 from raftlog.ids import TopicName
+
+from .source import MIN_ISR, SourceTopic
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -22,10 +28,26 @@ def existing_topics(brokers: Brokers, names: Collection[TopicName]) -> dict[Topi
 
 
 def create_topic(
-    brokers: Brokers, name: TopicName, partition_count: int, configs: Mapping[str, str]
+    brokers: Brokers,
+    name: TopicName,
+    partition_count: int,
+    configs: Mapping[str, str],
+    *,
+    like: SourceTopic | None = None,
 ) -> ClientError | None:
-    """Return the error, or None if the topic exists now. Raises ClientError."""
-    error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+    """Return the error, or None if the topic exists now. Raises ClientError.
+
+    The topic is as well replicated as `like`, if it can be. Kafka's own default is one replica.
+    """
+    count = None
+    if like is not None and like.replica_count > 1:
+        count = min(like.replica_count, len(brokers.node_ids()))
+        count = max(count, default_replication_factor(brokers, name))
+        if count >= like.replica_count and like.min_isr > 1:
+            configs = {MIN_ISR: str(like.min_isr), **configs}
+    error = create_topics(
+        brokers, [name], partitions=partition_count, replication_factor=count, configs=configs
+    )[name]
     if error is None or isinstance(error, AlreadyExists):  # Another mirror was faster.
         return None
     return Refused(error.code, f"can't create {name} on the target: {error}")

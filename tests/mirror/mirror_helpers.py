@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
@@ -74,6 +74,24 @@ def offsets(servers: str, topic: str, partition: int = 0) -> range:
         return range(*consumer.get_watermark_offsets(TopicPartition(topic, partition), WAIT_S))
     finally:
         consumer.close()
+
+
+def consumer_of(servers: str, group: str) -> closing[Consumer]:
+    settings = {"group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    return closing(Consumer({"bootstrap.servers": servers, **settings}))
+
+
+def commit(servers: str, topic: str, offset: int, metadata: str = "own") -> None:
+    """The group has the name of its topic."""
+    with consumer_of(servers, topic) as consumer:
+        given = {"metadata": metadata} if metadata else {}  # The client would send "\0" for "".
+        position = TopicPartition(topic, 0, offset, leader_epoch=7, **given)
+        consumer.commit(offsets=[position], asynchronous=False)
+
+
+def committed(servers: str, topic: str, partition: int = 0) -> TopicPartition:
+    with consumer_of(servers, topic) as consumer:
+        return consumer.committed([TopicPartition(topic, partition)], WAIT_S)[0]
 
 
 @dataclass

@@ -232,3 +232,24 @@ def test_a_promotion_needs_no_right_for_other_groups(source: Side, target: Side)
     Mirror(source.root, session, options, say=print).run(lambda: False, lambda _report: None)
     with Brokers(source.root) as first, Brokers(session) as second:
         assert promote(first, second, options, say=print, report=print).topics == ["orders"]
+
+
+@pytest.mark.parametrize(
+    ("rights", "expected"),
+    [({"groups": "other"}, "only the groups on which"), ({"cluster": True}, "not copied: billing")],
+)
+def test_hidden_groups_are_reported(source: Side, target: Side, rights, expected: str) -> None:
+    source.admin.create_topic("orders", partitions=1)
+    with Brokers(source.root) as brokers:
+        commit_offsets(brokers, "billing", {TopicPartition("orders", 0): 0})
+    source.allow("mirror", "read describe-configs", topics="orders")
+    source.allow("mirror", "describe", **rights)
+    options = MirrorOptions(patterns=("orders",), copies_groups=True, until_end=True)
+    session = source.session("mirror")
+
+    assert expected in str(check_mirror(session, target.root, options))
+    reports = []
+    Mirror(session, target.root, options, say=print).run(lambda: False, reports.append)
+    assert expected in str(reports[-1].warnings)
+    with Brokers(session) as first, Brokers(target.root) as second:
+        assert expected in str(promote(first, second, options, say=print, report=print).notes)

@@ -19,7 +19,7 @@ from raftlog.mirror import targets, transactions
 from raftlog.mirror.mirror import Mirror
 from raftlog.mirror.options import MirrorOptions
 from raftlog.mirror.positions import positions_topic
-from raftlog.mirror.source import cluster_id_of
+from raftlog.mirror.source import cluster_id_of, describe_topics
 from raftlog.mirror.target import Fenced
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -342,3 +342,17 @@ def test_apache_kafka_as_the_target(pair: Pair, kafka: str, topic: str) -> None:
     check_following(to_kafka, topic)
     test_committed_records_keep_their_fields(to_kafka, f"{topic}.fields")
     test_the_later_of_two_mirrors_continues(to_kafka, f"{topic}.fenced")
+
+
+@pytest.mark.long
+def test_a_copy_is_as_well_replicated_as_its_source(topic: str, monkeypatch) -> None:
+    monkeypatch.setattr(targets, "why_new_offsets", lambda *_: "the target acts as Apache Kafka")
+    with Cluster(2, PATIENT | {"default.replication.factor": 1}) as cluster:
+        servers = cluster.bootstrap_servers
+        configs = ("-c", "min.insync.replicas=2", "-c", "message.timestamp.type=LogAppendTime")
+        run_here("topics", "create", topic, "-r", "2", "-p", "1", *configs, "-b", servers)
+        printed = Pair(servers, servers).copy(topic, "--as", "copy")
+        with Brokers(Session(servers)) as brokers:
+            (copy,) = describe_topics(brokers, "copy".__eq__).values()
+    assert (copy.replica_count, copy.min_isr) == (2, 2)
+    assert "message.timestamp.type=LogAppendTime, unlike its source" in printed

@@ -3,37 +3,32 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
-from mirror_helpers import Pair, create, offsets, read, send, transact, transactional
+from confluent_kafka import Consumer, Producer
+from mirror_helpers import (
+    Pair,
+    commit,
+    committed,
+    consumer_of,
+    create,
+    delete_records,
+    offsets,
+    read,
+    send,
+    transact,
+    transactional,
+)
 
 from raftlog.mirror import promotion
+from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.waiting import WAIT_S, eventually
+from tests.waiting import PATIENT, WAIT_S, eventually
 
 
 @pytest.fixture(autouse=True)
 def short_watch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(promotion, "QUIET_S", 0)
-
-
-def consumer_of(servers: str, group: str) -> closing[Consumer]:
-    settings = {"group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
-    return closing(Consumer({"bootstrap.servers": servers, **settings}))
-
-
-def commit(servers: str, topic: str, offset: int, metadata: str = "own") -> None:
-    """The group has the name of its topic."""
-    with consumer_of(servers, topic) as consumer:
-        position = TopicPartition(topic, 0, offset, metadata=metadata, leader_epoch=7)
-        consumer.commit(offsets=[position], asynchronous=False)
-
-
-def committed(servers: str, topic: str) -> TopicPartition:
-    with consumer_of(servers, topic) as consumer:
-        return consumer.committed([TopicPartition(topic, 0)], WAIT_S)[0]
 
 
 def join(consumer: Consumer, topic: str) -> None:
@@ -126,7 +121,7 @@ def test_a_promotion_forgets_a_group_that_the_source_has_deleted(pair: Pair, mir
 
 
 def test_a_promotion_names_the_offsets_that_it_removes(pair: Pair, mirrored: str) -> None:
-    commit(pair.source, mirrored, 10)
+    commit(pair.source, mirrored, 10, "")
     pair.copy(mirrored, "--groups")
     with consumer_of(pair.target, mirrored) as moved:
         moved.subscribe([mirrored])
@@ -222,3 +217,81 @@ def test_a_promotion_names_a_group_that_is_ahead_on_the_target(pair: Pair, mirro
     commit(pair.source, mirrored, 2)
     commit(pair.target, mirrored, 9)
     assert "at offset 9 on the target, and at 2" in pair.command("promote", mirrored)
+
+
+def test_a_deleted_topic_does_not_keep_the_others_back(pair: Pair, mirrored: str) -> None:
+    scratch = f"{mirrored}.scratch"
+    create(pair.source, scratch)
+    pair.copy(scratch)
+    run_here("topics", "delete", scratch, "-y", "-b", pair.source)
+    send(pair.source, mirrored, 5)
+    advice = f"promote {scratch} --to TARGET --force"
+    assert advice in pair.command("promote", f"{mirrored}*")
+    pair.assert_same(mirrored)
+    assert produce_one(pair.target, scratch).name() == "POLICY_VIOLATION"
+    assert advice in pair.command("promote", scratch, status=1)
+
+
+def test_a_promotion_names_each_refused_topic_and_can_exclude_it(pair: Pair, mirrored: str) -> None:
+    others = [f"{mirrored}.{number}" for number in range(2)]
+    for name in others:
+        create(pair.source, name)
+        send(pair.source, name, 1)
+        pair.copy(name)
+        send(pair.source, name, 2)
+        delete_records(pair.source, name, 3)
+    printed = pair.command("promote", f"{mirrored}*", status=1)
+    assert all(text in printed for text in ("nothing was promoted", "--exclude", *others))
+    printed = pair.command("promote", f"{mirrored}*", "--exclude", f"{mirrored}.*")
+    assert f"did not include 2 topics of the source: {', '.join(others)}" in printed
+    assert produce_one(pair.target, mirrored) == 10
+
+
+def test_a_topic_is_not_both_named_and_excluded(pair: Pair) -> None:
+    assert "both named and excluded" in pair.copy("orders", "--exclude", "ord*", status=2)
+
+
+def test_a_promotion_names_the_topics_with_underscores(pair: Pair, mirrored: str) -> None:
+    names = [f"__heartbeat.{mirrored}", f"_connect.{mirrored}"]
+    for name in names:
+        create(pair.source, name)
+    assert f"of the source: {', '.join(names)}" in pair.command("promote", f"*{mirrored}")
+
+
+def test_a_promotion_names_the_configs_that_stay_behind(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"flush.messages": "7", "segment.ms": "99999"})
+    pair.copy(topic)
+    assert f"{topic} does not have flush.messages=7, unlike" in pair.command("promote", topic)
+
+
+def test_a_complete_promotion_has_no_notes(pair: Pair, mirrored: str) -> None:
+    commit(pair.source, mirrored, 3)
+    assert "note:" not in pair.command("promote", mirrored)
+
+
+@pytest.mark.parametrize(("offset", "status"), [(6, 0), (2, 1)])
+def test_a_promotion_compares_the_starts(pair: Pair, mirrored: str, offset, status) -> None:
+    commit(pair.source, mirrored, offset)
+    delete_records(pair.target, mirrored, 5)
+    printed = pair.command("promote", mirrored, status=status)
+    assert "which the source still has" in printed
+    assert (f"which group {mirrored} has not read" in printed) == bool(status)
+
+
+def test_a_promotion_keeps_offsets_that_were_set_on_the_target(pair: Pair, mirrored: str) -> None:
+    reset = ("reset-offsets", mirrored, "--topic", mirrored, "--to-offset", "3", "--execute")
+    run_here("groups", *reset, "-b", pair.target)
+    pair.command("promote", mirrored)
+    assert committed(pair.target, mirrored).offset == 3
+
+
+@pytest.mark.long
+def test_replicas_that_a_copy_lacks_are_named(pair: Pair, topic: str) -> None:
+    with Cluster(2, PATIENT) as source:
+        options = ("-r", "2", "-p", "1", "-c", "min.insync.replicas=2")
+        run_here("topics", "create", topic, *options, "-b", source.bootstrap_servers)
+        smaller = Pair(source.bootstrap_servers, pair.target)
+        smaller.copy(topic)
+        printed = smaller.command("promote", topic)
+    assert f"{topic} has 1 replica, and its source has 2" in printed
+    assert "does not have min.insync.replicas=2" in printed

@@ -60,6 +60,8 @@ def list_all(session: CommandSession) -> None:
     for job in jobs:
         if job.retained_wal_bytes is not None:
             print_text(f"{job.name}: its slot retains {size_text(job.retained_wal_bytes)} of WAL")
+        if job.moment_age_s is not None:
+            print_text(f"{job.name}: its group offsets are {duration_text(job.moment_age_s)} old")
         if job.last_error is not None:
             print_text(f"{job.name}: last error: {job.last_error}")
         for difference in job.differences:

@@ -12,7 +12,8 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, TopicPartition
+from raftlog.protocol.acls import Operation
 
 from ..group_results import GroupDescription, GroupSummary, Member
 from .names import state_name
@@ -82,6 +83,21 @@ def list_groups(
                 group.group_id, state, kind, group.protocol_type or None, node_id
             )
     return [found[name] for name in sorted(found)]
+
+
+def may_list_all_groups(brokers: Brokers) -> bool:
+    """True unless ListGroups may silently leave out groups for this user. Raises ClientError.
+
+    The user needs Describe on the cluster, or on a group that no narrower ACL is likely to name.
+    Any broker checks the ACLs first. FindCoordinator would create `__consumer_offsets`.
+    """
+    (group,) = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": ["~any"]}).groups
+    if group.error_code != Code.GROUP_AUTHORIZATION_FAILED:
+        return True
+    if ApiKey.DESCRIBE_CLUSTER not in brokers.client().supported_versions():
+        return False
+    answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
+    return bool(answer.cluster_authorized_operations & 1 << Operation.DESCRIBE)
 
 
 def describe_group(brokers: Brokers, name: str) -> GroupDescription | None:
@@ -292,19 +308,27 @@ def committed_offsets(brokers: Brokers, name: str) -> dict[TopicPartition, int]:
 
 
 class Commit(NamedTuple):
-    """A committed offset, and the string that its consumer has stored with it."""
+    """A committed offset, and what its consumer has stored with it."""
 
     offset: int
     metadata: str
+    leader_epoch: int = NO_LEADER_EPOCH
+
+
+def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
+    """True if a mirror has made this commit, as far as that can be told.
+
+    A mirror replaces empty metadata by its mark, but programs need any other metadata. Such a copy
+    differs from a consumer's commit: it has no leader epoch, and its group has never had a member.
+    """
+    if commit.metadata in ("", SINK_MARK, MIRROR_MARK):
+        return commit.metadata == MIRROR_MARK
+    return commit.leader_epoch < 0 and (group is None or group.protocol is None)
 
 
 def commits_of(brokers: Brokers, name: str) -> dict[TopicPartition, Commit]:
     """Return all committed offsets of a group, with their metadata. Raises ClientError."""
-    return {
-        key: Commit(item.committed_offset, item.metadata or "")
-        for key, item in partitions_in(_fetched(brokers, name).topics)
-        if item.committed_offset >= 0
-    }
+    return _commits(_fetched(brokers, name))
 
 
 def committed_metadata(brokers: Brokers, name: str) -> set[str]:
@@ -335,14 +359,23 @@ def committed_by_name(
 
     Raises ClientError.
     """
+    return {name: _offsets(group) for name, group in _fetched_by_name(brokers, names).items()}
+
+
+def commits_by_name(
+    brokers: Brokers, names: Sequence[str]
+) -> dict[str, dict[TopicPartition, Commit]]:
+    """Return what `committed_by_name` does, with the metadata. Raises ClientError."""
+    return {name: _commits(group) for name, group in _fetched_by_name(brokers, names).items()}
+
+
+def _fetched_by_name(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields]:
     found = {}
     if len(names) > 1:
         _, version_max = brokers.client().supported_versions()[ApiKey.OFFSET_FETCH]
         if version_max >= SEVERAL_VERSION_MIN:
-            found = committed_by_group(brokers, brokers.coordinators(names))
-    return {
-        name: found[name] if name in found else committed_offsets(brokers, name) for name in names
-    }
+            found = _fetched_together(brokers, brokers.coordinators(names))
+    return {name: found[name] if name in found else _fetched(brokers, name) for name in names}
 
 
 def committed_by_group(
@@ -352,6 +385,11 @@ def committed_by_group(
 
     A group with an error is left out, for example if its coordinator has just changed.
     """
+    groups = _fetched_together(brokers, coordinators)
+    return {name: _offsets(group) for name, group in groups.items()}
+
+
+def _fetched_together(brokers: Brokers, coordinators: Mapping[str, int]) -> dict[str, Fields]:
     found = {}
     for node_id, coordinated in by_coordinator(coordinators).items():
         for first in range(0, len(coordinated), GROUPS_PER_REQUEST_MAX):
@@ -366,7 +404,7 @@ def committed_by_group(
             )
             for group in answer.groups:
                 if int(group.error_code) == 0:
-                    found[group.group_id] = _offsets(group)
+                    found[group.group_id] = group
     return found
 
 
@@ -376,8 +414,12 @@ def _all_offsets_of(name: str) -> dict[str, Any]:
 
 
 def _offsets(group: Fields) -> dict[TopicPartition, int]:
+    return {key: commit.offset for key, commit in _commits(group).items()}
+
+
+def _commits(group: Fields) -> dict[TopicPartition, Commit]:
     return {
-        key: item.committed_offset
+        key: Commit(item.committed_offset, item.metadata or "", item.committed_leader_epoch)
         for key, item in partitions_in(group.topics)
         if int(item.error_code) == 0 and item.committed_offset >= 0
     }

@@ -59,6 +59,23 @@ def create_topics(
     return _change(brokers, ApiKey.CREATE_TOPICS, request, is_shown=lambda count: count > 0)
 
 
+def default_replication_factor(brokers: Brokers, name: str) -> int:
+    """Return the number of replicas that a new topic would get, or -1. Raises ClientError.
+
+    Unlike the broker's configs, this needs only the right to create the topic.
+    """
+    topic = {
+        "name": name,
+        "num_partitions": 1,
+        "replication_factor": -1,
+        "assignments": [],
+        "configs": [],
+    }
+    request = {"topics": [topic], "timeout": brokers.timeout_ms, "validate_only": True}
+    (answer,) = brokers.ask_controller(ApiKey.CREATE_TOPICS, request, at_bootstrap=True).topics
+    return int(answer.replication_factor)
+
+
 def create_partitions(
     brokers: Brokers,
     names: Sequence[str],
