@@ -126,7 +126,9 @@ class NewOffsets:
         for topic in missing:
             name = names[topic.name]
             configs = self._configs.begin(name, self._wanted_configs(topic))
-            if error := create_topic(self._brokers, name, topic.partition_count, configs):
+            if error := create_topic(
+                self._brokers, name, topic.partition_count, configs, like=topic
+            ):
                 errors[topic.name] = error
             else:
                 limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}

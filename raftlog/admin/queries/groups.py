@@ -12,7 +12,8 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, TopicPartition
+from raftlog.protocol.acls import Operation
 
 from ..group_results import GroupDescription, GroupSummary, Member
 from .names import state_name
@@ -83,6 +84,21 @@ def list_groups(
                 group.group_id, state, kind, group.protocol_type or None, node_id
             )
     return [found[name] for name in sorted(found)]
+
+
+def may_list_all_groups(brokers: Brokers) -> bool:
+    """True unless ListGroups may silently leave out groups for this user. Raises ClientError.
+
+    The user needs Describe on the cluster, or on a group that no narrower ACL is likely to name.
+    Any broker checks the ACLs first. FindCoordinator would create `__consumer_offsets`.
+    """
+    (group,) = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": ["~any"]}).groups
+    if group.error_code != Code.GROUP_AUTHORIZATION_FAILED:
+        return True
+    if ApiKey.DESCRIBE_CLUSTER not in brokers.client().supported_versions():
+        return False
+    answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
+    return bool(answer.cluster_authorized_operations & 1 << Operation.DESCRIBE)
 
 
 def describe_group(brokers: Brokers, name: str) -> GroupDescription | None:
@@ -293,19 +309,27 @@ def committed_offsets(brokers: Brokers, name: str) -> dict[TopicPartition, int]:
 
 
 class Commit(NamedTuple):
-    """A committed offset, and the string that its consumer has stored with it."""
+    """A committed offset, and what its consumer has stored with it."""
 
     offset: int
     metadata: str
+    leader_epoch: int = NO_LEADER_EPOCH
+
+
+def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
+    """True if a mirror has made this commit, as far as that can be told.
+
+    A mirror replaces empty metadata by its mark, but programs need any other metadata. Such a copy
+    differs from a consumer's commit: it has no leader epoch, and its group has never had a member.
+    """
+    if commit.metadata in ("", SINK_MARK, MIRROR_MARK):
+        return commit.metadata == MIRROR_MARK
+    return commit.leader_epoch < 0 and (group is None or group.protocol is None)
 
 
 def commits_of(brokers: Brokers, name: str) -> dict[TopicPartition, Commit]:
     """Return all committed offsets of a group, with their metadata. Raises ClientError."""
-    return {
-        key: Commit(item.committed_offset, item.metadata or "")
-        for key, item in partitions_in(_fetched(brokers, name).topics)
-        if item.committed_offset >= 0
-    }
+    return _commits(_fetched(brokers, name))
 
 
 def committed_metadata(brokers: Brokers, name: str) -> set[str]:
@@ -334,10 +358,19 @@ def committed_by_name(
 
     Raises ClientError.
     """
-    found = committed_by_group(brokers, brokers.coordinators(names)) if len(names) > 1 else {}
-    return {
-        name: found[name] if name in found else committed_offsets(brokers, name) for name in names
-    }
+    return {name: _offsets(group) for name, group in _fetched_by_name(brokers, names).items()}
+
+
+def commits_by_name(
+    brokers: Brokers, names: Sequence[str]
+) -> dict[str, dict[TopicPartition, Commit]]:
+    """Return what `committed_by_name` does, with the metadata. Raises ClientError."""
+    return {name: _commits(group) for name, group in _fetched_by_name(brokers, names).items()}
+
+
+def _fetched_by_name(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields]:
+    found = _fetched_together(brokers, brokers.coordinators(names)) if len(names) > 1 else {}
+    return {name: found[name] if name in found else _fetched(brokers, name) for name in names}
 
 
 def committed_by_group(
@@ -347,7 +380,12 @@ def committed_by_group(
 
     A group with an error is left out, for example if its coordinator has just changed.
     """
-    found = {}
+    groups = _fetched_together(brokers, coordinators)
+    return {name: _offsets(group) for name, group in groups.items()}
+
+
+def _fetched_together(brokers: Brokers, coordinators: Mapping[str, int]) -> dict[str, Fields]:
+    found: dict[str, Fields] = {}
     for node_id, coordinated in by_coordinator(coordinators).items():
         takes_several = brokers.client(node_id).supports(ApiKey.OFFSET_FETCH, SEVERAL_VERSION_MIN)
         count = GROUPS_PER_REQUEST_MAX if takes_several else 1
@@ -360,9 +398,7 @@ def committed_by_group(
                 version_max=BY_NAME_VERSION_MAX,
             )
             groups = {group.group_id: group for group in answer.groups or ()} or {names[0]: answer}
-            for name, group in groups.items():
-                if int(group.error_code) == 0:
-                    found[name] = _offsets(group)
+            found |= {name: group for name, group in groups.items() if int(group.error_code) == 0}
     return found
 
 
@@ -373,8 +409,12 @@ def _all_offsets_of(names: Sequence[str]) -> dict[str, Any]:
 
 
 def _offsets(group: Fields) -> dict[TopicPartition, int]:
+    return {key: commit.offset for key, commit in _commits(group).items()}
+
+
+def _commits(group: Fields) -> dict[TopicPartition, Commit]:
     return {
-        key: item.committed_offset
+        key: Commit(item.committed_offset, item.metadata or "", item.committed_leader_epoch)
         for key, item in partitions_in(group.topics)
         if int(item.error_code) == 0 and item.committed_offset >= 0
     }
