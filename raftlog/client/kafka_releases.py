@@ -36,6 +36,8 @@ RELEASES: Final[Mapping[int, Mapping[int, str]]] = {
     ApiKey.LIST_TRANSACTIONS: {0: "3.0", 1: "3.8"},
     ApiKey.OFFSET_DELETE: {0: "2.4"},
     ApiKey.REMOVE_RAFT_VOTER: {0: "3.9"},
+    ApiKey.SHARE_FETCH: {0: "4.1"},
+    ApiKey.SHARE_GROUP_HEARTBEAT: {0: "4.1"},
     ApiKey.UNREGISTER_BROKER: {0: "3.3"},
     ApiKey.UPDATE_FEATURES: {0: "2.7", 1: "3.3"},
     ApiKey.WRITE_TXN_MARKERS: {1: "2.8"},

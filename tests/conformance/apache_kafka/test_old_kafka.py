@@ -8,10 +8,12 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer
 
 from raftlog import Admin
 from raftlog.testing import Cluster
@@ -37,6 +39,8 @@ COMMANDS = {
     "configs list": "2.1",
     "configs set topic spare retention.ms=1d": "2.3",
     "consume orders": "2.1",
+    "consume orders --group reports --from-beginning --count 1": "2.1",
+    "consume orders --share-group workers --count 1": "4.1",
     "groups delete-offsets audit --topic orders": "2.4",
     "groups describe billing": "2.1",
     "groups list": "2.1",
@@ -45,6 +49,7 @@ COMMANDS = {
     "groups delete unused": "2.1",
     "jobs list": "2.1",
     "offsets orders": "2.1",
+    "offsets orders --at max-timestamp": "3.0",
     "produce spare": "2.1",
     "quorum status": "3.3",
     "quotas list": "2.6",
@@ -57,6 +62,8 @@ COMMANDS = {
     "topics describe orders": "2.1",
     "topics elect-leaders orders": "2.2",
     "topics list": "2.1",
+    "topics reassign orders --generate --to-brokers 1": "2.4",
+    "transactions describe writer": "3.0",
     "transactions find-hanging": "2.8",
     "transactions list": "3.0",
     "users list": "2.7",
@@ -108,6 +115,25 @@ def test_each_command_works_or_names_its_release(kafka: OldKafka) -> None:
     assert not wrong, json.dumps(wrong, indent=1)
 
 
+def test_a_member_is_removed_or_the_release_is_named(kafka: OldKafka) -> None:
+    with closing(Consumer({"bootstrap.servers": kafka.servers, "group.id": "busy"})) as consumer:
+        consumer.subscribe(["orders"])
+        eventually(lambda: consumer.poll(0.1) or consumer.assignment())
+        command = "groups", "remove-members", "busy", "--all", "--yes", "-b", kafka.servers
+        status, _, errors = outcome_of(*command)
+    is_too_old = kafka.release < "2.4"
+    assert (status, "needs Kafka 2.4" in errors) == (int(is_too_old), is_too_old), errors
+
+
+def test_a_sink_continues_where_it_ended(kafka: OldKafka, tmp_path: Path) -> None:
+    deltalake = pytest.importorskip("deltalake")
+    create(kafka.servers, "clicks")
+    for count in (5, 10):
+        send(kafka.servers, "clicks", 5)
+        run_here("sink", "clicks", "--delta", str(tmp_path), "--until-end", "-b", kafka.servers)
+        assert deltalake.DeltaTable(tmp_path).to_pyarrow_dataset().count_rows() == count
+
+
 def test_groups_have_their_lag(kafka: OldKafka) -> None:
     assert lags(kafka.servers).items() >= {"billing": 6, "shipping": 3}.items()
 
@@ -119,7 +145,7 @@ def test_a_new_topic_has_the_defaults_of_the_broker(kafka: OldKafka) -> None:
 
 
 def test_the_doctor_checks_the_groups(kafka: OldKafka) -> None:
-    output, _ = run_here("doctor", "-b", kafka.servers)
+    _, output, _ = outcome_of("doctor", "-b", kafka.servers)
     skipped = [line.partition(" (")[0] for line in output.splitlines() if "not checked" in line]
     assert skipped == ["not checked: voters, voter-count"]
 
