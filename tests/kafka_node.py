@@ -43,13 +43,22 @@ def running_kafka(directory: Path) -> Iterator[str]:
         yield broker
 
 
+def why_no_old_kafka(release: str) -> str | None:
+    variable = _variable_of(release)
+    is_installed = shutil.which("java") and os.environ.get(variable)
+    return None if is_installed else f"Apache Kafka {release} needs java and {variable}"
+
+
+def _variable_of(release: str) -> str:
+    return f"KAFKA_{release.replace('.', '_')}_CLASSPATH"
+
+
 @contextmanager
 def running_old_kafka(directory: Path, release: str) -> Iterator[str]:
     """Yield the address of a broker with ZooKeeper. Skip the test if it is not installed."""
-    variable = f"KAFKA_{release.replace('.', '_')}_CLASSPATH"
-    classpath = os.environ.get(variable)
-    if shutil.which("java") is None or not classpath:
-        pytest.skip(f"Apache Kafka {release} needs java and {variable}")
+    if reason := why_no_old_kafka(release):
+        pytest.skip(reason)
+    classpath = os.environ[_variable_of(release)]
     port, keeper_port = free_ports(2)
     broker = f"127.0.0.1:{port}"
     keeper_config = directory / "zookeeper.properties"

@@ -14,6 +14,7 @@ from clusters.postgres_server import installations
 
 from .costs import amounts_of
 from .database.world import DatabaseWorld
+from .event import name_of
 from .parts import database
 from .parts.database import DatabaseEvent
 from .verdicts import Verdicts
@@ -21,10 +22,6 @@ from .verdicts import Verdicts
 PART: Final = "database"
 # What the process of a job may hold, for about 20 tables.
 HELD_MAX: Final = {"MiB": 500, "descriptors": 150, "threads": 100}
-
-
-def name_of(event: DatabaseEvent) -> str:
-    return event.__name__.replace("_", "-")
 
 
 NAMES: Final = frozenset((PART, *map(name_of, [database.OPENING, *database.EVENTS])))

@@ -22,4 +22,8 @@ class Event:
 
     @property
     def name(self) -> str:
-        return self.happen.__name__.replace("_", "-")
+        return name_of(self.happen)
+
+
+def name_of(happen: Callable[..., None]) -> str:
+    return happen.__name__.replace("_", "-")

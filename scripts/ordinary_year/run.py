@@ -21,9 +21,9 @@ from raftlog import ClientError
 from raftlog.local.ports import free_ports
 from tests.released.releases import RELEASES, python_of
 
-from . import costs, database_year
+from . import costs, database_year, sites_year
 from .box import Box
-from .event import Event
+from .event import Event, name_of
 from .machines import NODES, Machines, ShopCluster
 from .parts import OPENING, PARTS, UPGRADE
 from .programs import BILLING
@@ -31,6 +31,7 @@ from .verdicts import FAILURES, Verdicts
 from .world import World
 
 PORT_COUNT: Final = 3 * NODES + 3  # Also the console, the web service and the payment service.
+WITHOUT_SHOP: Final = database_year.NAMES | sites_year.NAMES
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
@@ -92,7 +93,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     options = parser.parse_intermixed_args(arguments)
 
     known = {*PARTS, *(event.name for event in calendar([], seed=0, is_short=False))}
-    if unknown := set(options.names) - known - database_year.NAMES:
+    if unknown := set(options.names) - known - WITHOUT_SHOP:
         parser.error(f"no part or event is called {min(unknown)}; --list shows the events")
     if options.dir and options.dir.exists():
         parser.error(f"{options.dir} exists; --dir needs a new directory")
@@ -138,20 +139,22 @@ def run(events: list[Event], directory: Path, options: argparse.Namespace) -> in
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     events = calendar(options.names, seed=options.seed, is_short=options.short)
-    if options.names and database_year.NAMES.issuperset(options.names):
+    if options.names and WITHOUT_SHOP.issuperset(options.names):
         events = []
     database_events = database_year.calendar(
         options.names, seed=options.seed, is_short=options.short
     )
+    sites_events = sites_year.calendar(options.names, seed=options.seed, is_short=options.short)
     if options.list:
         print(
             *(event.name for event in events),
-            *map(database_year.name_of, database_events),
+            *map(name_of, (*database_events, *sites_events)),
             sep="\n",
         )
         return 0
     database_events = database_year.runnable(database_events)
-    count = len(events) + len(database_events)
+    sites_events = sites_year.runnable(sites_events)
+    count = len(events) + len(database_events) + len(sites_events)
     if not count:
         return 0
 
@@ -168,6 +171,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 ports=ports_of(options),
                 seed=options.seed,
                 shows_costs=options.costs,
+            )
+        if sites_events:
+            passed += sites_year.run(
+                sites_events, directory, ports=ports_of(options), seed=options.seed
             )
         took_s = time.monotonic() - started_s
         print(f"{passed} of {count} events passed in {took_s:.0f} s, seed {options.seed}")

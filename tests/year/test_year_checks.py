@@ -20,6 +20,7 @@ from ordinary_year.database import checker as copies_checker
 from ordinary_year.health import Cause, Health
 from ordinary_year.keyed_topics import History, Stored
 from ordinary_year.payments import Payments
+from ordinary_year.sites import office
 
 from raftlog.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
 
@@ -111,7 +112,7 @@ def test_a_new_leader_excuses_only_a_few_repeats_of_new_bills() -> None:
         assert list(payments.bills().values()) == [2, 1, 2]
 
 
-@pytest.mark.parametrize("checker", [answers, keyed_topics, copies_checker])
+@pytest.mark.parametrize("checker", [answers, keyed_topics, copies_checker, office])
 def test_the_checkers_of_answers_are_independent(checker: ModuleType) -> None:
     source = Path(checker.__file__).read_text(encoding="utf-8")
     assert not re.search(r"(?m)^ *(from|import) (\.|raftlog|shop|clusters|tests)", source)

@@ -1,6 +1,6 @@
 """The parts of the year. To add one, write a module with EVENTS, and list it in PARTS.
 
-database.py has no shop, so ../database_year.py runs it.
+database.py and sites.py have no shop, so ../database_year.py and ../sites_year.py run them.
 """
 
 from typing import Final
