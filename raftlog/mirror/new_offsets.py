@@ -15,7 +15,15 @@ from typing import TYPE_CHECKING, Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
-from raftlog.ids import MIRROR_SOURCE_CONFIG, NO_UUID, Offset, TopicName, TopicPartition
+from raftlog.ids import (
+    MIRROR_POSITIONS_PREFIX,
+    MIRROR_SOURCE_CONFIG,
+    NO_UUID,
+    Offset,
+    TopicName,
+    TopicPartition,
+)
+from raftlog.jobs.identity import Origin
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.request_size import RequestSize
 
@@ -60,6 +68,7 @@ class NewOffsets:
         self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
         self._stored = StoredPositions(positions_topic(source_id), on_truncation=self._start_again)
+        self._earlier: dict[TopicName, StoredPositions] = {}  # Those of other source clusters.
         self._writers: dict[TopicName, TopicWriter] = {}
         self._destinations: dict[TopicName, Destination] = {}
 
@@ -111,8 +120,7 @@ class NewOffsets:
             claim = self._writers[name].claim
             assert claim is not None
             identity = claim.ids, self._writers[name].rewind_count
-            restore = "" if claim.restore == self._stored.restore else self._stored.restore
-            stop = Stop.parse(restore or claim.stop)
+            stop = Stop.parse(self._stored.stop_of(claim))
             found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name], stop)
         return found
 
@@ -165,6 +173,11 @@ class NewOffsets:
         claim = _claim_of(target, writer.claim) or _claim_of(
             target, self._stored.claim(writer.copy)
         )
+        writer.inherited = None
+        if claim is None or claim.ids.source_topic_id != topic.topic_id.hex:
+            writer.inherited = self._earlier_copy(topic, target)
+        if writer.inherited is not None:
+            return
         if claim is None and self._options.into is None and self._has_records(target):
             # Another mirror may have begun just now. It claims a topic before it writes.
             self._stored.read_all(self._brokers)
@@ -180,6 +193,34 @@ class NewOffsets:
                 f"may be missing in {name}. To add the records of the new topic, "
                 f"{accepting(topic.name)}"
             )
+
+    def _earlier_copy(
+        self, topic: SourceTopic, target: Fields
+    ) -> tuple[Claim, dict[int, Position]] | None:
+        """Return the claim and the positions from before a move or a restore of the source."""
+        moved_from = (move.origin.cluster_id for move in reversed(topic.moves))
+        clusters = dict.fromkeys([topic.cluster_id, *moved_from])
+        names = []
+        if topic.moves or topic.may_be_restored:
+            names = [each.name for each in self._brokers.retry(self._brokers.metadata).topics]
+        if topic.may_be_restored:  # The id of the lost cluster is not known.
+            others = (name for name in names if name.startswith(MIRROR_POSITIONS_PREFIX))
+            clusters |= dict.fromkeys(name.removeprefix(MIRROR_POSITIONS_PREFIX) for name in others)
+        copy = self._writers[topic.name].copy
+        found = []
+        for cluster_id in clusters:
+            stored = self._stored
+            if (name := positions_topic(cluster_id)) != stored.topic and name in names:
+                stored = self._earlier.setdefault(name, StoredPositions(name))
+                stored.find_topic(self._brokers)
+                stored.read_all(self._brokers)
+            claim = _claim_of(target, stored.claim(copy)) if name == stored.topic else None
+            if claim and topic.continues(Origin(cluster_id, topic.name, claim.ids.source_topic_id)):
+                numbers = range(topic.partition_count)
+                positions = {number: stored.position(copy, number, claim.ids) for number in numbers}
+                found.append((claim._replace(stop=stored.stop_of(claim)), positions))
+        # After several moves, the last copy has come furthest.
+        return max(found, key=lambda each: sum(at.offset for at in each[1].values()), default=None)
 
     def _has_records(self, target: Fields) -> bool:
         """True if anything was ever written. A mirror that was killed may leave an empty topic."""

@@ -107,6 +107,10 @@ class StoredPositions:
 
         return self._decode(copy, parse)
 
+    def stop_of(self, claim: Claim) -> str:
+        """Return the stop that applies to a copy, or an empty string."""
+        return self.restore if self.restore not in ("", claim.restore) else claim.stop
+
     def position(self, copy: str, partition: int, ids: TopicIds) -> Position:
         """Return the stored position, or offset 0. Raises PossibleLoss if it can't be read."""
 

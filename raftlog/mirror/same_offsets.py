@@ -382,8 +382,7 @@ def check_origin(topic: SourceTopic, name: TopicName, configs: Mapping[str, str]
         raise PossibleLoss(f"{problem}. {new_copy(name)}")
     stored = [move.origin for move in moves_in(configs)]
     origin = stored[-1]
-    present = (topic.origin, *(move.origin for move in topic.moves))
-    if any(each.is_same(earlier) for each in present for earlier in stored):
+    if any(map(topic.continues, stored)):
         return origin != topic.origin
     if (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
         problem = f"{topic.name} was deleted and created again on the source"

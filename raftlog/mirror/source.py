@@ -14,6 +14,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.config.successors import TIME_DIFFERENCE, with_successors
+from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.ids import (
     MIRROR_CONFIGS,
     MIRROR_SOURCE_CONFIG,
@@ -68,10 +69,15 @@ class SourceTopic:
     mirrored_from: Origin | None = None  # Set if the topic is itself a mirror.
     stop: Stop | None = None  # Set if that mirror has stopped.
     moves: Sequence[Move] = ()  # The topics that it continues, oldest first.
+    may_be_restored: bool = False
 
     @property
     def origin(self) -> Origin:
         return Origin(self.cluster_id, self.name, self.topic_id.hex)
+
+    def continues(self, stored: Origin) -> bool:
+        """True if it is the stored topic, or its restore, or its mirror at the same offsets."""
+        return any(each.is_same(stored) for each in (self.origin, *(m.origin for m in self.moves)))
 
     @property
     def partitions(self) -> list[TopicPartition]:
@@ -146,6 +152,8 @@ def describe_topics(
             min_isr=int(values.get(MIN_ISR, 1)),
             mirrored_from=moves[-1].origin if values.get(MIRROR_SOURCE_CONFIG) else None,
             moves=moves,
+            # A restore skips leader epochs, and leaves no other trace of the lost cluster.
+            may_be_restored=wanted[name].partitions[0].leader_epoch >= EPOCHS_SKIPPED,
             stop=Stop.parse(values.get(MIRROR_STOP_CONFIG)),
         )
     return found

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -64,6 +64,8 @@ class TopicWriter:
         self.claim: Claim | None = None  # The last one that this mirror has committed.
         self.destination: Destination | None = None  # None while it can't write.
         self.rewind_count = 0  # How often `resume` has found that the target has lost positions.
+        # The claim and the positions from before the source has moved, if this copy has none yet.
+        self.inherited: tuple[Claim, dict[int, Position]] | None = None
         self._session = session
         self._stored = stored
         self._source = source
@@ -117,17 +119,22 @@ class TopicWriter:
         next_generation = stored.generation + 1 if stored else 1
         generation = self.claim.generation if self.claim else next_generation
         claim = Claim(ids, generation, None, restore=self._stored.restore)
+        positions: Mapping[int, Position] = {}
         if stored and stored.ids == ids:
             claim = stored
+        elif self.inherited is not None:
+            earlier, positions = self.inherited
+            claim = claim._replace(caught_up_ms=earlier.caught_up_ms, stop=earlier.stop)
         with self._lock:
             if not self.is_stored(self._positions):
                 self.rewind_count += 1
             elif self.claim and self.claim.ids == ids:
                 claim = self.claim  # The target may have lost only the claim.
-            self._store_claim(claim._replace(generation=generation))
+            self._store_claim(claim._replace(generation=generation), positions)
             self._positions = {
                 number: self._stored.position(self.copy, number, ids) for number in self._positions
             }
+            self._positions |= positions
             self.destination = destination
 
     def position(self, partition: int) -> Position:
@@ -157,15 +164,17 @@ class TopicWriter:
             self._writable()
             assert self.claim is not None
             # Even if the commit's result is lost, an earlier position is no loss of the target.
-            self._positions |= dict.fromkeys(forgotten, Position())
-            self._store_claim(self.claim._replace(**fields), forgotten)
+            positions = dict.fromkeys(forgotten, Position())
+            self._positions |= positions
+            self._store_claim(self.claim._replace(**fields), positions)
 
-    def _store_claim(self, claim: Claim, forgotten: Collection[int] = ()) -> None:
+    def _store_claim(self, claim: Claim, positions: Mapping[int, Position]) -> None:
         with self._using_producer() as producer:
             producer.begin_transaction()
             producer.produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
-            for number in forgotten:
-                producer.produce(self._stored.topic, None, f"{self.copy}/{number}", partition=0)
+            for number, position in positions.items():
+                value = encode_position(claim.ids, position)
+                producer.produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
             finish(producer.commit_transaction, TRANSACTION_S_MAX)
         self.claim = claim
 

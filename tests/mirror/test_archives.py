@@ -83,10 +83,12 @@ def test_a_restored_source_with_all_records_continues(pair, topic, archived, tmp
     pair = Pair(archived.bootstrap_servers, pair.target)
     send(pair.source, topic, 5)
     pair.copy(topic)
+    pair.copy(topic, "--into", f"all.{topic}")
     with in_kit(restore(archived, tmp_path)) as restored:
         again = Pair(restored.bootstrap_servers, pair.target)
         send(again.source, topic, 3, value="new")
         assert "copied 3 records" in again.copy(topic)
+        assert "copied 3 records" in again.copy(topic, "--into", f"all.{topic}")
         again.command("promote", topic)
         again.assert_same(topic)
 

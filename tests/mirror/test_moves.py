@@ -91,3 +91,22 @@ def test_a_mirror_continues_from_a_moved_source(pair: Pair, topic: str, is_ahead
         pair.assert_same(topic)
     else:
         assert read(pair.target, topic) == read(pair.source, moved)
+
+
+@pytest.mark.parametrize("is_ahead", [False, True])
+def test_new_offsets_continue_from_a_moved_source(pair: Pair, topic: str, is_ahead: bool) -> None:
+    into = (topic, "--into", f"all.{topic}")
+    send(pair.source, topic, 2)
+    pair.copy(topic)
+    send(pair.source, topic, int(is_ahead), value="lost")
+    Pair(pair.source, pair.source).copy(*into)
+    pair.command("promote", topic, "--force", "--yes")
+    send(pair.target, topic, 3, value="new")
+
+    moved = Pair(pair.target, pair.source)
+    if is_ahead:
+        assert "has lost records" in moved.copy(*into, status=1)
+        assert "copied 5 records" in moved.copy(*into, "--accept-loss")
+    else:
+        assert "copied 3 records" in moved.copy(*into)
+    assert "copied 0 records" in moved.copy(*into)

@@ -16,6 +16,7 @@ from deltalake import DeltaTable, Field
 import raftlog
 from raftlog import Record
 from raftlog.jobs.work import WorkReport
+from raftlog.mirror import promotion
 from raftlog.postgres.definitions import (
     SNAPSHOT_HEADER,
     ColumnDefinition,
@@ -30,6 +31,8 @@ from raftlog.tables.sinks.change_sink import ChangeSink
 from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.lake_stage import LakeStage
 from raftlog.tables.sinks.postgres_stage import PostgresStage
+from raftlog.testing import Cluster
+from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change
 
 from .databases import Database
@@ -127,6 +130,22 @@ def test_the_old_rows_stay_until_the_snapshot_is_complete(source: Source) -> Non
     assert "n changes from integer to date" in copy.follow().notes
     assert copy.values() == {1: date(2026, 2, 1), 3: date(2026, 2, 3)}
     assert copy.follow(change("t", columns=RETYPED)).values("big") == {3: "d"}
+
+
+@each_sink
+def test_a_copy_continues_after_its_topic_has_moved(
+    source: Source, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(promotion, "QUIET_S", 0)
+    copy = source.copy
+    clusters = ("--from", cluster.bootstrap_servers, "--to", cluster.bootstrap_servers)
+    away = f"away.{copy.topic}"
+    for old, new in ((copy.topic, away), (away, copy.topic)):
+        run_here("mirror", old, "--as", new, "--until-end", *clusters)
+        run_here("mirror", "promote", new, *clusters)
+        run_here("topics", "delete", old, "--yes")
+    assert copy.follow(change("u", 1, n=5, big="a")).values() == {1: 5, 2: 2}
+    assert copy.follow(change("d", 1)).values() == {2: 2}
 
 
 @each_sink
