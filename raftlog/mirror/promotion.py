@@ -70,6 +70,7 @@ from .options import MirrorOptions, matches
 from .same_offsets import closed_moves
 from .source import (
     Bounds,
+    SourceTopic,
     asking,
     bounds_in,
     cluster_id_of,
@@ -231,7 +232,7 @@ def promote_by_force(
 def _mirrors(
     target: Brokers, options: MirrorOptions, *, cluster_id: str | None
 ) -> tuple[dict[TopicName, Origin], list[str]]:
-    """Return the mirror topics that match, and notes on those in doubt. Raises ClientError.
+    """Return the mirror topics that match, and notes on doubtful ones. Raises ClientError.
 
     A pattern that matches no name on the target stands for names on the source.
     """
@@ -263,6 +264,9 @@ def _mirrors(
     if not found:
         of_source = "" if cluster_id is None else " of this source"
         raise ClientError(f"the target has no such mirror topic{of_source}, or it is promoted")
+    for name, topic in topics.items():
+        if name in found and isinstance(topic, SourceTopic) and topic.stop is not None:
+            notes.append(f"the copy of {name} had stopped: {topic.stop}")
     return found, notes
 
 

@@ -107,6 +107,7 @@ def test_a_stopped_topic_holds_the_groups_until_it_is_excluded(pair: Pair, topic
     assert committed(pair.target, topic).offset == 4
     pair.copy(f"{topic}*", "--groups", "--exclude", "*.invoices")
     assert committed(pair.target, topic).offset == 9
+    assert f"the copy of {invoices} had stopped" in fail_over(pair, invoices)
 
 
 @pytest.mark.usefixtures("impatient")

@@ -1,6 +1,6 @@
 """Kafka Streams runs while its cluster is lost, again and again.
 
-Each input that the restores bring back must reach the output.
+Each input that the restores bring back, or that a standby has, must reach the output.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -20,9 +21,12 @@ from confluent_kafka import Producer
 from matrix.programs import JVM
 
 from raftlog import Admin
+from raftlog.errors import GroupIdNotFound
 from raftlog.local.ports import free_ports
 from raftlog.restore.procedure import RestoreOptions, restore_cluster
 from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.mirror.mirror_helpers import Pair
 from tests.restored import in_kit
 from tests.seeds import seeds
 from tests.waiting import PATIENT, WAIT_S, eventually
@@ -127,3 +131,52 @@ def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
         inputs = set(values_in(cluster, "in"))
         assert len(inputs) > LOSSES
         eventually(lambda: inputs <= set(values_in(cluster, "out")), "the output of each input")
+
+
+def fail_over(main: Cluster, standby: Cluster, numbers: Iterator[int], rng: random.Random) -> None:
+    """Feed the program, at last faster than the mirror can copy, and promote the standby."""
+    pair = Pair(main.bootstrap_servers, standby.bootstrap_servers)
+    producer = Producer({"bootstrap.servers": main.bootstrap_servers, "log_level": 0})
+
+    def feed(size_bytes: int) -> None:
+        producer.produce("in", b"%0*d" % (size_bytes, next(numbers)))
+        producer.flush(WAIT_S)
+        time.sleep(0.02)
+
+    eventually(lambda: feed(10) or main.committed("relay"), "a commit", ignoring=GroupIdNotFound)
+    pair.copy("*", "--groups")
+    before = standby.committed("relay")
+    with pair.running("*", copies_groups=True, bytes_per_s_max=64 * 1024) as mirror:
+        eventually(lambda: feed(10) or standby.committed("relay") != before, "a later moment")
+        eventually(lambda: feed(2000) or (mirror.report.lag_records or 0) > 20, "some lag")
+        for _ in range(rng.randrange(100)):
+            feed(2000)
+    run_here("mirror", "promote", "--to", pair.target, "--force", "--yes")
+
+
+@pytest.mark.timeout(1100)
+@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
+@pytest.mark.parametrize("seed", seeds(1, short=0, long=0))
+def test_no_input_is_skipped_after_a_failover(tmp_path: Path, guarantee: str, seed: int) -> None:
+    rng = random.Random(seed)
+    numbers = count()
+    classes = tmp_path / "classes"
+    subprocess.run(["javac", "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
+
+    def has_all_output(cluster: Cluster) -> bool:
+        return set(values_in(cluster, "in")) <= set(values_in(cluster, "out"))
+
+    with contextlib.ExitStack() as clusters:
+        main = clusters.enter_context(Cluster(1, PATIENT))
+        for topic in ("in", "out"):
+            main.create_topic(topic, partitions=2)
+        for _ in range(LOSSES):
+            with relaying(main, classes, guarantee):
+                eventually(partial(has_all_output, main), "the output of each input")
+                with clusters.pop_all():  # The first site is lost at the end of this block.
+                    standby = clusters.enter_context(Cluster(1, PATIENT))
+                    fail_over(main, standby, numbers, rng)
+            main = standby
+        with relaying(main, classes, guarantee):
+            assert len(values_in(main, "in")) > LOSSES
+            eventually(partial(has_all_output, main), "the output of each input")
