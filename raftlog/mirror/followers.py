@@ -86,7 +86,7 @@ class Followers:
 
     def moment_age_s(self) -> float | None:
         """Return how old the target's group offsets can be, or None if that is unknown."""
-        moment = self._groups and self._groups.reached
+        moment = None if self._groups is None else self._groups.reached
         return None if moment is None else time.monotonic() - moment.time_s
 
     def is_waiting(self) -> bool:
