@@ -58,8 +58,8 @@ class TargetConfigs:
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}
         changed = {key: new for key, new in new_values.items() if values.get(key) != new}
-        if problem := set_configs(self._brokers, name, changed):
-            return f"{name} does not have the configs of its source: {problem}"
+        if error := set_configs(self._brokers, name, changed):
+            return f"{name} does not have the configs of its source: {error}"
 
         is_news = any(key in changed for key in LIMITS) or not (own or name in self._followed)
         if is_news:

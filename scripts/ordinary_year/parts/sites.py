@@ -131,7 +131,7 @@ def way_back(world: SitesWorld) -> None:
 
 
 def _fail_over(world: SitesWorld, office: Office) -> None:
-    with world.mirroring(office, {"groups": True, "interval": 0.2, "rate": "100KiB"}):
+    with world.mirroring(office, {"groups": True, "interval": 0.2, "rate": "50KiB"}):
         world.standby.health.set_causes(LINK_DOWN)
         world.link.fail()
         office.work(200)
