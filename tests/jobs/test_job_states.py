@@ -46,6 +46,12 @@ def test_only_progress_is_healthy(report: WorkReport, state: str) -> None:
     assert health.state(now_s=LATE_S)[0] == state
 
 
+def test_a_stopped_topic_hides_no_outage() -> None:
+    health = Health(now_s=0)
+    health.note_report(WorkReport(losses=("a gap",), error="no broker answers"), now_s=1)
+    assert health.state(now_s=1) == ("stopped", "a gap; no broker answers")
+
+
 def test_work_that_stops_reporting_is_stuck_with_an_unknown_lag() -> None:
     health = Health(now_s=0)
     health.note_report(WorkReport(lag_records=0, lag_s=0), now_s=0)
