@@ -147,7 +147,8 @@ def test_a_new_topic_has_the_defaults_of_the_broker(kafka: OldKafka) -> None:
 def test_the_doctor_checks_the_groups(kafka: OldKafka) -> None:
     _, output, _ = outcome_of("doctor", "-b", kafka.servers)
     skipped = [line.partition(" (")[0] for line in output.splitlines() if "not checked" in line]
-    assert skipped == ["not checked: voters, voter-count"]
+    # Transactions are checked only once their topic exists, and listing them needs Kafka 3.0.
+    assert set(skipped) - {"not checked: transactions"} == {"not checked: voters, voter-count"}
 
 
 def test_a_move_keeps_old_messages_groups_and_settings(pair: Pair) -> None:
