@@ -141,6 +141,8 @@ def test_a_mirror_reports_to_its_target(
         assert run_here("jobs", "check", file)[0] == "copy: ok\n"
         with running(file, tmp_path / "log"):
             eventually(lambda: is_caught_up("copy"))
+            eventually(lambda: status_of("copy")["moment_age_s"] is not None)
+            assert "copy: its group offsets are " in run_here("jobs")[0]
     assert len(cluster.records("shop.a")) == 2
     assert status_of("copy").items() >= {"kind": "mirror", "state": "ended"}.items()
 

@@ -138,19 +138,20 @@ def fail_over(main: Cluster, standby: Cluster, numbers: Iterator[int], rng: rand
     pair = Pair(main.bootstrap_servers, standby.bootstrap_servers)
     producer = Producer({"bootstrap.servers": main.bootstrap_servers, "log_level": 0})
 
-    def feed(size_bytes: int) -> None:
-        producer.produce("in", b"%0*d" % (size_bytes, next(numbers)))
+    def feed(record_count: int) -> None:
+        for _ in range(record_count):
+            producer.produce("in", b"%01000d" % next(numbers))
         producer.flush(WAIT_S)
         time.sleep(0.02)
 
-    eventually(lambda: feed(10) or main.committed("relay"), "a commit", ignoring=GroupIdNotFound)
+    eventually(lambda: feed(1) or main.committed("relay"), "a commit", ignoring=GroupIdNotFound)
     pair.copy("*", "--groups")
     before = standby.committed("relay")
     with pair.running("*", copies_groups=True, bytes_per_s_max=64 * 1024) as mirror:
-        eventually(lambda: feed(10) or standby.committed("relay") != before, "a later moment")
-        eventually(lambda: feed(2000) or (mirror.report.lag_records or 0) > 20, "some lag")
+        eventually(lambda: feed(1) or standby.committed("relay") != before, "a later moment")
+        eventually(lambda: feed(30) or (mirror.report.lag_records or 0) > 20, "some lag")
         for _ in range(rng.randrange(100)):
-            feed(2000)
+            feed(2)
     run_here("mirror", "promote", "--to", pair.target, "--force", "--yes")
 
 
