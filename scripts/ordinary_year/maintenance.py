@@ -27,7 +27,8 @@ def stopped(world: World, node: Node) -> Iterator[None]:
         "brokers",
         rf"^broker {node.node_id} .* is down",
         logged_by=INVOICES,
-        logged_as=rf"^%3\|.*{re.escape(node.address)}",  # librdkafka can't connect.
+        # librdkafka can't connect. If the stop cuts a login short, it names no address.
+        logged_as=rf"^%3\|.*({re.escape(node.address)}|handshake failed: Local: Broker transport)",
     )
     effects = (
         Cause("voters", rf"^controller {node.node_id} (is missing|lags)"),
