@@ -2,8 +2,8 @@
 
 `pg_upgrade` refuses a slot that has unconfirmed changes, and creates the slot in the new server
 before any application can write there. So no change is missing between the two slots. It creates
-the catalog anew: tables keep their OIDs and files, but a publication does not, and each row of the
-catalog gets a later transaction.
+a new catalog. Tables keep their OIDs and files, but a publication gets a new OID, and each row of
+the catalog gets a later transaction id.
 """
 
 from __future__ import annotations

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from .store import Store
 
 DEFAULT_SCHEMA: Final = "public"
-TABLE_FILES: Final = ("_delta_log/*.json", "metadata/*.metadata.json")  # Of Delta and of Iceberg.
+# A directory with such files is a Delta table or an Iceberg table.
+TABLE_FILES: Final = ("_delta_log/*.json", "metadata/*.metadata.json")
 UNDERSCORES_MAX: Final = 2  # A name that another table has gets an underscore.
 # The sink of a pattern waits this long for a lock, so that a locked table holds up no other.
 LOCK_WAIT_MS_MAX: Final = 5000
