@@ -20,7 +20,7 @@ class Reason(StrEnum):
     DELETED = "deleted"  # The source has deleted records that were not copied.
     TOMBSTONES = "tombstones"  # Compaction may have removed tombstones that were not copied.
     DIVERGED = "diverged"  # The source has other records at offsets that were copied.
-    RESTORED = "restored"  # The target was restored, and its positions may not fit its records.
+    RESTORED = "restored"  # The target was restored with records from after its positions.
     UNKNOWN = "unknown"  # A later release, or a person, has stored the stop.
 
 
@@ -44,14 +44,11 @@ class Stop(PossibleLoss):
             return cls(Reason(found[1]), int(found[2]), found[3])
         return cls(Reason.UNKNOWN, 0, f"the target has a stop of an unknown kind: {text}")
 
-    @property
-    def needs_repeat(self) -> bool:
-        """True if continuing at the stored positions could skip records that the source has."""
-        return self.reason in (Reason.DIVERGED, Reason.RESTORED)
-
     def can_be_accepted(self, *, keeps_offsets: bool) -> bool:
         """A mirror topic can't repeat records, because it can't use an offset twice."""
-        return self.reason is not Reason.UNKNOWN and not (self.needs_repeat and keeps_offsets)
+        if self.reason is Reason.DIVERGED:
+            return not keeps_offsets
+        return self.reason is not Reason.UNKNOWN
 
     def explain(self, *, source: TopicName, target: TopicName, keeps_offsets: bool) -> str:
         """Return the problem and the advice. With new offsets, other sites may share `target`."""
@@ -64,7 +61,7 @@ class Stop(PossibleLoss):
         if self.reason is Reason.TOMBSTONES:
             other_way = f". {new_copy(target)}" if keeps_offsets else ""
             return f"{self}. To keep such keys, {accepting(source)}{other_way}"
-        return f"{self}. To copy again what the source has, with repeats, {accepting(source)}"
+        return f"{self}. To continue, and repeat records, {accepting(source)}"
 
 
 def accepting(name: TopicName) -> str:

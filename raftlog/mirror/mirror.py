@@ -357,7 +357,7 @@ class Mirror:
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic. It is reset after a new topic id or a cleared stop."""
         topic = self.topics.get(source.name)
-        if target.stop and target.stop.needs_repeat and self._accepts(target.stop):
+        if target.stop and target.stop.reason is Reason.DIVERGED and self._accepts(target.stop):
             self._go_back(source, target.stop)
             target = target._replace(caught_up_ms=None, stop=None)
             topic = None
@@ -375,6 +375,8 @@ class Mirror:
         if topic.state is not State.STORING or target.stop is not None:
             topic.warning = target.warning
         topic.is_accepting = target.stop is not None and self._accepts(target.stop)
+        if topic.is_accepting:
+            self._say_once(f"accepting the stop of {source.name}: {target.stop}")
         if target.stop is not None and not topic.is_accepting and topic.state is not State.STOPPING:
             topic.stop = target.stop
             topic.state = State.STOPPED
@@ -391,8 +393,9 @@ class Mirror:
     def _go_back(self, source: SourceTopic, stop: Stop) -> None:
         """Copy a log again, because it is unknown where the target begins to differ from it."""
         # Other partitions are compared when they start, but compaction may remove that evidence.
-        is_whole = source.compacts or stop.reason is Reason.RESTORED
-        keys = [key for key in source.partitions if is_whole or key.partition == stop.partition]
+        keys = source.partitions
+        if not source.compacts:
+            keys = [TopicPartition(source.name, stop.partition)]
         with asking("target"):
             self._target.go_back(source.name, [key.partition for key in keys])
         names = ", ".join(map(str, keys))

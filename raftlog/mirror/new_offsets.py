@@ -103,6 +103,7 @@ class NewOffsets:
         names = (MIRROR_SOURCE_CONFIG, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*names, *RECORD_CONFIGS, *TUNING_CONFIGS))
 
+        found: dict[TopicName, TargetTopic | ClientError] = {}
         warnings: dict[TopicName, str | None] = {}
         for topic in topics:
             name = self._options.target_name(topic.name)
@@ -110,12 +111,15 @@ class NewOffsets:
             with _noting(errors, topic.name):
                 if isinstance(present, ClientError):
                     raise present
+                if stopped := self._release_if_stopped(topic, existing[name]):
+                    found[topic.name] = stopped
+                    continue
                 values = {key: config.value for key, config in present.items()}
                 self._check(topic, existing[name], values)
                 warnings[topic.name] = self._update(topic, existing[name], present)
         errors |= self._resume(warnings)
 
-        found: dict[TopicName, TargetTopic | ClientError] = dict(errors)
+        found |= errors
         for name in warnings.keys() - errors.keys():
             claim = self._writers[name].claim
             assert claim is not None
@@ -123,6 +127,17 @@ class NewOffsets:
             stop = Stop.parse(self._stored.stop_of(claim))
             found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name], stop)
         return found
+
+    def _release_if_stopped(self, topic: SourceTopic, target: Fields) -> TargetTopic | None:
+        """Give up a stopped copy, so that this mirror does not fence a run with --accept-loss."""
+        writer = self._writer(topic.name)
+        claim = _claim_of(target, self._stored.claim(writer.copy))
+        stop = claim and Stop.parse(self._stored.stop_of(claim))
+        if claim is None or stop is None or self._options.accepts_loss:
+            return None
+        writer.close()
+        writer.claim = None
+        return TargetTopic((claim.ids, writer.rewind_count), claim.caught_up_ms, stop=stop)
 
     def _create_missing(
         self, topics: Sequence[SourceTopic], errors: dict[TopicName, ClientError]
@@ -257,7 +272,8 @@ class NewOffsets:
         self._resumed(topic).change_claim(caught_up_ms=time_ms)
 
     def note_stop(self, topic: TopicName, stop: Stop | None) -> None:
-        self._resumed(topic).change_claim(stop=stop.encode() if stop else "")
+        text = stop.encode() if stop else ""
+        self._resumed(topic).change_claim(stop=text, restore=self._stored.restore)
 
     def go_back(self, topic: TopicName, partitions: Collection[int]) -> None:
         self._resumed(topic).change_claim(

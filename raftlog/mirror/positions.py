@@ -58,7 +58,8 @@ class Claim(NamedTuple):
     generation: int
     caught_up_ms: int | None
     stop: str = ""  # See losses.py.
-    restore: str = ""  # The last stop of a restore that does not apply to this copy any more.
+    # The stop that a restore has left for all copies, once it no longer applies to this one.
+    restore: str = ""
 
 
 def positions_topic(cluster_id: str) -> TopicName:
@@ -109,7 +110,7 @@ class StoredPositions:
 
     def stop_of(self, claim: Claim) -> str:
         """Return the stop that applies to a copy, or an empty string."""
-        return self.restore if self.restore not in ("", claim.restore) else claim.stop
+        return claim.stop or ("" if self.restore == claim.restore else self.restore)
 
     def position(self, copy: str, partition: int, ids: TopicIds) -> Position:
         """Return the stored position, or offset 0. Raises PossibleLoss if it can't be read."""

@@ -155,14 +155,14 @@ def _fitted(configs: Mapping[str, str], node_count: int) -> dict[str, str]:
 def stopping_mirrors(topic: NewTopic, *, cluster_id: str) -> NewTopic:
     """Return the topic, with a stop if it has the positions of mirrors. See mirror/losses.py.
 
-    Records from after the moment end at different times in each partition. So these positions may
-    be before or after the records that they were committed with.
+    The positions are those of the moment. So a mirror would silently copy the records again that
+    the restore has kept from after the moment.
     """
     if not topic.name.startswith(MIRROR_POSITIONS_PREFIX):
         return topic
     stop = (
-        f"1 restored 0 the target {cluster_id} was restored without --at, so the mirror's "
-        "positions may not fit its records. A restore with `--at latest` continues exactly"
+        f"1 restored 0 the target {cluster_id} was restored without --at, so it may have records "
+        "from after the mirror's positions. A restore with `--at latest` continues exactly"
     )
     return topic._replace(configs={**topic.configs, MIRROR_STOP_CONFIG: stop})
 

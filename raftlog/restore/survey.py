@@ -39,7 +39,7 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
-from raftlog.ids import INTERNAL_TOPICS, TopicId, TopicName
+from raftlog.ids import INTERNAL_TOPICS, MIRROR_POSITIONS_PREFIX, TopicId, TopicName
 from raftlog.restore.downloads import Downloads
 from raftlog.restore.moments import Basis, choose_basis, holder_notices, restorable_moments
 from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
@@ -420,7 +420,9 @@ class _Goals:
             )
         elif not cut.is_archived and self._keeps_later:
             return Goal(position=self._positions.get(key), take=take)
-        return Goal(self._moment, cut, self._keeps_later, self._recent_positions.get(key), take)
+        # Like a group's offsets, a mirror's positions must not be ahead of the copied records.
+        keeps_later = self._keeps_later and not name.topic.startswith(MIRROR_POSITIONS_PREFIX)
+        return Goal(self._moment, cut, keeps_later, self._recent_positions.get(key), take)
 
 
 def _undo_lowered_retentions(

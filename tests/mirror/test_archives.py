@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -12,7 +13,8 @@ from mirror_helpers import Pair, delete_records, offsets, read, send, transact, 
 
 from raftlog.local.ports import free_ports
 from raftlog.mirror import promotion
-from raftlog.restore.survey import Survey
+from raftlog.restore import moments
+from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.restored import in_kit
@@ -93,21 +95,31 @@ def test_a_restored_source_with_all_records_continues(pair, topic, archived, tmp
         again.assert_same(topic)
 
 
-@pytest.mark.parametrize("is_one_moment", [True, False])
+@pytest.mark.parametrize("later_count", [0, 2])
 def test_new_offsets_in_a_restored_target(
-    pair, topic, archived, tmp_path, monkeypatch, is_one_moment
+    pair, topic, archived, tmp_path, monkeypatch, later_count
 ):
     pair = Pair(pair.source, archived.bootstrap_servers)
     send(pair.source, topic, 5)
     pair.copy(topic, "--into", "all")
-    if not is_one_moment:  # Whether records arrive after the last moment is a matter of timing.
-        monkeypatch.setattr(Survey, "is_one_moment", lambda _: False)
-    with in_kit(restore(archived, tmp_path)) as restored:
+    run_here("cluster", "archive", "-b", pair.target, "--timeout", str(WAIT_S))
+    time_ms = time.time() * 1000
+
+    async def earlier_moments(store):
+        return [each for each in await list_moments(store) if each.time_ms <= time_ms]
+
+    if later_count:
+        send(pair.source, topic, later_count, value="later")
+        pair.copy(topic, "--into", "all")
+        monkeypatch.setattr(moments, "list_moments", earlier_moments)
+    # The restore takes the hidden moments for lost ones.
+    with in_kit(restore(archived, tmp_path, "--accept-loss")) as restored:
         again = Pair(pair.source, restored.bootstrap_servers)
-        if not is_one_moment:
+        if later_count:
             assert "restored without --at" in again.copy(topic, "--into", "all", status=1)
-            assert "copied 5 records" in again.copy(topic, "--into", "all", "--accept-loss")
+            assert "copied 2 records" in again.copy(topic, "--into", "all", "--accept-loss")
         assert "copied 0 records" in again.copy(topic, "--into", "all")
+        assert len(read(again.target, "all")) == 5 + 2 * later_count
         send(pair.source, f"{topic}.new", 1)
         assert "copied 1 record" in again.copy(f"{topic}.new", "--into", "all")
 

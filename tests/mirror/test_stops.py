@@ -84,6 +84,23 @@ def test_accepting_one_topic_clears_no_other(pair: Pair, topic: str, is_merged: 
     assert f"for only {names[0]}" not in printed
 
 
+def test_a_running_mirror_continues_a_topic_that_another_has_accepted(pair, topic) -> None:
+    into = f"all.{topic}"
+    for name in (topic, f"{topic}.other"):
+        send(pair.source, name, 1)
+    pair.copy(f"{topic}*", "--into", into)
+    send(pair.source, topic, 3)
+    delete_records(pair.source, topic, 3)
+    pair.copy(topic, "--into", into, status=1)
+    with pair.running(f"{topic}*", into=into, interval_s=2) as mirror:
+        eventually(lambda: mirror.report.losses)
+        pair.copy(topic, "--into", into, "--accept-loss")
+        send(pair.source, topic, 1, value="later")
+        eventually(lambda: mirror.outcome or "later0" in values(pair.target, into))
+        assert mirror.outcome is None
+    assert values(pair.target, into) == ["v0", "v0", "v2", "later0"]
+
+
 def test_a_stop_that_the_target_refuses_is_kept_and_stored_later(pair, topic, monkeypatch) -> None:
     other = f"{topic}.other"
     for name in (topic, other):
