@@ -58,11 +58,13 @@ MIRROR_SOURCE_CONFIG: Final = "mirror.source"
 MIRROR_CAUGHT_UP_CONFIG: Final = "mirror.caught.up.ms"
 MIRROR_STOP_CONFIG: Final = "mirror.stop"
 MIRROR_ORIGIN_CONFIG: Final = "mirror.origin"
+MIRROR_RETENTION_CONFIG: Final = "mirror.retention"
 MIRROR_CONFIGS: Final = (
     MIRROR_SOURCE_CONFIG,
     MIRROR_CAUGHT_UP_CONFIG,
     MIRROR_STOP_CONFIG,
     MIRROR_ORIGIN_CONFIG,
+    MIRROR_RETENTION_CONFIG,
 )
 # A mirror with new offsets stores its positions in a topic with this prefix.
 MIRROR_POSITIONS_PREFIX: Final = "_mirror."

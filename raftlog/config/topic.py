@@ -183,6 +183,12 @@ class TopicConfig:
         "The topics that this one continues at the same offsets. `raftlog mirror` and its "
         "promotion set it, so that sinks and mirrors continue after a move.",
     )
+    mirror_retention: str = _own(
+        ConfigType.STRING,
+        "",
+        "The limits of retention that `raftlog mirror` has copied from the source, or that the "
+        "topic has its own. The mirror sets it, so that it never replaces a limit that you set.",
+    )
     leader_replication_throttled_replicas: tuple[str, ...] = _throttled(
         "leader.replication.throttled.rate"
     )

@@ -1,19 +1,23 @@
 """Gives the topics of a target the configs of their sources, without deleting records by surprise.
 
 The history of a target is its own. Once its operator has chosen a retention, by time or by size,
-neither limit of the source applies. The choice shows in three ways: the mirror has it in
-`--topic-config`, it sees a limit of the target change, or it finds a target that keeps more than
-its source. Otherwise a config keeps less only if the mirror sees the source change.
+neither limit of the source applies. A limit is chosen if `--topic-config` names it, or if it is
+not the one that was copied. Otherwise a config keeps less only if a mirror sees the source change.
+
+The config `mirror.retention` keeps this between runs: `1 MS BYTES` has the copied limits, and
+`1 own` the choice, where 1 is the version. Without it, a target that keeps more has chosen.
 """
 
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftlog.client.brokers import Brokers
-from raftlog.ids import TopicName
+from raftlog.client.errors import ClientError
+from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
 
 from .source import TUNING_CONFIGS, Config
 from .target_topics import set_configs
@@ -23,6 +27,8 @@ LIMITS: Final = ("retention.ms", "retention.bytes")
 UNLIMITED: Final = dict.fromkeys(LIMITS, "-1")
 # A higher value keeps more records, and a negative one keeps all.
 KEEPING_CONFIGS: Final = (*LIMITS, "delete.retention.ms", "min.compaction.lag.ms")
+OWN: Final = "1 own"
+COPIED: Final = re.compile(r"1 (-?\d+) (-?\d+)")
 ADVICE: Final = "Choose what it keeps with --topic-config"
 
 
@@ -37,12 +43,14 @@ class TargetConfigs:
         self._names_limit = any(key in overrides for key in LIMITS)
         self._say = say
         self._followed: dict[TopicName, Mapping[str, str]] = {}  # The values that were last set.
+        self._own: set[TopicName] = set()  # The topics that have their own retention.
         # These stay the target's own choice, even if the source has the same value for a while.
         self._chosen: set[tuple[TopicName, str]] = set()
 
     def begin(self, name: TopicName, source: Mapping[str, str]) -> dict[str, str]:
         """Return the configs for a new topic, and forget any earlier topic of that name."""
         self._followed.pop(name, None)
+        self._own.discard(name)
         self._chosen = {each for each in self._chosen if each[0] != name}
         return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides}
 
@@ -58,17 +66,20 @@ class TargetConfigs:
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}
         changed = {key: new for key, new in new_values.items() if values.get(key) != new}
-        if error := set_configs(self._brokers, name, changed):
+        stored = OWN if own else "1 {} {}".format(*(new_values[key] for key in LIMITS))
+        if error := self._set(name, changed, stored, values):
             return f"{name} does not have the configs of its source: {error}"
 
         is_news = any(key in changed for key in LIMITS) or not (own or name in self._followed)
         if is_news:
             whose = "has its own retention" if own else "follows the retention of its source"
-            self._say(f"{name} {whose}: {_listed({key: wanted[key] for key in LIMITS})}")
-        self._chosen |= {(name, key) for key in (*own, *kept)}
+            self._say(f"{name} {whose}: {_listed({key: new_values[key] for key in LIMITS})}")
+        if own:
+            self._own.add(name)
+        self._chosen |= {(name, key) for key in kept}
         self._followed[name] = wanted
 
-        # The next mirror may not recognize a retention that no option names.
+        # A retention that no option names may be a mistake.
         unnamed = {} if self._names_limit else own
         differing = {
             key: source[key] for key in (*unnamed, *kept) if new_values[key] != source[key]
@@ -81,19 +92,38 @@ class TargetConfigs:
 
     def follows_retention(self, name: TopicName) -> bool:
         """True if `follow` gives a topic the limits of its source."""
-        return name in self._followed and self._chosen.isdisjoint((name, key) for key in LIMITS)
+        return name in self._followed and name not in self._own
+
+    def _set(
+        self,
+        name: TopicName,
+        changed: Mapping[str, str | None],
+        stored: str,
+        values: Mapping[str, str],
+    ) -> ClientError | None:
+        """Change the configs and `mirror.retention` in one step, if the target knows that one."""
+        if values.get(MIRROR_RETENTION_CONFIG, stored) != stored:
+            both = {**changed, MIRROR_RETENTION_CONFIG: stored}
+            # During an upgrade, the controller may not know it yet.
+            if set_configs(self._brokers, name, both) is None:
+                return None
+        return set_configs(self._brokers, name, changed)
 
     def _own_limits(
         self, name: TopicName, values: Mapping[str, str], source: Mapping[str, str]
     ) -> dict[str, str]:
         """Return both limits if the target's operator has chosen one, and else none."""
-        if name in self._followed and not self.follows_retention(name):
+        stored = values.get(MIRROR_RETENTION_CONFIG, "")
+        found = COPIED.fullmatch(stored)
+        if name in self._own or (stored and not found):
             return {key: values[key] for key in LIMITS}
-        # A limit that the source has, or had at the last look, is a copy.
-        last = self._followed.get(name, source)
+        copied = (
+            dict(zip(LIMITS, found.groups(), strict=True)) if found else self._followed.get(name)
+        )
+        last = copied or source
         chosen = {key: values[key] for key in LIMITS if values[key] not in (source[key], last[key])}
-        # Without a last look, a lower limit proves nothing: the source may have raised its own.
-        is_seen = bool(chosen) if name in self._followed else _keeps_more(values, source)
+        # If the copies are unknown, a lower limit proves nothing: the source may have raised its.
+        is_seen = bool(chosen) if copied else _keeps_more(values, source)
         return UNLIMITED | chosen if is_seen or self._names_limit else {}
 
     def _kept(

@@ -77,6 +77,35 @@ def test_a_running_mirror_leaves_a_shorter_retention_of_the_target(pair: Pair, t
     assert limits(pair.target, topic) == (DAY, "-1")
 
 
+@pytest.mark.parametrize("source_ms", [YEAR, DAY])
+def test_a_choice_outlasts_the_mirror(pair: Pair, topic: str, source_ms: str) -> None:
+    """The source keeps more than the target, or for a while the same."""
+    create(pair.source, topic, **{"retention.ms": YEAR})
+    pair.copy(topic)
+    alter(pair.target, topic, f"retention.ms={DAY}")
+    assert "keeps fewer records" in pair.copy(topic)
+    alter(pair.source, topic, f"retention.ms={source_ms}")
+    with pair.running(topic) as mirror:
+        wait_for_line(mirror, "mirroring")
+        alter_source(pair, topic, "retention.ms=60000")
+    assert limits(pair.target, topic) == (DAY, "-1")
+
+    alter(pair.target, topic, "retention.ms=60000", "mirror.retention=")
+    assert "follows the retention of its source" in pair.copy(topic)
+
+
+def test_a_change_between_two_runs_is_no_choice_of_the_target(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"retention.ms": DAY})
+    pair.copy(topic)
+    assert config(pair.target, topic, "mirror.retention") == f"1 {DAY} -1"
+    alter(pair.source, topic, f"retention.bytes={MEGABYTE}")
+    assert "keeps more records" in pair.copy(topic)
+    assert limits(pair.target, topic) == (DAY, "-1")
+    alter(pair.source, topic, f"retention.ms={YEAR}", "retention.bytes=-1")
+    pair.copy(topic)
+    assert limits(pair.target, topic) == (YEAR, "-1")
+
+
 def test_the_source_does_not_compact_a_history_of_the_target(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     with pair.running(topic, topic_configs={"retention.ms": YEAR}) as mirror:

@@ -23,7 +23,13 @@ compression.zstd.level max.compaction.lag.ms file.delete.delay.ms max.message.by
 local.retention.bytes preallocate index.interval.bytes min.cleanable.dirty.ratio unclean.leader.election.enable retention.bytes
 delete.retention.ms message.timestamp.after.max.ms message.timestamp.before.max.ms segment.ms segment.index.bytes
 """  # noqa: E501
-OWN_CONFIGS = ("mirror.source", "mirror.caught.up.ms", "mirror.stop", "mirror.origin")
+OWN_CONFIGS = (
+    "mirror.source",
+    "mirror.caught.up.ms",
+    "mirror.stop",
+    "mirror.origin",
+    "mirror.retention",
+)
 
 
 def test_metadata_of_brokers_topics_and_unknown_topics(tmp_path: Path) -> None:
