@@ -29,7 +29,7 @@ from .losses import Stop
 from .options import MirrorOptions
 from .positions import positions_topic
 from .same_offsets import check_origin
-from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs
+from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs, values_of
 from .targets import why_new_offsets
 
 SOURCE_RIGHTS: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
@@ -127,7 +127,7 @@ class _Checks:
             if isinstance(configs, ClientError):
                 yield f"target: {name}: {configs}"
                 continue
-            values = {key: config.value for key, config in configs.items()}
+            values = values_of(configs)
             try:
                 check_origin(topics[name], name, values)
                 if stop := values.get(MIRROR_STOP_CONFIG):

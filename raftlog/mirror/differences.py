@@ -9,12 +9,13 @@ from typing import Final
 from raftlog.admin.queries.groups import SHARE, list_groups, may_list_all_groups
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.config.successors import with_successors
 from raftlog.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX, MIRROR_CONFIGS, SCHEMAS_TOPIC, TopicName
 from raftlog.text.display import counted
 
 from .groups import MAY_BE_HIDDEN
 from .options import MirrorOptions
-from .source import MIN_ISR, RECORD_CONFIGS, replica_count, topic_configs
+from .source import MIN_ISR, RECORD_CONFIGS, Config, replica_count, topic_configs, values_of
 from .target_topics import existing_topics
 
 # These name brokers of their own cluster.
@@ -42,18 +43,28 @@ def other_settings(
         configs, own = wanted[name], present[copy]
         if isinstance(configs, ClientError) or isinstance(own, ClientError):
             texts.append("has configs that this user can't compare with its source's")
-        elif lacking := [
-            f"{key}={value}"
-            for key, (value, is_own) in configs.items()
-            if is_own or (key in own and key in RECORD_CONFIGS) or (key == MIN_ISR and value != "1")
-            if key not in MIRROR_CONFIGS and not key.endswith(THROTTLED)
-            if key not in own or own[key].value != value
-        ]:
+        elif lacking := lacking_configs(source=configs, copy=own):
             texts.append(f"does not have {', '.join(lacking)}, unlike its source")
         for text in texts:
             topics.setdefault(text, []).append(copy)
     for text, found in topics.items():
         yield f"{'each of ' if len(found) > 1 else ''}{', '.join(found)} {text}"
+
+
+def lacking_configs(*, source: Mapping[str, Config], copy: Mapping[str, Config]) -> list[str]:
+    """Return the settings that a copy lacks. Most defaults of the source's brokers do not count."""
+    expected = {
+        key: value
+        for key, (value, is_own) in source.items()
+        if is_own or key in RECORD_CONFIGS or (key == MIN_ISR and value != "1")
+        if key not in MIRROR_CONFIGS and not key.endswith(THROTTLED)
+    }
+    present = with_successors(values_of(copy))
+    return [
+        f"{key}={value}"
+        for key, value in with_successors(expected).items()
+        if present.get(key) != value
+    ]
 
 
 def left_behind(

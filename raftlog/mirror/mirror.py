@@ -121,10 +121,9 @@ class Mirror:
     def _check_start(self) -> None:
         """Raise ClientError if there is nothing to copy, which is most likely a mistake."""
         if not self.topics and self._refusals:
-            first, *others = self._refusals.values()
-            for error in others:
-                self._say(str(error))
-            raise first
+            errors = list(self._refusals.values())
+            errors[0].args = ("; ".join(map(str, errors)),)  # Its type decides the exit status.
+            raise errors[0]
         if not self.topics:
             problem = f"no topic of the source matches {', '.join(self._options.patterns)}"
             if self._options.until_end:

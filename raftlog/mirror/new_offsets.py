@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
+from raftlog.config.successors import NO_TIME_LIMIT, TIME_LIMITS
 from raftlog.ids import (
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
@@ -30,7 +31,15 @@ from raftlog.records.fetching.request_size import RequestSize
 from .losses import Stop, accepting
 from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
-from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
+from .source import (
+    RECORD_CONFIGS,
+    TUNING_CONFIGS,
+    Config,
+    SourceTopic,
+    bounds_in,
+    topic_configs,
+    values_of,
+)
 from .target import Chunk, Fenced, Position, TargetTopic
 from .target_configs import TargetConfigs
 from .target_topics import add_partitions, create_topic, existing_topics, set_configs
@@ -42,10 +51,7 @@ if TYPE_CHECKING:
 TIME_TYPE: Final = "message.timestamp.type"
 # The target must take the times of the source's records, whatever they are. Kafka has these two
 # configs only since 3.6, and refuses to create a topic with an unknown one.
-ANY_TIME: Final = {
-    "message.timestamp.before.max.ms": str(2**63 - 1),
-    "message.timestamp.after.max.ms": str(2**63 - 1),
-}
+ANY_TIME: Final = dict.fromkeys(TIME_LIMITS, NO_TIME_LIMIT)
 
 
 class NewOffsets:
@@ -114,7 +120,7 @@ class NewOffsets:
                 if stopped := self._release_if_stopped(topic, existing[name]):
                     found[topic.name] = stopped
                     continue
-                values = {key: config.value for key, config in present.items()}
+                values = values_of(present)
                 self._check(topic, existing[name], values)
                 warnings[topic.name] = self._update(topic, existing[name], present)
         errors |= self._resume(warnings)
@@ -251,7 +257,7 @@ class NewOffsets:
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
     ) -> str | None:
         """Copy partition count and configs, except with --into. Return a warning, or None."""
-        values = {key: config.value for key, config in present.items()}
+        values = values_of(present)
         count = len(target.partitions)
         warning = None
         if self._options.into is None:

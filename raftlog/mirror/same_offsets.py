@@ -51,6 +51,7 @@ from .source import (
     SourceTopic,
     bounds_in,
     topic_configs,
+    values_of,
 )
 from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
 from .target_configs import TargetConfigs
@@ -142,7 +143,7 @@ class SameOffsets:
     ) -> TargetTopic:
         """Give a mirror topic the partitions and configs of its source. Raises ClientError."""
         name = target.name
-        values = {key: config.value for key, config in present.items()}
+        values = values_of(present)
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
         is_moved = check_origin(topic, name, values)
         self._topic_ids[topic.name] = target.topic_id
@@ -169,27 +170,31 @@ class SameOffsets:
         This stores no stop, because the first source may still be able to continue the topic.
         """
         keys = [TopicPartition(topic.name, each.partition_index) for each in target.partitions]
+        positions = self.positions(keys)  # First, because another mirror may still advance them.
         bounds = bounds_in(self._source, topic.partitions)
-        for key, position in self.positions(keys).items():
-            present = bounds.get(key, Bounds(0, 0, 0))
-            if isinstance(position, ClientError):
-                raise position
-            if isinstance(present, ClientError):
-                raise present
-            last = position.last
-            is_prefix = position.offset <= present.end
-            if is_prefix and last is not None:
-                offsets = range(max(last.offset, present.start), last.offset + 1)
-                if isinstance(
-                    found := last_records(self._source, {key: offsets})[key], ClientError
-                ):
-                    raise found
-                is_prefix = found is not None and LastRecord.of(found) == last
-            if not is_prefix:
+        for key, position in positions.items():
+            if not self._is_prefix(key, position, bounds.get(key, Bounds(0, 0, 0))):
                 raise PossibleLoss(
                     f"{key}: the source was restored or moved, and lacks the last records of "
                     f"{target.name}. {new_copy(target.name)}"
                 )
+
+    def _is_prefix(
+        self, key: TopicPartition, position: Position | ClientError, source: Bounds | ClientError
+    ) -> bool:
+        if isinstance(position, ClientError):
+            raise position
+        if isinstance(source, ClientError):
+            raise source
+        last = position.last
+        if position.offset > source.end:
+            return False
+        if last is None or last.offset < source.start:
+            return True  # Retention has emptied an idle partition, so nothing can be compared.
+        found = last_records(self._source, {key: range(last.offset, last.offset + 1)})[key]
+        if isinstance(found, ClientError):
+            raise found
+        return found is not None and LastRecord.of(found) == last
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
         self._set(topic, MIRROR_CAUGHT_UP_CONFIG, str(time_ms))
@@ -358,7 +363,7 @@ def closed_moves(target: Brokers, topics: Collection[TopicName]) -> dict[TopicNa
     for name, configs in topic_configs(target, topics, MIRROR_CONFIGS).items():
         if isinstance(configs, ClientError):
             raise configs
-        values = {key: config.value for key, config in configs.items()}
+        values = values_of(configs)
         # A target of an earlier release does not know this config.
         if MIRROR_ORIGIN_CONFIG in values and (moves := moves_in(values)):
             closed = (*moves[:-1], Move(moves[-1].origin, ends[name]))
@@ -386,6 +391,7 @@ def check_origin(topic: SourceTopic, name: TopicName, configs: Mapping[str, str]
         return origin != topic.origin
     if (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
         problem = f"{topic.name} was deleted and created again on the source"
-    else:
-        problem = f"{name} is a mirror of {origin.topic} in the cluster {origin.cluster_id}"
-    raise PossibleLoss(f"{problem}. {new_copy(name)}")
+        raise PossibleLoss(f"{problem}. {new_copy(name)}")
+    # These are the records of another site, so deleting them is no advice.
+    problem = f"{name} is a mirror of {origin.topic} in the cluster {origin.cluster_id}"
+    raise PossibleLoss(f"{problem}. Choose another name with --as or --prefix")

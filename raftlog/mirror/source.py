@@ -13,7 +13,7 @@ from raftlog.admin.queries.transactions import open_transactions, owners_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.lookups import EARLIEST, LATEST
-from raftlog.config.successors import TIME_DIFFERENCE, with_successors
+from raftlog.config.successors import TIME_DIFFERENCE, TIME_LIMITS, with_successors
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.ids import (
     MIRROR_CONFIGS,
@@ -44,8 +44,7 @@ RECORD_CONFIGS: Final = (
     "max.compaction.lag.ms",
     "max.message.bytes",
     "message.timestamp.type",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.after.max.ms",
+    *TIME_LIMITS,
     TIME_DIFFERENCE,
     "compression.type",
 )
@@ -140,7 +139,7 @@ def describe_topics(
             for key, config in configs.items()
             if key in RECORD_CONFIGS or (key in TUNING_CONFIGS and config.is_own)
         }
-        values = {key: config.value for key, config in configs.items()}
+        values = values_of(configs)
         moves = moves_in(values)
         found[name] = SourceTopic(
             cluster_id=metadata.cluster_id or "",
@@ -169,6 +168,10 @@ class Config(NamedTuple):
 
     value: str
     is_own: bool
+
+
+def values_of(configs: Mapping[str, Config]) -> dict[str, str]:
+    return {key: config.value for key, config in configs.items()}
 
 
 def topic_configs(

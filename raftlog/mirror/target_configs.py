@@ -19,7 +19,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
 
-from .source import TUNING_CONFIGS, Config
+from .source import TUNING_CONFIGS, Config, values_of
 from .target_topics import set_configs
 
 POLICY: Final = "cleanup.policy"
@@ -58,7 +58,7 @@ class TargetConfigs:
         self, name: TopicName, *, present: Mapping[str, Config], source: Mapping[str, str]
     ) -> str | None:
         """Set the configs that differ. Return a warning, or None. Raises ClientError."""
-        values = UNLIMITED | {key: config.value for key, config in present.items()}
+        values = UNLIMITED | values_of(present)
         source = {**UNLIMITED, **source}
         own = self._own_limits(name, values, source)
         wanted = {**source, **own, **self._overrides}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from mirror_helpers import Pair, create, read, send
+from mirror_helpers import Pair, create, delete_records, read, send
 
 from raftlog import Admin, Record
 from raftlog.mirror import promotion
@@ -91,6 +91,18 @@ def test_a_mirror_continues_from_a_moved_source(pair: Pair, topic: str, is_ahead
         pair.assert_same(topic)
     else:
         assert read(pair.target, topic) == read(pair.source, moved)
+
+
+def test_a_moved_source_may_have_deleted_the_last_record(pair: Pair, topic: str) -> None:
+    within = Pair(pair.source, pair.source)
+    moved = f"moved.{topic}"
+    send(pair.source, topic, 2)
+    pair.copy(topic)
+    delete_records(pair.source, topic, 2)
+    within.copy(topic, "--as", moved)
+    within.command("promote", moved)
+    send(pair.source, moved, 1, value="new")
+    assert "copied 1 record" in pair.copy(moved, "--as", topic)
 
 
 @pytest.mark.parametrize("is_ahead", [False, True])

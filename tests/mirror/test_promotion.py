@@ -247,6 +247,26 @@ def test_a_promotion_names_each_refused_topic_and_can_exclude_it(pair: Pair, mir
     assert produce_one(pair.target, mirrored) == 10
 
 
+def test_a_promotion_names_each_topic_if_all_are_refused(pair: Pair, topic: str) -> None:
+    names = [f"{topic}.{number}" for number in range(2)]
+    for name in names:
+        create(pair.source, name)
+        pair.copy(name)
+        run_here("topics", "delete", name, "-y", "-b", pair.source)
+        create(pair.source, name)
+    printed = pair.command("promote", *names, status=1)
+    assert all(f"{name} was deleted and created again" in printed for name in names)
+
+
+def test_no_advice_deletes_the_mirror_of_another_source(pair: Pair, topic: str) -> None:
+    for name in (topic, f"other.{topic}"):
+        create(pair.source, name)
+    pair.copy(topic)
+    printed = pair.copy(f"other.{topic}", "--as", topic, status=1)
+    assert f"is a mirror of {topic}" in printed
+    assert "delete" not in printed
+
+
 def test_a_topic_is_not_both_named_and_excluded(pair: Pair) -> None:
     assert "both named and excluded" in pair.copy("orders", "--exclude", "ord*", status=2)
 

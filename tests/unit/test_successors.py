@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftlog.config.successors import NO_TIME_LIMIT, TIME_DIFFERENCE, TIME_LIMITS, with_successors
+from raftlog.mirror.differences import lacking_configs
+from raftlog.mirror.source import Config
 
 BEFORE, AFTER = TIME_LIMITS
 
@@ -23,3 +25,12 @@ BEFORE, AFTER = TIME_LIMITS
 )
 def test_old_configs_become_their_successors(old: dict[str, str], new: dict[str, str]) -> None:
     assert with_successors(old) == new
+
+
+def test_a_copy_with_the_successors_lacks_nothing() -> None:
+    old = {"message.timestamp.difference.max.ms": "5", "segment.bytes": "1000"}
+    source = {key: Config(value, is_own=True) for key, value in old.items()}
+    copy = {key: Config(value, is_own=True) for key, value in with_successors(old).items()}
+    assert lacking_configs(source=source, copy=copy) == []
+    del copy["message.timestamp.after.max.ms"]
+    assert lacking_configs(source=source, copy=copy) == ["message.timestamp.after.max.ms=5"]
