@@ -5,7 +5,8 @@ config `mirror.origin` lists the topics that it continues, also after its promot
 version 1, and then a word `CLUSTER/TOPIC/ID` for each topic, oldest first. A promotion adds
 `=END,END,…` to the last word: from these offsets on, the two topics have different records.
 
-This knows nothing of records that were lost since. Each job checks its own last records for that.
+The same topic may still have lost its last records. Each job finds that with its own checksum of a
+last record: see mirror/copier.py, tables/sinks/last_records.py and postgres/topics.py.
 """
 
 from __future__ import annotations

@@ -36,10 +36,13 @@ def offsets_at_deletion(
 
     Raises CorruptMessage, InvalidRecord.
     """
+    # First find the time of the deletion: that of the last tombstone before the note. This reads
+    # the logs twice, because a busy group has too many commits to keep.
     recent = range(noted_ms - NOTE_MS_MAX, noted_ms + SKEW_MS_MAX + 1)
-    # The logs are read twice, because a busy group has too many commits to keep.
     tombstones_ms = (each.time_ms for each in _changes(logs, topic) if each.value is None)
     deleted_ms = max((each for each in tombstones_ms if each in recent), default=noted_ms)
+
+    # Then replay the commits up to that time, without the tombstones of the deletion itself.
     found = {}
     for time_ms, key, value in _changes(logs, topic):
         if value is not None and time_ms <= deleted_ms:

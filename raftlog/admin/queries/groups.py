@@ -89,9 +89,10 @@ def list_groups(
 def may_list_all_groups(brokers: Brokers) -> bool:
     """True unless ListGroups may silently leave out groups for this user. Raises ClientError.
 
-    The user needs Describe on the cluster, or on a group that no narrower ACL is likely to name.
-    Any broker checks the ACLs first. FindCoordinator would create `__consumer_offsets`.
+    The user needs Describe on the cluster, or on all groups.
     """
+    # Only an ACL for all groups is likely to match this name. Any broker checks the ACLs, so skip
+    # FindCoordinator, which would create `__consumer_offsets`.
     (group,) = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": ["~any"]}).groups
     if group.error_code != Code.GROUP_AUTHORIZATION_FAILED:
         return True

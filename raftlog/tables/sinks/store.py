@@ -190,6 +190,7 @@ class Store(ABC):
                 if self.state is None:
                     raise self._occupied(file)
             self.moved = None
+            # A table that has never seen this id may have seen the topic before its move.
             if self.state is not None and self.state.topic_id is None and not self.state.offsets:
                 self._load_moved(topic_id)
             self.needs_commit &= self.state is not None
@@ -207,7 +208,7 @@ class Store(ABC):
                 self.state = self.state._replace(topic_id=topic_id, epochs={})
                 self.moved = Moved(earlier_id, ends)
                 return
-        if moves:
+        if moves:  # None of them fits, so undo these loads.
             self.state = self._load(topic_id)
 
     def _check_files(self) -> None:
