@@ -174,7 +174,8 @@ def mirror(
     if force:
         return partial(_promote_by_force, session, target_session, options, yes=yes)
     if source is None:
-        raise InvalidArgument("name the source with --from")
+        other_way = ", or give --force if it is lost" if is_promotion else ""
+        raise InvalidArgument(f"name the source with --from{other_way}")
     source_session = _session_of(source, source_config, "--from", session)
     if is_promotion:
         return partial(_promote, session, source_session, target_session, options)

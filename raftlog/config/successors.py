@@ -11,6 +11,7 @@ from typing import Final
 TIME_DIFFERENCE: Final = "message.timestamp.difference.max.ms"
 TIME_LIMITS: Final = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 NO_TIME_LIMIT: Final = str(2**63 - 1)
+RETENTION_LIMITS: Final = ("retention.ms", "retention.bytes")
 SEGMENT_BYTES_MIN: Final = 1024  # That of log.segment.bytes. Kafka before 4.0 takes 14.
 
 
@@ -25,6 +26,8 @@ def with_successors(configs: Mapping[str, str]) -> dict[str, str]:
     if "cleanup.policy" in found:
         policies = (each.strip() for each in found["cleanup.policy"].split(","))
         found["cleanup.policy"] = ",".join(dict.fromkeys(policies))
+    for name in found.keys() & RETENTION_LIMITS:
+        found[name] = str(max(int(found[name]), -1))  # For Kafka, any negative value is no limit.
     if "segment.bytes" in found:
         found["segment.bytes"] = str(max(int(found["segment.bytes"]), SEGMENT_BYTES_MIN))
     return found

@@ -45,6 +45,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidCertificate, NoAnswer, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.client.wire import WireClient
+from raftlog.codes import ApiKey
 from raftlog.errors import RaftlogError
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
@@ -290,11 +291,14 @@ def partitions_of(look: Look) -> list[Partition]:
     ]
 
 
-def quorum_of(look: Look) -> Quorum:
+def quorum_of(look: Look) -> Quorum | None:
     """Return the state of the metadata quorum, and add its leader's clock to the facts.
 
     Asks again if a voter seems to be missing, because the leader may have just been elected.
+    Returns None for a cluster with ZooKeeper, which has no voters to check.
     """
+    if not look.brokers.client().supports(ApiKey.DESCRIBE_QUORUM):
+        return None
     quorum = _ask_quorum(look)
     if any(voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX for voter in quorum.voters):
         time.sleep(NEW_LEADER_S)

@@ -146,6 +146,9 @@ def read_status(brokers: Brokers, name: str) -> JobStatus:
 def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
     """Return the status, as dead if the report is too old to say anything about the present."""
     age_s = (now_ms - status.reported_ms) / 1000
+    if status.moment_age_s is not None:
+        # This stays true if the mirror is lost with its source, which is when it matters.
+        status = replace(status, moment_age_s=status.moment_age_s + max(age_s, 0))
     if abs(age_s) <= DEAD_AFTER_S:
         return status
     warnings = status.warnings
@@ -158,7 +161,7 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
         state=status.state if status.state in FINAL_STATES else "dead",
         lag_records=None,
         lag_s=None,
-        moment_age_s=None,
+        moment_age_s=None if age_s < 0 else status.moment_age_s,
         retention_left_s=None if left_s is None or age_s < 0 else max(left_s - age_s, 0),
         warnings=warnings,
     )

@@ -30,6 +30,7 @@ from .options import MirrorOptions
 from .positions import positions_topic
 from .same_offsets import check_origin
 from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs, values_of
+from .target_topics import existing_topics, refuse_itself
 from .targets import why_new_offsets
 
 SOURCE_RIGHTS: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
@@ -123,12 +124,14 @@ class _Checks:
             yield f"target: can't create {name}: {errors[name]}"
 
     def _origins(self, topics: dict[TopicName, SourceTopic]) -> Iterator[str]:
+        targets = existing_topics(self._target, topics)
         for name, configs in topic_configs(self._target, topics, MIRROR_CONFIGS).items():
             if isinstance(configs, ClientError):
                 yield f"target: {name}: {configs}"
                 continue
             values = values_of(configs)
             try:
+                refuse_itself(self._target, topics[name], targets[name])
                 check_origin(topics[name], name, values)
                 if stop := values.get(MIRROR_STOP_CONFIG):
                     yield f"target: {name} has stopped: {Stop.parse(stop)}"

@@ -181,7 +181,8 @@ class Copier:
                 partition.succeed()
         elif isinstance(fetched, Gap):
             source = partition.topic.source
-            if not source.compacts and source.mirrored_from is None:
+            # A mirror topic has no markers and aborted records, even after its promotion.
+            if not source.compacts and not source.moves:
                 offsets = offsets_text(fetched.offsets.start, fetched.offsets.stop)
                 self._warn(f"{fetched.key}: the source has no offsets {offsets}, as if compacted")
         elif isinstance(fetched, Unreadable):

@@ -83,6 +83,7 @@ class Mirror:
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
         self._left_out: list[TopicName] = []
+        self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.
         self._ended = threading.Event()
         self._is_done = False
@@ -126,6 +127,10 @@ class Mirror:
             raise errors[0]
         if not self.topics:
             problem = f"no topic of the source matches {', '.join(self._options.patterns)}"
+            if self._loops:
+                problem += ", except mirrors of the target: --from and --to may be swapped"
+            else:
+                problem += ", or the user may not describe it"
             if self._options.until_end:
                 raise ClientError(problem)
             self._say(f"{problem}; waiting for one")
@@ -258,11 +263,8 @@ class Mirror:
         with asking("source"):
             found = describe_topics(self._source, is_wanted)
         # Skip the mirrors of topics of the target, which would form a replication loop.
-        found = {
-            name: topic
-            for name, topic in found.items()
-            if isinstance(topic, ClientError) or not _came_from(topic, self._target_id)
-        }
+        self._loops = {name for name, topic in found.items() if _came_from(topic, self._target_id)}
+        found = {name: topic for name, topic in found.items() if name not in self._loops}
         # Consumers need a schema before its first record arrives.
         self._followers.before_records(found.keys())
         self._follow_topics(found)
@@ -314,7 +316,7 @@ class Mirror:
         topics: dict[TopicName, MirroredTopic] = {}
         refusals: dict[TopicName, ClientError] = {}
         for name, source in found.items():
-            target = source if isinstance(source, ClientError) else targets[name]
+            target = targets[name] if name in targets else ClientError(f"source: {source}")
             if isinstance(target, Promoted) and name in self.topics:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
@@ -587,5 +589,6 @@ def _must_store(topic: MirroredTopic) -> bool:
     return (is_new and _has_begun(topic)) or topic.state is State.STOPPING
 
 
-def _came_from(topic: SourceTopic, cluster_id: str) -> bool:
-    return topic.mirrored_from is not None and topic.mirrored_from.cluster_id == cluster_id
+def _came_from(topic: SourceTopic | ClientError, cluster_id: str) -> bool:
+    origin = topic.mirrored_from if isinstance(topic, SourceTopic) else None
+    return origin is not None and origin.cluster_id == cluster_id

@@ -40,9 +40,9 @@ from .source import (
     topic_configs,
     values_of,
 )
-from .target import Chunk, Fenced, Position, TargetTopic
+from .target import NO_TOPIC_IDS, Chunk, Fenced, Position, TargetTopic
 from .target_configs import TargetConfigs
-from .target_topics import add_partitions, create_topic, existing_topics, set_configs
+from .target_topics import add_partitions, create_topic, existing_topics, refuse_itself, set_configs
 from .transactions import BATCH_BYTES_MAX, Destination, TopicWriter
 
 if TYPE_CHECKING:
@@ -181,9 +181,8 @@ class NewOffsets:
         """Raise ClientError if a topic must not be copied. This check fences no mirror."""
         name = target.name
         if not target.topic_id or target.topic_id == NO_UUID:
-            raise ClientError("the target has no topic ids, which need Kafka 2.8 or later")
-        if target.topic_id == topic.topic_id and name == topic.name:
-            raise PossibleLoss(f"{name} can't be copied into itself")
+            raise ClientError(NO_TOPIC_IDS)
+        refuse_itself(self._brokers, topic, target)
         if values.get(MIRROR_SOURCE_CONFIG):
             raise PossibleLoss(
                 f"{name} is a mirror topic, which takes no other records until it is promoted"

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.ids import MIRROR_CONFIGS, TopicName
+from raftlog.ids import BROKERS_TOPICS, MIRROR_CONFIGS, TopicName
 
 INTERVAL_S_DEFAULT: Final = 5.0
 
@@ -42,7 +42,7 @@ class MirrorOptions:
         if not self.patterns or not all(self.patterns):
             raise InvalidArgument("name the topics to mirror, such as orders or 'orders.*'")
         for pattern in self.patterns:
-            if pattern.startswith("__"):
+            if pattern in BROKERS_TOPICS:
                 raise InvalidArgument(f"{pattern}: internal topics can't be mirrored")
             if self.excludes(pattern) and not is_pattern(pattern):
                 raise InvalidArgument(f"{pattern} is both named and excluded")
@@ -67,10 +67,11 @@ def is_pattern(text: str) -> bool:
 def matches(name: TopicName, patterns: tuple[str, ...]) -> bool:
     """True if a topic matches one of the patterns, which are like those of a shell.
 
-    Topics such as `_schemas` belong to their cluster. So a name that begins with an underscore
-    matches only a pattern that does, too.
+    Topics such as `_schemas` belong to their cluster. So a name that begins with one or two
+    underscores matches only a pattern that does, too.
     """
     return any(
-        fnmatchcase(name, pattern) and name.startswith("_") == pattern.startswith("_")
+        fnmatchcase(name, pattern)
+        and all(name.startswith(sign) == pattern.startswith(sign) for sign in ("_", "__"))
         for pattern in patterns
     )

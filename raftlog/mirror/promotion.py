@@ -36,7 +36,7 @@ from raftlog.admin.queries.groups import (
     list_groups,
 )
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
@@ -119,8 +119,12 @@ def promote(
     report: OnReport,
 ) -> Promotion:
     """Promote the mirrors of the source's topics that match. Raises ClientError."""
-    with asking("source"):
-        cluster_id = cluster_id_of(source)
+    try:
+        with asking("source"):
+            cluster_id = cluster_id_of(source)
+    except Unreachable as error:
+        advice = "If it is lost, --force promotes the topics without the records that only it has"
+        raise Unreachable(f"{error}. {advice}") from None
     mirrors, notes = _mirrors(target, options, cluster_id=cluster_id)
     if gone := _without_source(source, mirrors):
         advice = shell_command("raftlog", "mirror", "promote", *gone, "--to", "TARGET", "--force")

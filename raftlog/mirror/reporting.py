@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Unreachable
 from raftlog.ids import Offset, TopicPartition
 from raftlog.jobs.work import PossibleLoss, WorkReport
 
@@ -43,7 +43,9 @@ def summarize(
     errors = [str(problem) for problem in problems if not isinstance(problem, PossibleLoss)]
     # The partitions of a topic mostly fail for one reason, and an outage hits all topics.
     failing = {each.key.topic: each.error for each in reversed(partitions) if each.error}
-    errors += sorted(set(failing.values()))[:NAMED_MAX]
+    if any(isinstance(problem, Unreachable) for problem in problems):
+        failing = {}
+    errors += sorted(set(failing.values()) - set(errors))[:NAMED_MAX]
     if len(set(failing.values())) > NAMED_MAX:
         errors.append(f"{len(failing)} topics fail in all")
 

@@ -55,7 +55,7 @@ from .source import (
 )
 from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
 from .target_configs import TargetConfigs
-from .target_topics import add_partitions, create_topic, existing_topics, set_configs
+from .target_topics import add_partitions, create_topic, existing_topics, refuse_itself, set_configs
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -142,6 +142,7 @@ class SameOffsets:
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
     ) -> TargetTopic:
         """Give a mirror topic the partitions and configs of its source. Raises ClientError."""
+        refuse_itself(self._brokers, topic, target)
         name = target.name
         values = values_of(present)
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))

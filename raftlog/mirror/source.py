@@ -11,11 +11,12 @@ from raftlog.admin.queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.admin.queries.transactions import open_transactions, owners_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.config.successors import TIME_DIFFERENCE, TIME_LIMITS, with_successors
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.ids import (
+    BROKERS_TOPICS,
     MIRROR_CONFIGS,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
@@ -126,7 +127,7 @@ def describe_topics(
     wanted = {
         topic.name: topic
         for topic in metadata.topics
-        if topic.partitions and not topic.name.startswith("__") and is_wanted(topic.name)
+        if topic.partitions and topic.name not in BROKERS_TOPICS and is_wanted(topic.name)
     }
     names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS, MIN_ISR)
     found: dict[TopicName, SourceTopic | ClientError] = {}
@@ -185,7 +186,10 @@ def topic_configs(
     for resource, configs in describe_several(
         brokers, resources, names, with_synonyms=False
     ).items():
-        if isinstance(configs, ClientError):
+        if isinstance(configs, NotAuthorized):
+            problem = f"the user lacks DescribeConfigs on the topic {resource.name}"
+            found[resource.name] = NotAuthorized(configs.code, problem)
+        elif isinstance(configs, ClientError):
             found[resource.name] = configs
         else:
             found[resource.name] = {

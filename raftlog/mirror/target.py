@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicName, TopicPartition
@@ -16,6 +16,8 @@ from .losses import Stop
 from .source import SourceTopic
 
 Batch: TypeAlias = tuple[BatchHeader, bytes | memoryview]
+
+NO_TOPIC_IDS: Final = "a mirror needs Kafka 2.8 or later as its target, with topic ids"
 
 
 class Promoted(PossibleLoss):

@@ -17,13 +17,13 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.config.successors import RETENTION_LIMITS as LIMITS
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
 
 from .source import TUNING_CONFIGS, Config, values_of
 from .target_topics import set_configs
 
 POLICY: Final = "cleanup.policy"
-LIMITS: Final = ("retention.ms", "retention.bytes")
 UNLIMITED: Final = dict.fromkeys(LIMITS, "-1")
 # A higher value keeps more records, and a negative one keeps all.
 KEEPING_CONFIGS: Final = (*LIMITS, "delete.retention.ms", "min.compaction.lag.ms")

@@ -14,8 +14,9 @@ from raftlog.admin.queries.topics import (
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused
 from raftlog.ids import TopicName
+from raftlog.jobs.work import PossibleLoss
 
-from .source import MIN_ISR, SourceTopic
+from .source import MIN_ISR, SourceTopic, cluster_id_of
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -25,6 +26,15 @@ def existing_topics(brokers: Brokers, names: Collection[TopicName]) -> dict[Topi
     """Return the metadata of those of these topics that exist. Raises ClientError."""
     metadata = brokers.retry(lambda: brokers.metadata(sorted(set(names))))
     return {topic.name: topic for topic in metadata.topics if topic.partitions}
+
+
+def refuse_itself(brokers: Brokers, topic: SourceTopic, target: Fields) -> None:
+    """Raise PossibleLoss if the target's topic is the source. Other advice would delete it."""
+    # Neither id is enough: a restored topic keeps its id, and containers often share a cluster id.
+    if target.topic_id == topic.topic_id and cluster_id_of(brokers) == topic.cluster_id:
+        raise PossibleLoss(
+            f"{topic.name} can't be copied into itself: --from and --to are the same cluster"
+        )
 
 
 def create_topic(

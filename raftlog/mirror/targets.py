@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from raftlog.admin.queries.cluster import is_raftlog
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.codes import ApiKey
 
 from .options import MirrorOptions
 from .same_offsets import SameOffsets
 from .source import asking, cluster_id_of
-from .target import Target
+from .target import NO_TOPIC_IDS, Target
+
+TOPIC_IDS_VERSION: Final = 10  # Of Metadata.
 
 
 def open_target(
@@ -35,6 +39,8 @@ def open_target(
 
 def why_new_offsets(target: Brokers, options: MirrorOptions) -> str | None:
     """Return why the target can't keep the offsets, or None if it can. Raises ClientError."""
+    if not target.client().supports(ApiKey.METADATA, TOPIC_IDS_VERSION):
+        raise ClientError(NO_TOPIC_IDS)
     if options.into is not None:
         return "--into merges topics"
     return None if is_raftlog(target) else "the target is not raftlog"

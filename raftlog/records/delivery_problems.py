@@ -58,6 +58,9 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> Refusal:
                 f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} "
                 f"of topic {topic}, alone or with its batch"
             )
+        elif error.code() == KafkaError.POLICY_VIOLATION:
+            if _config(brokers, topic, MIRROR_SOURCE_CONFIG):
+                cause = f"{topic} is a mirror topic until `raftlog mirror promote`"
         elif is_timeout(error):
             cause = why_silent(brokers, topic)
     return Refusal(error.str() if cause is None else f"{error.str()}: {cause}")

@@ -81,6 +81,11 @@ def test_an_earlier_release_reads_a_job_that_differs_as_unhealthy() -> None:
     assert json.loads(status.encode(replace(RUNNING, state="differs")))["state"] == "retrying"
 
 
+@pytest.mark.parametrize(("now_ms", "age_s"), [(10_000, 13), (60_000, 63), (-60_000, None)])
+def test_the_moment_of_a_mirror_ages_with_its_report(now_ms: int, age_s: int | None) -> None:
+    assert as_seen_at(replace(RUNNING, moment_age_s=3), now_ms=now_ms).moment_age_s == age_s
+
+
 @pytest.mark.parametrize("now_ms", [46_000, -46_000])
 def test_an_old_report_or_one_from_the_future_is_dead(now_ms: int) -> None:
     seen = as_seen_at(RUNNING, now_ms=now_ms)

@@ -20,6 +20,11 @@ BEFORE, AFTER = TIME_LIMITS
         ({"cleanup.policy": "compact, delete,compact"}, {"cleanup.policy": "compact,delete"}),
         ({"cleanup.policy": ""}, {"cleanup.policy": ""}),
         ({"segment.bytes": "1000"}, {"segment.bytes": "1024"}),
+        (
+            {"retention.ms": "-1000", "retention.bytes": "0"},
+            {"retention.ms": "-1", "retention.bytes": "0"},
+        ),
+        ({"retention.bytes": "-2"}, {"retention.bytes": "-1"}),
         ({"segment.bytes": "2000"}, {"segment.bytes": "2000"}),
     ],
 )

@@ -121,13 +121,15 @@ def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDe
         for node_id, chosen in by_coordinator(brokers.coordinators(names)).items():
             coordinator = node_id, brokers.client(node_id).address
             # The type of a group is not known, so try the API of each type, the classic one last.
-            rest = chosen
+            # Only a classic group can have the empty name, which old Java clients use by default.
+            named = [name for name in chosen if name]
             described = (
                 (ApiKey.CONSUMER_GROUP_DESCRIBE, _consumer_group),
                 (ApiKey.SHARE_GROUP_DESCRIBE, _share_group),
                 (ApiKey.STREAMS_GROUP_DESCRIBE, _streams_group),
             )
             for api_key, read in described:
+                rest = [name for name in named if name not in found]
                 if rest and api_key in brokers.client(node_id).supported_versions():
                     answer = brokers.ask(api_key, {"group_ids": rest}, node_id=node_id)
                     found |= {
@@ -135,8 +137,7 @@ def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDe
                         for group in answer.groups
                         if _is_described(group)
                     }
-                    rest = [name for name in chosen if name not in found]
-            if rest:
+            if rest := [name for name in chosen if name not in found]:
                 answer = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": rest}, node_id=node_id)
                 found |= {
                     group.group_id: classic

@@ -13,14 +13,14 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import MIRROR_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import InvalidConfig, InvalidRegistration
-from raftlog.ids import MIRROR_CONFIGS, MIRROR_SOURCE_CONFIG, NodeId, TopicName
+from raftlog.ids import BROKERS_TOPICS, MIRROR_CONFIGS, MIRROR_SOURCE_CONFIG, NodeId, TopicName
 
 
 def check_new_topic(image: MetadataImage, name: TopicName, configs: Mapping[str, str]) -> None:
     """Raise InvalidConfig if the topic is to be a mirror, and can't be one."""
     if not _source_in(configs):
         return
-    if name.startswith("__"):
+    if name in BROKERS_TOPICS:
         raise InvalidConfig("An internal topic can't be a mirror.")
     if (node_id := _node_without_mirrors(image)) is not None:
         raise InvalidConfig(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
+from raftlog.mirror.losses import Stop
 from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
 
@@ -74,6 +76,24 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
         yield from _retention_findings(job, subject)
         if job.kind == "capture":
             yield from _capture_findings(job, subject)
+    yield from _stopped_mirror_topics(facts)
+
+
+def _stopped_mirror_topics(facts: Facts) -> Iterator[Finding]:
+    """Report the stops that no job reports, such as those of a plain `raftlog mirror`."""
+    reported = [job.last_error or "" for job in facts.jobs or () if job.state == "stopped"]
+    for topic in sorted(facts.topic_settings or ()):
+        stop = Stop.parse(facts.topic_setting(topic, MIRROR_STOP_CONFIG))
+        is_mirror = bool(facts.topic_setting(topic, MIRROR_SOURCE_CONFIG))
+        if stop is None or not is_mirror or any(str(stop) in error for error in reported):
+            continue
+        yield Finding(
+            Level.PROBLEM,
+            f"the mirror of topic {topic} has stopped at a possible loss",
+            printable(f"It gets no new records. The reason: {stop}."),
+            (Fix("raftlog docs mirror-reference", "says how to continue a stopped topic"),),
+            (f"topic {topic}",),
+        )
 
 
 def _difference_findings(job: JobStatus, subject: str) -> Iterator[Finding]:

@@ -6,7 +6,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftlog.ids import GROUP_METADATA_TOPIC, JOB_TOPIC_PREFIX, TRANSACTION_STATE_TOPIC
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    JOB_TOPIC_PREFIX,
+    MIRROR_SOURCE_CONFIG,
+    MIRROR_STOP_CONFIG,
+    TRANSACTION_STATE_TOPIC,
+)
 from raftlog.text.display import duration_text, size_text
 from raftlog.text.shell import KAFKA_START, Word, shell_command, with_options
 
@@ -62,6 +68,8 @@ TOPIC_SETTINGS: Final = (
     "local.retention.ms",
     "local.retention.bytes",
     "flush.messages",
+    MIRROR_SOURCE_CONFIG,
+    MIRROR_STOP_CONFIG,
 )
 TOPIC: Final = "topic"  # The source of a value that was set for this topic.
 # The settings by which Kafka creates its internal topics when they are first needed.

@@ -148,7 +148,17 @@ def test_the_doctor_checks_the_groups(kafka: OldKafka) -> None:
     _, output, _ = outcome_of("doctor", "-b", kafka.servers)
     skipped = [line.partition(" (")[0] for line in output.splitlines() if "not checked" in line]
     # Transactions are checked only once their topic exists, and listing them needs Kafka 3.0.
-    assert set(skipped) - {"not checked: transactions"} == {"not checked: voters, voter-count"}
+    assert set(skipped) <= {"not checked: transactions"}
+    assert "nothing is wrong" in output
+
+
+def test_a_mirror_into_it_works_or_names_its_release(pair: Pair, kafka: OldKafka) -> None:
+    back = Pair(pair.target, pair.source)
+    create(back.source, "returned")
+    send(back.source, "returned", 3)
+    is_too_old = kafka.release < "2.8"
+    printed = back.copy("returned", status=int(is_too_old))
+    assert ("needs Kafka 2.8" if is_too_old else "copied 3 records") in printed
 
 
 def test_a_move_keeps_old_messages_groups_and_settings(pair: Pair) -> None:
@@ -159,7 +169,7 @@ def test_a_move_keeps_old_messages_groups_and_settings(pair: Pair) -> None:
         "cleanup.policy": "delete,delete",
     }
     create(pair.source, "old.orders", **configs)
-    create(pair.source, "old.plans", **{"segment.bytes": "1000"})
+    create(pair.source, "old.plans", **{"segment.bytes": "1000", "retention.bytes": "-2"})
     settings = {"compression.type": "gzip", "batch.num.messages": 200, "linger.ms": 1000}
     producer = Producer({"bootstrap.servers": pair.source, **settings})
     for number in range(4000):
