@@ -81,8 +81,12 @@ def moves_in(configs: Mapping[str, str]) -> tuple[Move, ...]:
         if (found := WORD.fullmatch(word)) and (origin := Origin.parse(found[1])):
             ends = tuple(map(int, found[2].split(","))) if found[2] else None
             moves.append(Move(origin, ends))
-    if not moves and (source := Origin.parse(configs.get(MIRROR_SOURCE_CONFIG))):
+    source = Origin.parse(configs.get(MIRROR_SOURCE_CONFIG))
+    if source and not moves:
         moves.append(Move(source))
+    if moves and not source and moves[-1].ends is None:
+        # An earlier release, or a person, has promoted it. Any record may be its own.
+        moves[-1] = Move(moves[-1].origin, (0,))
     return tuple(moves)
 
 

@@ -51,6 +51,9 @@ def test_the_moves():
         "7e010297-3d74-ad0e-ff38-e1ee4892caaa": {0: 50, 1: 5, 2: 8},
         "0f6c1d0a-5b7e-4c39-a1d2-e3f405162738": {0: 43, 1: 5, 2: 0},
     }
+    # A promotion by 0.3.0 leaves the last move without its ends.
+    unended = {"mirror.origin": text.rpartition("=")[0]}
+    assert list(shared_ends(unended, {0: 90}).values()) == [{0: 0}, {0: 0}]
     assert shared_ends({"mirror.origin": "2" + text[1:]}, {0: 90}) == {}
     assert shared_ends({**configs, "mirror.stop": "1 diverged 0 x"}, {0: 90}) == {}
 
