@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import Final, TypeAlias
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
@@ -22,7 +23,14 @@ from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offs
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
-from raftlog.ids import GROUP_METADATA_TOPIC, MIRROR_MARK, SINK_MARK, TopicPartition
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    MIRROR_MARK,
+    MIRROR_SOURCE_CONFIG,
+    SINK_MARK,
+    TopicPartition,
+)
+from raftlog.jobs.identity import mirror_configs
 from raftlog.protocol.batches import iterate_batches
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
@@ -73,8 +81,7 @@ def offsets_beyond_end(brokers: Brokers, groups: Sequence[str]) -> list[Reading]
         for (group, partition), offset in committed.items()
         if offset > ends.get(partition, offset)
     ]
-    of_jobs = {group: _committed_by_jobs(brokers, group) for group in {one.group for one in found}}
-    return [one for one in found if one.partition not in of_jobs[one.group]]
+    return _of_consumers(brokers, found)
 
 
 def _visible_positions(brokers: Brokers, groups: Sequence[str]) -> dict[_GroupPartition, int]:
@@ -93,17 +100,24 @@ def _visible_positions(brokers: Brokers, groups: Sequence[str]) -> dict[_GroupPa
     return committed
 
 
-def _committed_by_jobs(brokers: Brokers, group: str) -> set[TopicPartition]:
-    """Return the partitions in which a sink or a mirror has committed the offset of a group.
+def _of_consumers(brokers: Brokers, readings: Sequence[Reading]) -> list[Reading]:
+    """Leave out the offsets that a sink or a mirror has committed. Raises ClientError.
 
     A reset would not help there. A sink reads its position from its table, a mirror overwrites the
     offset, and both report a loss themselves.
     """
-    try:
-        commits = commits_of(brokers, group)
-    except ClientError:  # A share group has no commits.
-        return set()
-    return {key for key, commit in commits.items() if commit.metadata in (SINK_MARK, MIRROR_MARK)}
+    listed = {group.name: group for group in list_groups(brokers)} if readings else {}
+    is_mirror = cache(lambda topic: bool(mirror_configs(brokers, topic).get(MIRROR_SOURCE_CONFIG)))
+    of_jobs: set[_GroupPartition] = set()
+    for group in {one.group for one in readings}:
+        with suppress(ClientError):  # A share group has no commits.
+            of_jobs |= {
+                (group, key)
+                for key, commit in commits_of(brokers, group).items()
+                if commit.metadata in (SINK_MARK, MIRROR_MARK)
+                or (is_copy(commit, listed.get(group)) and is_mirror(key.topic))
+            }
+    return [one for one in readings if (one.group, one.partition) not in of_jobs]
 
 
 def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) -> dict[str, int]:
@@ -120,17 +134,9 @@ def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) ->
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
     # The groups of sinks and mirrors never have members, and lag between two commits.
-    listed = {group.name: group for group in list_groups(brokers)} if late else {}
-    late = {
-        group
-        for group in late
-        for commit in commits_of(brokers, group).values()
-        if commit.metadata != SINK_MARK and not is_copy(commit, listed.get(group))
-    }
     backlogs: Counter[str] = Counter()
-    for one in growing:
-        if one.group in late:
-            backlogs[one.group] += one.lag
+    for one in _of_consumers(brokers, [one for one in growing if one.group in late]):
+        backlogs[one.group] += one.lag
     return backlogs
 
 

@@ -20,6 +20,7 @@ from raftlog.doctor.reading import readings_of
 from raftlog.ids import TopicPartition
 from raftlog.testing import Cluster
 from raftlog.version import RELEASE
+from tests.in_process import run_here
 from tests.waiting import eventually
 
 WAIT_S = 60.0
@@ -91,6 +92,24 @@ def test_a_growing_backlog_without_members_is_only_a_note(
     note, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
     assert note.startswith("group invoices (5 records) has a growing backlog and no members")
     assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
+
+
+@pytest.mark.long
+def test_metadata_hides_a_backlog_only_in_a_mirror_topic(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
+    cli = CommandLine(raftlog_cluster_factory(nodes=1), capfd)
+    servers = cli.cluster.bootstrap_servers
+    cli("topics", "create", "orders", "-p", "1")
+    produce(cli.cluster, "orders", {0: 5}, first_ms=int(time.time() - 600) * 1000)
+    clusters = ("--from", servers, "--to", servers)
+    run_here("mirror", *clusters, "orders", "--as", "copy", "--until-end")
+    with Brokers(Session(servers, timeout_s=WAIT_S)) as brokers:
+        for group, topic in {"billing": "orders", "copied": "copy"}.items():
+            errors = commit_offsets(brokers, group, {TopicPartition(topic, 0): 0}, "AQAA")
+            assert not any(errors.values())
+    note, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
+    assert note.startswith("group billing (5 records) has a growing backlog")
 
 
 def test_only_a_consumer_beyond_the_end_is_told_to_reset(
