@@ -94,7 +94,8 @@ class Followers:
         if self._groups is None or self._groups.reached or not self._groups.next:
             return False
         self._waiting_s = self._waiting_s or time.monotonic()
-        return time.monotonic() - self._waiting_s <= LATE_S
+        is_early = time.monotonic() - self._waiting_s <= LATE_S
+        return is_early and bool(self._groups.next.waits_for())
 
     def source_start(self, partition: MirroredPartition) -> Offset:
         """Return the source's start at the moment. Its groups may still need later records."""

@@ -79,9 +79,13 @@ def hidden_text(names: Collection[GroupId]) -> str:
     return f"the user lacks Describe on these groups, so they are not copied: {', '.join(names)}"
 
 
-def read_groups(brokers: Brokers) -> Groups:
-    """Return all groups except share groups. Raises ClientError."""
-    listed = {group.name: group for group in list_groups(brokers) if group.type != SHARE}
+def read_groups(brokers: Brokers, names: Collection[GroupId] | None = None) -> Groups:
+    """Return these groups, or all, except share groups. Raises ClientError."""
+    listed = {
+        group.name: group
+        for group in list_groups(brokers)
+        if group.type != SHARE and (names is None or group.name in names)
+    }
     with suppress(NotAuthorized):
         return Groups(listed, commits_by_name(brokers, list(listed)), ())
     # Describe on the cluster also lists the groups that this user may not describe.
@@ -100,9 +104,13 @@ class Moment(NamedTuple):
     bounds: Mapping[MirroredPartition, Bounds]
 
     def is_reachable(self) -> bool:
-        """False if a topic has stopped, or may have skipped records that the groups still need."""
-        starts = self.bounds.items()
-        return all(each.topic.is_active and each.skip_offset <= at.start for each, at in starts)
+        """False if a topic has stopped, or its source has lost records that were still to come."""
+        return all(
+            each.topic.is_active
+            and each.skip_offset <= at.start
+            and (each.bounds is None or each.bounds.end >= at.end)
+            for each, at in self.bounds.items()
+        )
 
     def waits_for(self) -> set[TopicName]:
         # Not the stable end: a transaction's offsets may be visible before its records are.
@@ -181,7 +189,7 @@ class GroupCopier:
     ) -> Iterator[str]:
         """Commit the groups that differ on the target, and yield those that can't be."""
         with asking("target"):
-            present = read_groups(self._target)
+            present = read_groups(self._target, newest)
         is_refresh = time.monotonic() - self._refreshed_s > REFRESH_S
         for name, commits in newest.items():
             if present.has_members(name):
@@ -264,10 +272,18 @@ def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str
         except NotAuthorized:
             yield f"the group {name} keeps earlier offsets: the source hides it from this user"
             continue
-        # Unlike OffsetDelete, this commit needs no further right.
-        if deleted := {key: NO_COMMIT for key in copied if origins[key] not in kept}:
-            _commit(target, name, deleted)
-            places = ", ".join(f"{key} at {copied[key].offset}" for key in sorted(deleted))
+        deleted = sorted(key for key in copied if origins[key] not in kept)
+        places = ", ".join(f"{key} at {copied[key].offset}" for key in deleted)
+        # Without the mark, a copy looks like the commit of a reader that assigns its partitions.
+        is_copied = bool(kept) or any(each.metadata == MIRROR_MARK for each in copied.values())
+        if not is_copied:
+            yield (
+                f"the group {name} is not on the source, and keeps {places}. "
+                "Delete it if it is the copy of a deleted group"
+            )
+        elif deleted:
+            # Unlike OffsetDelete, this commit needs no further right.
+            _commit(target, name, dict.fromkeys(deleted, NO_COMMIT))
             yield (
                 f"the group {name} has lost offsets that the source no longer has: {places}. "
                 "Set them again if it has moved to the target"

@@ -211,9 +211,8 @@ class Mirror:
         while not ended.wait(TICK_S):
             try:
                 self._start_waiting()
-                is_at_end = self._is_at_end()
-                is_last = is_at_end and not self._followers.is_waiting()
-                is_urgent = is_at_end or any(map(_must_store, self.topics.values()))
+                is_last = self._is_at_end()
+                is_urgent = is_last or any(map(_must_store, self.topics.values()))
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
@@ -238,7 +237,8 @@ class Mirror:
         if any(topic.state is State.STOPPING for topic in self.topics.values()):
             return False
         if self._options.until_end:
-            return all(each.has_reached(each.goal_offset) for each in self._partitions())
+            has_records = all(each.has_reached(each.goal_offset) for each in self._partitions())
+            return has_records and not self._followers.is_waiting()
         has_topics = bool(self.topics or self._refusals or self._promoted)
         return has_topics and not any(topic.is_active for topic in self.topics.values())
 
@@ -288,9 +288,10 @@ class Mirror:
             topic.state = State.STORING
             assert topic.stop is not None
             try:
-                if topic.stop.reason is Reason.TOMBSTONES:
+                if topic.stop.reason is Reason.TOMBSTONES and topic.stored_ms != LONG_AGO_MS:
                     # Mirrors and targets of earlier releases know only this form of a stop.
                     self._target.note_caught_up(name, LONG_AGO_MS)
+                    topic.stored_ms = LONG_AGO_MS
                 self._target.note_stop(name, topic.stop)
             except Fenced:
                 raise
@@ -361,7 +362,7 @@ class Mirror:
             self._go_back(source, target.stop)
             target = target._replace(caught_up_ms=None, stop=None)
             topic = None
-        if topic is not None and topic.state is State.STOPPED and target.stop is None:
+        if topic is not None and _is_cleared(topic, target):
             topic = None
         if topic is None or topic.target_identity != target.identity:
             name = self._options.target_name(source.name)
@@ -476,7 +477,8 @@ class Mirror:
         )
         # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
         has_passed = topic.is_accepting and complete_ms > 0
-        if is_new or is_old or has_passed:
+        is_clearing = self._options.accepts_loss and self._options.until_end and age_ms > 0
+        if is_new or is_old or has_passed or is_clearing:
             self._target.note_caught_up(topic.source.name, topic.caught_up_ms)
             topic.stored_ms = topic.caught_up_ms
         if has_passed and topic.is_active:
@@ -581,6 +583,16 @@ class Mirror:
 
 def _has_begun(topic: MirroredTopic) -> bool:
     return all(each.has_reached(each.skip_offset) for each in topic.partitions)
+
+
+def _is_cleared(topic: MirroredTopic, target: TargetTopic) -> bool:
+    """True if the topic has stopped, and another mirror or the operator has cleared that."""
+    if topic.state is State.STORING:
+        # A target of 0.3.0 stores no stop. A mirror that accepts the loss stores a later time.
+        return target.stop is None and believed_ms(target.caught_up_ms or 0) > (
+            topic.stored_ms or 0
+        )
+    return topic.state is State.STOPPED and target.stop is None
 
 
 def _must_store(topic: MirroredTopic) -> bool:

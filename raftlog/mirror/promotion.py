@@ -40,6 +40,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
     MIRROR_CAUGHT_UP_CONFIG,
     MIRROR_MARK,
     MIRROR_SOURCE_CONFIG,
@@ -142,7 +143,7 @@ def promote(
 
     with asking("copying the groups"):
         notes += forget_deleted(source, target, ends)
-        present = read_groups(target)
+        present = read_groups(target, before.groups)
         for name, commits in before.groups.items():
             copy_group(source, target, name, commits, ends, present)
     notes += _groups_ahead(target, before, ends)
@@ -303,8 +304,17 @@ def _required_bounds(
 def _activity(source: Brokers, topics: Collection[TopicName]) -> _Activity:
     with asking("source"):
         bounds = _required_bounds(source, topics)
+        _require_coordinators(source)
         groups = read_groups(source)
     return _Activity(bounds, groups.within(bounds), groups.hidden)
+
+
+def _require_coordinators(source: Brokers) -> None:
+    """Raise ClientError if groups have no coordinator, because no broker then lists them."""
+    # Old Kafka creates this topic if a request names it.
+    for key, leader in source.leaders().items():
+        if key.topic == GROUP_METADATA_TOPIC and isinstance(leader, ClientError):
+            raise ClientError(f"{key} has no leader, so its groups can't be read; start its broker")
 
 
 def _refuse_clients(
@@ -427,6 +437,9 @@ def _open_topics(target: Brokers, topics: Collection[TopicName]) -> None:
     outcomes = alter_configs(
         target, {Resource(TOPIC, name): changes + moves[name] for name in topics}
     )
+    # During an upgrade, a broker may show a config that the controller does not know yet.
+    if refused := [each for each, error in outcomes.items() if error and moves[each.name]]:
+        outcomes |= alter_configs(target, dict.fromkeys(refused, changes))
     for resource, error in outcomes.items():
         if error is not None:
             raise ClientError(f"target: {resource} may not be promoted: {error}; try again")

@@ -6,6 +6,7 @@ import random
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -23,6 +24,8 @@ from mirror_helpers import (
 )
 
 from raftlog.mirror import followers, groups
+from raftlog.mirror.source import Bounds
+from raftlog.mirror.topics import MirroredPartition
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 
@@ -96,6 +99,35 @@ def test_a_group_without_a_moment_begins_at_the_start(pair: Pair, topic, invoice
     with open_transaction(pair, invoices):
         assert f"held back by the copy of {invoices}" in pair.copy(topic, invoices, "--groups")
     assert committed(pair.target, topic).offset == 2
+
+
+@pytest.mark.usefixtures("impatient")
+def test_waiting_for_a_moment_costs_no_surveys(pair: Pair, topic, invoices, monkeypatch) -> None:
+    asked = []
+    right = groups.commits_by_name
+
+    def noted(brokers, names):
+        asked.append((brokers.session.bootstrap_servers, names))
+        return right(brokers, names)
+
+    monkeypatch.setattr(groups, "commits_by_name", noted)
+    create(pair.target, f"{topic}.own")
+    commit(pair.target, f"{topic}.own", 0)
+    with open_transaction(pair, invoices):
+        pair.copy(topic, invoices, "--groups", "--interval", "600")
+    of_target = [names for servers, names in asked if servers == pair.target]
+    assert 0 < len(of_target) <= 6
+    # A centre may have many more groups than the edge, and a slow link.
+    assert {name for names in of_target for name in names} <= {topic}
+
+
+def test_a_moment_does_not_wait_for_records_that_the_source_has_lost() -> None:
+    topic = SimpleNamespace(is_active=True)
+    partition = MirroredPartition(("orders", 0), topic, offset=5, bounds=Bounds(0, 9, 9))
+    moment = groups.Moment(0, groups.Groups({}, {}, ()), {partition: partition.bounds})
+    assert moment.is_reachable()
+    partition.observe(Bounds(0, 7, 7), time_ms=1)
+    assert not moment.is_reachable()
 
 
 def test_a_stopped_topic_holds_the_groups_until_it_is_excluded(pair: Pair, topic, invoices) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 from mirror_helpers import (
     Pair,
     commit,
@@ -20,6 +20,9 @@ from mirror_helpers import (
     transactional,
 )
 
+from raftlog.admin.queries.configs import SET, Change
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
 from raftlog.mirror import promotion
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -113,11 +116,44 @@ def test_a_promotion_copies_the_rest_and_opens_the_topic(pair: Pair, mirrored: s
 
 
 def test_a_promotion_forgets_a_group_that_the_source_has_deleted(pair: Pair, mirrored: str) -> None:
-    commit(pair.source, mirrored, 8)
+    commit(pair.source, mirrored, 8, "")
     pair.copy(mirrored, "--groups")
     run_here("groups", "delete", mirrored, "-y", "-b", pair.source)
     pair.command("promote", mirrored)
     assert committed(pair.target, mirrored).offset < 0
+
+
+def test_a_promotion_keeps_a_reader_that_looks_like_a_copy(pair: Pair, mirrored: str) -> None:
+    with consumer_of(pair.target, mirrored) as reader:
+        position = TopicPartition(mirrored, 0, 5, metadata="own")
+        reader.commit(offsets=[position], asynchronous=False)
+    assert f"the group {mirrored} is not on the source" in pair.command("promote", mirrored)
+    assert committed(pair.target, mirrored).offset == 5
+
+
+@pytest.mark.long
+def test_a_promotion_refuses_groups_without_a_coordinator(pair: Pair, topic: str) -> None:
+    with Cluster(3, PATIENT | {"offsets.topic.replication.factor": 1}) as source:
+        pair = Pair(source.bootstrap_servers, pair.target)
+        run_here("topics", "create", topic, "-p", "1", "-r", "3", "-b", pair.source)
+        send(pair.source, topic, 10)
+        commit(pair.source, topic, 8)
+        pair.copy(topic)
+        with Brokers(Session(pair.source)) as brokers:
+            node_id, _, _ = brokers.coordinator(topic)
+        source.stop(node_id)
+        assert "its groups can't be read" in pair.command("promote", topic, status=1)
+        source.restart(node_id)
+        eventually(lambda: committed(pair.source, topic).offset == 8)
+        eventually(lambda: pair.command("promote", topic), ignoring=AssertionError)
+    assert committed(pair.target, topic).offset == 8
+
+
+def test_a_controller_of_an_earlier_release_can_promote(pair, mirrored, monkeypatch) -> None:
+    unknown = Change("mirror.of.a.later.release", SET, "1")
+    monkeypatch.setattr(promotion, "closed_moves", lambda *_: {mirrored: [unknown]})
+    pair.command("promote", mirrored, "--force", "--yes")
+    assert produce_one(pair.target, mirrored) == 10
 
 
 def test_a_promotion_names_the_offsets_that_it_removes(pair: Pair, mirrored: str) -> None:

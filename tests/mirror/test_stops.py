@@ -9,6 +9,7 @@ from test_mirroring import COMPACTED, compact_until
 
 from raftlog.client.errors import ClientError
 from raftlog.mirror import mirror as mirror_module
+from raftlog.mirror import same_offsets
 from raftlog.mirror.same_offsets import SameOffsets
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT, eventually
@@ -120,6 +121,21 @@ def test_a_stop_that_the_target_refuses_is_kept_and_stored_later(pair, topic, mo
         monkeypatch.undo()
         eventually(lambda: not mirror.report.warnings)
         assert mirror.report.losses
+
+
+def test_a_topic_continues_on_a_target_that_stores_no_stop(pair, topic, monkeypatch) -> None:
+    other = f"{topic}.other"
+    for name in (topic, other):
+        send(pair.source, name, 1)
+    pair.copy(f"{topic}*")
+    send(pair.source, topic, 3)
+    delete_records(pair.source, topic, 3)
+    monkeypatch.setattr(same_offsets, "MIRROR_STOP_CONFIG", "mirror.of.a.later.release")
+    with pair.running(f"{topic}*") as mirror:
+        eventually(lambda: "may miss the stop" in str(mirror.report.warnings))
+        pair.copy(topic, "--accept-loss")
+        send(pair.source, topic, 1)
+        pair.wait_for(topic)
 
 
 @pytest.mark.parametrize(("retention_ms", "status"), [("-1", 0), ("86400000", 1)])
