@@ -262,7 +262,9 @@ def _promote_by_force(
     from raftlog.mirror.promotion import promote_by_force
 
     def ask(planned: Promotion) -> None:
-        topics = ", ".join(planned.topics)
+        topics = ", ".join(planned.topics) or "no topic"
+        for text in () if yes else planned.notes:
+            print_warning(text)
         confirm(f"Promote {topics}, without the records that only the source has?", yes=yes)
 
     with Brokers(target) as brokers:
@@ -279,7 +281,7 @@ def _print_promotion(session: CommandSession, target: Session, result: Promotion
         texts = {"groups": result.groups, "missing": result.missing, "notes": result.notes}
         print_json({"partitions": ends, **texts})
         return
-    print_text(f"promoted {', '.join(result.topics)}")
+    print_text(f"promoted {', '.join(result.topics) or 'no topic'}")
     if result.groups:
         print_text(f"copied the offsets of {', '.join(result.groups)}")
     for text in result.missing:

@@ -244,7 +244,7 @@ class Copier:
     def _check_tombstones(self, partition: MirroredPartition) -> None:
         """Raise Stop if compaction may have removed the tombstone of a copied record."""
         topic = partition.topic
-        if not topic.source.compacts or not partition.has_records:
+        if not topic.source.may_have_tombstones or not partition.has_records:
             return
         behind_ms = wall_ms() - max(topic.caught_up_ms, partition.complete_ms or 0)
         if behind_ms <= topic.source.delete_retention_ms or self._options.accepts_loss:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import Final
 
-from raftlog.admin.queries.groups import SHARE, list_groups, may_list_all_groups
+from raftlog.admin.queries.groups import may_list_all_groups
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX, MIRROR_CONFIGS, SCHEMAS_TOPIC, TopicName
@@ -14,7 +14,7 @@ from raftlog.text.display import counted
 
 from .groups import MAY_BE_HIDDEN
 from .options import MirrorOptions
-from .source import MIN_ISR, RECORD_CONFIGS, replica_count, topic_configs
+from .source import MIN_ISR, RECORD_CONFIGS, STATE_PREFIXES, replica_count, topic_configs
 from .target_topics import existing_topics
 
 # These name brokers of their own cluster.
@@ -56,6 +56,16 @@ def other_settings(
         yield f"{'each of ' if len(found) > 1 else ''}{', '.join(found)} {text}"
 
 
+def positions_left_out(names: Collection[TopicName], options: MirrorOptions) -> Iterator[str]:
+    """Yield the topics among `names` that jobs need on the target, as programs need groups."""
+    for name in sorted(name for name in names if name.startswith(STATE_PREFIXES)):
+        if not options.matches(name) and not options.excludes(name):
+            yield (
+                f"{name} is not copied. It has the position of a job: if that job is to continue "
+                "on the target, add this topic to the mirror"
+            )
+
+
 def left_behind(
     source: Brokers, promoted: Collection[TopicName], options: MirrorOptions
 ) -> Iterator[str]:
@@ -74,9 +84,3 @@ def left_behind(
         yield f"this promotion did not include {count} of the source: {', '.join(others)}"
     if not may_list_all_groups(source):
         yield f"groups may be missing: {MAY_BE_HIDDEN}"
-    for group in list_groups(source):
-        if group.type == SHARE:
-            yield (
-                f"the share group {group.name} is not copied; set its start on the target, "
-                "or its workers repeat or skip jobs"
-            )

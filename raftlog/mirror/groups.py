@@ -31,6 +31,7 @@ from raftlog.admin.queries.groups import (
     may_list_all_groups,
 )
 from raftlog.admin.queries.offsets import EARLIEST, known_offsets
+from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import MIRROR_MARK, GroupId, Offset, TopicName, TopicPartition
@@ -245,6 +246,34 @@ def copy_group(
                 continue
         changed[target_key] = Commit(offset, commit.metadata)
     _commit(target, name, changed)
+
+
+def copy_share_groups(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str]:
+    """Start share groups at their first unfinished records, and yield notes. Raises ClientError."""
+    for name in (group.name for group in list_groups(source) if group.type == SHARE):
+        try:
+            found = share_offsets(source, [name], is_strict=True)[name]
+            starts = {
+                ends[key][0]: at.start
+                for key, at in found.items()
+                if key in ends and at.start is not None
+            }
+            if not starts:
+                continue
+            # Workers that have already run on the target keep their progress.
+            present = share_offsets(target, [name])[name]
+            begun = {key: at.start for key, at in present.items() if at.start is not None}
+            if later := {key: start for key, start in starts.items() if start > begun.get(key, -1)}:
+                set_share_offsets(target, name, later)
+            yield (
+                f"the share group {name} continues at its first unfinished jobs, so it may repeat "
+                "later ones. Its configs are not copied"
+            )
+        except ClientError as error:
+            yield (
+                f"the share group {name} is not copied: {error}. Set its start on the target, "
+                "or its workers repeat or skip jobs"
+            )
 
 
 def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str]:

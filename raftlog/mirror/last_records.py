@@ -8,11 +8,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.admin.queries.fetch import FetchedPartition, FetchLimits, fetch_partitions
+from raftlog.admin.queries.offsets import list_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicPartition
+from raftlog.postgres.topics import offsets_of, records_in
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
+
+from .target import LastRecord
 
 # The first limit is small, because the link may be slow. It grows while batches do not fit.
 PARTITION_BYTES_FIRST: Final = 16 * 1024
@@ -93,3 +97,18 @@ def last_records(
         if silent_count == SILENT_ROUNDS_MAX:
             errors |= dict.fromkeys(wanted, ClientError("its leader sends no records"))
     return {key: errors.get(key) or search.last for key, search in searches.items()}
+
+
+def has_copy(brokers: Brokers, key: TopicPartition, wanted: LastRecord) -> bool:
+    """True if a partition has this record at any offset. Raises ClientError."""
+    time_ms = max(wanted.timestamp_ms, 0)
+    first = list_offsets(brokers, {key: time_ms})[key]
+    if isinstance(first, ClientError):
+        raise first
+    if first.offset < 0:
+        return False
+    offsets = range(first.offset, offsets_of(brokers, key, is_committed=True).stop)
+    return any(
+        record.timestamp_ms == time_ms and LastRecord.of(record).digest == wanted.digest
+        for record in records_in(brokers, key, offsets)
+    )

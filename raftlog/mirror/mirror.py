@@ -33,7 +33,7 @@ from raftlog.records.fetching.leaders import DOUBT_S
 from raftlog.text.display import offsets_text
 
 from .copier import Copier
-from .differences import other_settings
+from .differences import other_settings, positions_left_out
 from .followers import Followers
 from .groups import ends_of
 from .losses import Reason, Stop, diverged
@@ -268,6 +268,9 @@ class Mirror:
         self._followers.before_records(found.keys())
         self._follow_topics(found)
         self._left_out = self._definitions_left_out(names)
+        if self._options.copies_groups:
+            for text in positions_left_out(names, self._options):
+                self._say_once(text)
         self._observe_all()
         with asking("target"):
             self._check_target_ends()
@@ -437,21 +440,33 @@ class Mirror:
 
     def _check_target_starts(self) -> None:
         """Say if a copied limit has deleted records that the source has. Raises ClientError."""
-        if not self._target.keeps_offsets:
-            return
         followers = {
             TopicPartition(each.topic.target_name, each.key.partition): each
             for each in self._partitions()
             if each.topic.follows_retention
         }
-        times = dict.fromkeys(followers, EARLIEST)
-        for key, start in list_offsets(self._target_brokers, times, retry_s=0).items():
-            bounds = followers[key].bounds
-            if isinstance(start, OffsetAt) and bounds is not None and start.offset > bounds.start:
-                self._say_once(
-                    f"{key.topic} has deleted records that its source still has, by the retention "
-                    f"that it follows. {ADVICE}"
-                )
+        moved = {}
+        for key, start in _offsets_at(self._target_brokers, followers, EARLIEST).items():
+            partition = followers[key]
+            if start.offset > partition.target_start and partition.bounds is not None:
+                partition.target_start = start.offset
+                if not self._target.keeps_offsets or start.offset > partition.bounds.start:
+                    moved[key] = partition.key
+        if moved and not self._target.keeps_offsets:
+            # The records have other offsets, but the same times.
+            kept = _offsets_at(self._target_brokers, moved, 0)
+            oldest = _offsets_at(self._source, moved.values(), 0)
+            moved = {
+                key: source
+                for key, source in moved.items()
+                if key in kept and source in oldest
+                if 0 <= oldest[source].timestamp_ms < kept[key].timestamp_ms
+            }
+        for key in moved:
+            self._say_once(
+                f"{key.topic} has deleted records that its source still has, by the retention "
+                f"that it follows. {ADVICE}"
+            )
 
     def _store_progress(self, topic: MirroredTopic) -> None:
         """Advance the target's log start, and store `caught_up_ms`. Raises ClientError."""
@@ -468,9 +483,8 @@ class Mirror:
         complete_ms = min(each.complete_ms or 0 for each in partitions)
         topic.caught_up_ms = max(topic.caught_up_ms, complete_ms)
         age_ms = topic.caught_up_ms - (topic.stored_ms or 0)
-        is_old = (
-            topic.source.compacts and age_ms > STORED_AGE_SHARE * topic.source.delete_retention_ms
-        )
+        age_ms_max = STORED_AGE_SHARE * topic.source.delete_retention_ms
+        is_old = topic.source.may_have_tombstones and age_ms > age_ms_max
         # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
         has_passed = topic.is_accepting and complete_ms > 0
         if is_new or is_old or has_passed:
@@ -574,6 +588,13 @@ class Mirror:
             partition.fail(ClientError(f"it {problem}"), "source")
         else:
             partition.topic.stop_at(diverged(partition.key, problem))
+
+
+def _offsets_at(
+    brokers: Brokers, partitions: Iterable[TopicPartition], time_ms: int
+) -> dict[TopicPartition, OffsetAt]:
+    found = list_offsets(brokers, dict.fromkeys(partitions, time_ms), retry_s=0)
+    return {key: at for key, at in found.items() if isinstance(at, OffsetAt)}
 
 
 def _has_begun(topic: MirroredTopic) -> bool:

@@ -16,6 +16,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.ids import (
+    MIRROR_ORIGIN_CONFIG,
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
     NO_UUID,
@@ -23,18 +24,19 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.identity import Origin
+from raftlog.jobs.identity import Origin, moves_in
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.request_size import RequestSize
 
+from .last_records import has_copy
 from .losses import Stop, accepting
 from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
 from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
 from .target import Chunk, Fenced, Position, TargetTopic
-from .target_configs import TargetConfigs
+from .target_configs import LIMITS, TargetConfigs
 from .target_topics import add_partitions, create_topic, existing_topics, set_configs
-from .transactions import BATCH_BYTES_MAX, Destination, TopicWriter
+from .transactions import BATCH_BYTES_MAX, Destination, Inherited, TopicWriter
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -63,6 +65,7 @@ class NewOffsets:
     ) -> None:
         self._session = session
         self._options = options
+        self._say = say
         self._brokers = Brokers(session)
         self._configs = TargetConfigs(self._brokers, options.topic_configs, say)
         self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
@@ -100,7 +103,7 @@ class NewOffsets:
         self._read_stable()
         errors: dict[TopicName, ClientError] = {}
         existing = self._create_missing(topics, errors)
-        names = (MIRROR_SOURCE_CONFIG, *self._options.topic_configs)
+        names = (MIRROR_SOURCE_CONFIG, MIRROR_ORIGIN_CONFIG, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*names, *RECORD_CONFIGS, *TUNING_CONFIGS))
 
         warnings: dict[TopicName, str | None] = {}
@@ -121,7 +124,8 @@ class NewOffsets:
             assert claim is not None
             identity = claim.ids, self._writers[name].rewind_count
             stop = Stop.parse(self._stored.stop_of(claim))
-            found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name], stop)
+            follows = self._configs.follows_retention(self._options.target_name(name))
+            found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name], stop, follows)
         return found
 
     def _create_missing(
@@ -141,11 +145,16 @@ class NewOffsets:
             else:
                 limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}
                 set_configs(self._brokers, name, limits)  # An older Kafka refuses this.
+                if self._options.into is not None:
+                    kept = ", ".join(f"{key}={configs.get(key, -1)}" for key in LIMITS)
+                    self._say(f"created {name}, with {kept} for all its sources")
         return existing_topics(self._brokers, names.values()) if missing else existing
 
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
         """Return the source's configs, changed so that the target keeps old timestamps."""
         configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
+        if self._options.into is not None:  # The size of one source is too small for all.
+            configs["retention.bytes"] = "-1"
         return {**configs, TIME_TYPE: "CreateTime"}
 
     def _writer(self, name: TopicName) -> TopicWriter:
@@ -174,8 +183,11 @@ class NewOffsets:
             target, self._stored.claim(writer.copy)
         )
         writer.inherited = None
+        earlier_ids = [move.origin.topic_id for move in moves_in(values)]
         if claim is None or claim.ids.source_topic_id != topic.topic_id.hex:
-            writer.inherited = self._earlier_copy(topic, target)
+            writer.inherited = self._earlier_copy(topic, [target.topic_id.hex])
+        if claim is None and writer.inherited is None and earlier_ids:
+            writer.inherited = self._moved_copy(topic, target, earlier_ids)
         if writer.inherited is not None:
             return
         if claim is None and self._options.into is None and self._has_records(target):
@@ -194,10 +206,32 @@ class NewOffsets:
                 f"{accepting(topic.name)}"
             )
 
-    def _earlier_copy(
-        self, topic: SourceTopic, target: Fields
-    ) -> tuple[Claim, dict[int, Position]] | None:
-        """Return the claim and the positions from before a move or a restore of the source."""
+    def _moved_copy(
+        self, topic: SourceTopic, target: Fields, earlier_ids: Collection[str]
+    ) -> Inherited | None:
+        """Return the copy from before a move of the target, if its records have moved, too."""
+        found = self._earlier_copy(topic, earlier_ids)
+        count = len(target.partitions)
+        # After a failover, the positions may be ahead of the records.
+        if found is not None and all(
+            has_copy(self._brokers, TopicPartition(target.name, number % count), position.last)
+            for number, position in found[1].items()
+            if position.last is not None
+        ):
+            self._say(f"{target.name} has moved here; if that was by --force, records may repeat")
+            return found
+        if self._options.accepts_loss:
+            return None
+        problem = f"{self._stored.topic} is ahead of it"
+        if found is None:
+            problem = f"{self._stored.topic} has no position of {topic.name}"
+        raise PossibleLoss(
+            f"{target.name} has moved here, but {problem}. To copy all that the source has, "
+            f"which repeats records unless this source is new, {accepting(topic.name)}"
+        )
+
+    def _earlier_copy(self, topic: SourceTopic, target_ids: Collection[str]) -> Inherited | None:
+        """Return the copy into one of these topics, also from before a move of the source."""
         moved_from = (move.origin.cluster_id for move in reversed(topic.moves))
         clusters = dict.fromkeys([topic.cluster_id, *moved_from])
         names = []
@@ -214,8 +248,10 @@ class NewOffsets:
                 stored = self._earlier.setdefault(name, StoredPositions(name))
                 stored.find_topic(self._brokers)
                 stored.read_all(self._brokers)
-            claim = _claim_of(target, stored.claim(copy)) if name == stored.topic else None
-            if claim and topic.continues(Origin(cluster_id, topic.name, claim.ids.source_topic_id)):
+            claim = stored.claim(copy) if name == stored.topic else None
+            if claim is None or claim.ids.target_topic_id not in target_ids:
+                continue
+            if topic.continues(Origin(cluster_id, topic.name, claim.ids.source_topic_id)):
                 numbers = range(topic.partition_count)
                 positions = {number: stored.position(copy, number, claim.ids) for number in numbers}
                 found.append((claim._replace(stop=stored.stop_of(claim)), positions))

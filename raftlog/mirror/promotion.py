@@ -59,6 +59,7 @@ from .groups import (
     Commits,
     Ends,
     copy_group,
+    copy_share_groups,
     forget_deleted,
     hidden_text,
     read_groups,
@@ -70,7 +71,6 @@ from .options import MirrorOptions, matches
 from .same_offsets import closed_moves
 from .source import (
     Bounds,
-    SourceTopic,
     asking,
     bounds_in,
     cluster_id_of,
@@ -110,6 +110,14 @@ class _Activity(NamedTuple):
     hidden: Collection[GroupId]
 
 
+class _Mirrors(NamedTuple):
+    """The mirror topics of one promotion, and notes on doubtful ones."""
+
+    origins: dict[TopicName, Origin]
+    staying: set[TopicName]  # The mirror of an edge could not continue them after a promotion.
+    notes: list[str]
+
+
 def promote(
     source: Brokers,
     target: Brokers,
@@ -121,7 +129,7 @@ def promote(
     """Promote the mirrors of the source's topics that match. Raises ClientError."""
     with asking("source"):
         cluster_id = cluster_id_of(source)
-    mirrors, notes = _mirrors(target, options, cluster_id=cluster_id)
+    mirrors, staying, notes = _mirrors(target, options, cluster_id=cluster_id)
     if gone := _without_source(source, mirrors):
         advice = shell_command("raftlog", "mirror", "promote", *gone, "--to", "TARGET", "--force")
         problem = f"the source has deleted the topics of these mirrors: {', '.join(gone)}"
@@ -145,9 +153,11 @@ def promote(
         present = read_groups(target)
         for name, commits in before.groups.items():
             copy_group(source, target, name, commits, ends, present)
+        notes += copy_share_groups(source, target, ends)
     notes += _groups_ahead(target, before, ends)
-    _open_topics(target, mirrors)
-    say(f"promoted {counted(len(mirrors), 'topic')}; watching the source for {QUIET_S:g} s")
+    opened = mirrors.keys() - staying
+    _open_topics(target, opened)
+    say(f"promoted {counted(len(opened), 'topic')}; watching the source for {QUIET_S:g} s")
 
     time.sleep(QUIET_S)
     missing: list[str] = []
@@ -164,7 +174,7 @@ def promote(
     if before.hidden:
         notes.append(hidden_text(before.hidden))
     return Promotion(
-        ends=dict(ends.values()),
+        ends={key: end for key, end in ends.values() if key.topic in opened},
         groups=tuple(sorted(before.groups)),
         missing=tuple(missing),
         notes=tuple(notes),
@@ -207,14 +217,15 @@ def promote_by_force(
 
     `confirm` gets the expected result first, and raises an exception to cancel the promotion.
     """
-    mirrors, notes = _mirrors(target, options, cluster_id=None)
+    mirrors, staying, notes = _mirrors(target, options, cluster_id=None)
     if len({origin.cluster_id for origin in mirrors.values()}) > 1:
         raise InvalidArgument(
             f"these are mirrors of several clusters: {', '.join(sorted(mirrors))}; "
             "name those of one cluster"
         )
-    planned = _forced(target, mirrors)
-    confirm(planned)
+    opened = mirrors.keys() - staying
+    planned = _forced(target, opened)
+    confirm(replace(planned, notes=tuple(notes)))
     if options.copies_schemas:
         from .schemas import end_imports
 
@@ -224,15 +235,13 @@ def promote_by_force(
             notes.append("no group has offsets in these topics, as far as this user can see")
     except ClientError as error:  # This must not keep a site from failing over.
         notes.append(f"some groups keep the metadata '{MIRROR_MARK}': {error}")
-    _open_topics(target, mirrors)
-    result = _forced(target, mirrors)
+    _open_topics(target, opened)
+    result = _forced(target, opened)
     return replace(result, notes=(*notes, *result.notes))
 
 
-def _mirrors(
-    target: Brokers, options: MirrorOptions, *, cluster_id: str | None
-) -> tuple[dict[TopicName, Origin], list[str]]:
-    """Return the mirror topics that match, and notes on doubtful ones. Raises ClientError.
+def _mirrors(target: Brokers, options: MirrorOptions, *, cluster_id: str | None) -> _Mirrors:
+    """Return the mirror topics that match. Raises ClientError.
 
     A pattern that matches no name on the target stands for names on the source.
     """
@@ -264,10 +273,21 @@ def _mirrors(
     if not found:
         of_source = "" if cluster_id is None else " of this source"
         raise ClientError(f"the target has no such mirror topic{of_source}, or it is promoted")
+    staying = set()
     for name, topic in topics.items():
-        if name in found and isinstance(topic, SourceTopic) and topic.stop is not None:
+        if name not in found or isinstance(topic, ClientError):
+            continue
+        if topic.stop is not None:
             notes.append(f"the copy of {name} had stopped: {topic.stop}")
-    return found, notes
+        if topic.is_of_edge and name not in options.patterns:
+            staying.add(name)
+    if staying:
+        note = (
+            f"these topics stay mirrors, as they were on the source: {', '.join(sorted(staying))}. "
+            "Point their own mirrors at this cluster, or name a topic to promote it"
+        )
+        notes.append(note)
+    return _Mirrors(found, staying, notes)
 
 
 def _without_source(source: Brokers, mirrors: Mapping[TopicName, Origin]) -> list[TopicName]:

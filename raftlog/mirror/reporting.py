@@ -83,7 +83,8 @@ def _lag_s(partition: MirroredPartition, now_ms: int) -> float | None:
 def _limit_s(topic: MirroredTopic) -> float | None:
     """Return how far a mirror may fall behind before the source deletes what it needs."""
     source = topic.source
-    limits_ms = [source.retention_ms, source.delete_retention_ms if source.compacts else None]
+    tombstones_ms = source.delete_retention_ms if source.may_have_tombstones else None
+    limits_ms = [source.retention_ms, tombstones_ms]
     return min((limit_ms / 1000 for limit_ms in limits_ms if limit_ms is not None), default=None)
 
 
@@ -94,7 +95,7 @@ def _margin_s(partition: MirroredPartition, now_ms: int) -> float | None:
         return None
     source = partition.topic.source
     margins_s = [] if source.retention_ms is None else [source.retention_ms / 1000 - lag_s]
-    if source.compacts:
+    if source.may_have_tombstones:
         # For tombstones, the time since the mirror last caught up counts, not the records' age.
         behind_ms = now_ms - max(partition.topic.caught_up_ms, partition.complete_ms or 0)
         margins_s.append((source.delete_retention_ms - behind_ms) / 1000)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -148,7 +148,9 @@ class SameOffsets:
         self._topic_ids[topic.name] = target.topic_id
         if is_moved:
             self._require_prefix(topic, target)
-        moves = encode_moves((*topic.moves, Move(topic.origin)))
+        moves = encode_moves(
+            (*self._detours(topic, target, values), *topic.moves, Move(topic.origin))
+        )
         if moves != encode_moves(moves_in(values)):
             # A target of an earlier release refuses this, and is then compared at each survey.
             set_configs(self._brokers, name, {MIRROR_ORIGIN_CONFIG: moves})
@@ -162,6 +164,19 @@ class SameOffsets:
         return TargetTopic(
             target.topic_id, stored_ms if stored_ms >= 0 else None, warning, stop, follows
         )
+
+    def _detours(
+        self, topic: SourceTopic, target: Fields, values: Mapping[str, str]
+    ) -> Iterator[Move]:
+        """Yield the other mirrors of the source through which the target has got its records.
+
+        An old centre is one of them, and its sinks have their positions under its id.
+        """
+        for move in moves_in(values):
+            if not topic.continues(move.origin):
+                yield Move(
+                    move.origin, move.ends or _ends(self._brokers, [target.name])[target.name]
+                )
 
     def _require_prefix(self, topic: SourceTopic, target: Fields) -> None:
         """Raise PossibleLoss unless a moved or restored source has the target's last records.
@@ -347,13 +362,18 @@ class _Sent(NamedTuple):
     time_s: float
 
 
-def closed_moves(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Change]]:
-    """Return the changes that store where the mirrored records end. Raises ClientError."""
+def _ends(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Offset]]:
     bounds = bounds_in(target, target.leaders(topics), retry_s=target.retry_s)
     ends: dict[TopicName, list[Offset]] = {name: [] for name in topics}
     for key, each in sorted(bounds.items()):
         # A partition without a leader must not hold up a failover. It then shares no records.
         ends[key.topic].append(each.end if isinstance(each, Bounds) else 0)
+    return ends
+
+
+def closed_moves(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Change]]:
+    """Return the changes that store where the mirrored records end. Raises ClientError."""
+    ends = _ends(target, topics)
     changes: dict[TopicName, list[Change]] = {name: [] for name in topics}
     for name, configs in topic_configs(target, topics, MIRROR_CONFIGS).items():
         if isinstance(configs, ClientError):

@@ -17,6 +17,7 @@ from raftlog.config.successors import TIME_DIFFERENCE, with_successors
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.ids import (
     MIRROR_CONFIGS,
+    MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
     NO_UUID,
@@ -27,6 +28,8 @@ from raftlog.ids import (
 )
 from raftlog.jobs.identity import Move, Origin, moves_in
 from raftlog.jobs.work import PossibleLoss
+from raftlog.postgres.definitions import is_definitions_topic
+from raftlog.postgres.state import TOPIC_PREFIX as CAPTURE_PREFIX
 
 from .losses import Stop
 
@@ -52,6 +55,8 @@ RECORD_CONFIGS: Final = (
 # These only tune a topic, so they are copied only if the topic sets them itself.
 TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.ratio")
 MIN_ISR: Final = "min.insync.replicas"
+# Captures and mirrors with new offsets store their positions in these topics.
+STATE_PREFIXES: Final = (CAPTURE_PREFIX, MIRROR_POSITIONS_PREFIX)
 DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
 
 
@@ -80,12 +85,26 @@ class SourceTopic:
         return any(each.is_same(stored) for each in (self.origin, *(m.origin for m in self.moves)))
 
     @property
+    def is_of_edge(self) -> bool:
+        """True if it mirrors a topic that is itself still a mirror, under another name."""
+        if self.mirrored_from is None or len(self.moves) < 2:
+            return False
+        edge = self.moves[-2]
+        return edge.ends is None and edge.origin.topic != self.mirrored_from.topic
+
+    @property
     def partitions(self) -> list[TopicPartition]:
         return [TopicPartition(self.name, number) for number in range(self.partition_count)]
 
     @property
     def compacts(self) -> bool:
         return "compact" in self.configs.get("cleanup.policy", "")
+
+    @property
+    def may_have_tombstones(self) -> bool:
+        """The topics of jobs have none. Their short `delete.retention.ms` only removes markers."""
+        is_of_job = self.name.startswith(STATE_PREFIXES) or is_definitions_topic(self.name)
+        return self.compacts and not is_of_job
 
     @property
     def is_purged(self) -> bool:

@@ -94,6 +94,7 @@ class MirroredPartition:
     skip_offset: Offset = 0
     first_offset: Offset = 0  # The start of the source when the mirror began.
     deleted_offset: Offset = 0  # The target has deleted the records below it.
+    target_start: Offset = 0  # Where the target began at the last look, in its own offsets.
 
     bounds: Bounds | None = None  # On the source, if the last request for them has succeeded.
     goal_offset: Offset | None = None  # The end of the committed records, when first seen.

@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -42,6 +42,9 @@ BATCH_BYTES_MAX: Final = 1_000_000
 BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
 RECORD_BYTES_MIN: Final = 16  # The assumed overhead of each record and each header.
 
+# The claim and the positions of a copy from before its source or its target has moved.
+Inherited: TypeAlias = tuple[Claim, dict[int, Position]]
+
 
 class Destination(NamedTuple):
     """What a producer must know of the target topic. A change needs a new producer."""
@@ -64,8 +67,7 @@ class TopicWriter:
         self.claim: Claim | None = None  # The last one that this mirror has committed.
         self.destination: Destination | None = None  # None while it can't write.
         self.rewind_count = 0  # How often `resume` has found that the target has lost positions.
-        # The claim and the positions from before the source has moved, if this copy has none yet.
-        self.inherited: tuple[Claim, dict[int, Position]] | None = None
+        self.inherited: Inherited | None = None  # Set only while this copy has no claim.
         self._session = session
         self._stored = stored
         self._source = source

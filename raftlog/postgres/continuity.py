@@ -10,7 +10,7 @@ from raftlog.jobs.work import PossibleLoss
 from .database import History, Publication, Slot
 from .losses import Loss
 from .pgoutput import lsn_text
-from .state import Identity, Position
+from .state import TOPIC_PREFIX, Identity, Position
 
 
 def check_history(identity: Identity, position: Position, history: History) -> None:
@@ -60,7 +60,9 @@ def check_slot(name: str, slot: Slot | None, position: Position) -> None:
 def unknown_slot(name: str, capture: str) -> Loss:
     return Loss(
         f"the database has the slot {name}, but this cluster has no capture {capture}: it has "
-        "lost its data, or the slot belongs to another cluster. In that case, use another --name"
+        "lost its data, or the slot belongs to another cluster. If the capture moves from there, "
+        f"delete the empty topic {TOPIC_PREFIX}{capture} here, and mirror and promote it. "
+        "For a second capture, use another --name"
     )
 
 

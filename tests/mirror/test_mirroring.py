@@ -338,6 +338,17 @@ def test_a_missed_tombstone_is_stored_at_once(pair: Pair, topic: str) -> None:
         eventually(lambda: "1" in config(pair.target, topic, "mirror.caught.up.ms").split())
 
 
+@pytest.mark.parametrize("pattern", ["{}._definitions", "_capture.{}"])
+def test_an_outage_does_not_stop_the_topic_of_a_job(pair: Pair, topic: str, pattern: str) -> None:
+    name = pattern.format(topic)
+    create(pair.source, name, **COMPACTED, **{"delete.retention.ms": "1"})
+    send(pair.source, name, 2)
+    pair.copy(name)
+    send(pair.source, name, 3, keys=1)
+    compact_until(pair, name, lambda records: all(offset != 2 for offset, *_ in records))
+    assert "may soon delete" not in pair.copy(name)
+
+
 def test_a_missed_tombstone_stops(pair: Pair, topic: str) -> None:
     create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
     send(pair.source, topic, 2)

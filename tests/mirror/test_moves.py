@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 from mirror_helpers import Pair, create, read, send
 
+import raftlog
 from raftlog import Admin, Record
 from raftlog.mirror import promotion
+from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
-from tests.waiting import WAIT_S
+from tests.waiting import PATIENT, WAIT_S
 
 pytestmark = pytest.mark.long
 
@@ -110,3 +115,72 @@ def test_new_offsets_continue_from_a_moved_source(pair: Pair, topic: str, is_ahe
     else:
         assert "copied 3 records" in moved.copy(*into)
     assert "copied 0 records" in moved.copy(*into)
+
+
+@contextmanager
+def new_centre(pair: Pair) -> Iterator[tuple[Pair, Pair]]:
+    """Yield the mirror from the old centre to a new one, and that from the edge."""
+    with Cluster(1, PATIENT) as cluster:
+        servers = cluster.bootstrap_servers
+        yield Pair(pair.target, servers), Pair(pair.source, servers)
+
+
+@pytest.mark.parametrize("positions", ["moved", "left", "ahead"])
+def test_new_offsets_continue_in_a_moved_target(pair: Pair, topic: str, positions: str) -> None:
+    shared = f"all.{topic}"
+    into = (topic, "--into", shared)
+    send(pair.source, topic, 2)
+    pair.copy(*into)
+    with new_centre(pair) as (move, edge):
+        assert "It has the position of a job" in move.copy(shared, "--groups")
+        send(pair.source, topic, 3, value="new")
+        if positions == "ahead":
+            pair.copy(*into)
+        if positions != "left":
+            move.copy("_mirror.*")
+        move.command("promote", "--force", "--yes")
+
+        if positions == "moved":
+            assert "copied 3 records" in edge.copy(*into)
+        else:
+            assert "has moved here, but" in edge.copy(*into, status=1)
+            assert "copied 5 records" in edge.copy(*into, "--accept-loss")
+        assert "copied 0 records" in edge.copy(*into)
+
+
+@pytest.mark.parametrize("how", [(), ("--force", "--yes")])
+def test_an_edge_and_a_sink_continue_in_a_moved_centre(pair: Pair, topic, tmp_path, how) -> None:
+    lake = Lake("delta", tmp_path / "lake")
+    collected = f"site1.{topic}"
+    create(pair.source, topic)
+    produce(pair.source, topic, 1, 2)
+    pair.copy(topic, "--prefix", "site1.")
+    lake.notes(collected, "-b", pair.target)
+    with new_centre(pair) as (move, edge):
+        move.copy(collected)
+        assert "stay mirrors" in move.command("promote", *how)
+        produce(pair.source, topic, 3)
+        assert "copied 1 record" in edge.copy(topic, "--prefix", "site1.")
+        lake.notes(collected, "-b", edge.target)
+    assert sorted(lake.column()) == [1, 2, 3]
+
+
+def test_workers_continue_after_a_move(pair: Pair, topic: str) -> None:
+    def work(servers: str, last: int) -> list[int]:
+        done = []
+        stop = threading.Event()
+
+        def handle(job) -> None:
+            done.append(job.offset)
+            if job.offset == last:
+                stop.set()
+
+        raftlog.work(topic, handle, group=topic, bootstrap_servers=servers, threads=1, stop=stop)
+        return done
+
+    send(pair.source, topic, 3)
+    assert work(pair.source, 2) == [0, 1, 2]
+    send(pair.source, topic, 2)
+    pair.copy(topic)
+    assert f"the share group {topic} continues" in pair.command("promote", topic)
+    assert work(pair.target, 4) == [3, 4]

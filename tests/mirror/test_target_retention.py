@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import secrets
+
 import pytest
 from mirror_helpers import Pair, Running, create, offsets, send
 
 from raftlog import Admin
+from raftlog.mirror import targets
 from tests.in_process import run_here
 from tests.waiting import eventually
 
@@ -129,10 +132,20 @@ def test_each_change_of_a_followed_limit_gets_a_line(pair: Pair, topic: str) -> 
     assert limits(pair.target, topic) == (YEAR, MEGABYTE)
 
 
-def test_a_copied_limit_does_not_delete_silently(pair: Pair, topic: str) -> None:
+@pytest.mark.parametrize("keeps_offsets", [True, False])
+def test_a_copied_limit_does_not_delete_silently(pair: Pair, topic, monkeypatch, keeps_offsets):
+    monkeypatch.setattr(targets, "is_raftlog", lambda _: keeps_offsets)
     pair = Pair(pair.target, pair.source)  # This target applies its retention at once.
-    create(pair.source, topic, **{"retention.bytes": "2000"})
+    create(pair.source, topic, **{"retention.bytes": "1000"})
     with pair.running(topic, topic_configs={"segment.bytes": "1024"}) as mirror:
-        send(pair.source, topic, 10, value="x" * 600, **{"batch.num.messages": 1})
+        for count in range(1, 7):  # Each batch must fit into a segment, and resist compression.
+            send(pair.source, topic, 1, value=secrets.token_urlsafe(500))
+            eventually(lambda count=count: mirror.report.copied_count == count)
         wait_for_line(mirror, "has deleted records that its source still has")
     assert offsets(pair.target, topic).start > offsets(pair.source, topic).start
+
+
+def test_a_shared_topic_does_not_get_the_size_of_one_site(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"retention.ms": DAY, "retention.bytes": MEGABYTE})
+    assert f"with retention.ms={DAY}, retention.bytes=-1" in pair.copy(topic, "--into", topic)
+    assert limits(pair.target, topic) == (DAY, "-1")

@@ -14,8 +14,9 @@ import pytest
 from raftlog import Admin, Record
 from raftlog.local.processes import raftlog_command, start_process
 from raftlog.tables.verify import catching_up, comparison, database_table
+from raftlog.testing import Cluster
 from tests.in_process import outcome_of
-from tests.waiting import WAIT_S, eventually
+from tests.waiting import PATIENT, WAIT_S, eventually
 
 from .captures import Pipeline
 from .databases import Database
@@ -323,3 +324,39 @@ def test_bad_input_gets_one_clear_error(copies: Copies) -> None:
     assert (status, "is not the source of the capture" in error) == (2, True)
     error = copies.pipeline.command("jobs", "verify", copies.source.name, status=2)
     assert "is a capture; name a sink" in error
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_lagging", [False, True])
+def test_a_copy_continues_on_another_cluster(copies: Copies, is_lagging: bool) -> None:
+    old = copies.pipeline
+    name = copies.source.name
+    copies.source.run(*ORDERS)
+    copies.fill("delta")
+    with Cluster(1, PATIENT) as cluster:
+        new = Pipeline(copies.source, cluster.bootstrap_servers)
+        clusters = ("--from", old.servers, "--to", new.servers)
+        assert f"_capture.{name} is not copied" in new.command(
+            "mirror", f"{name}.*", "--groups", "--until-end", *clusters
+        )
+        if is_lagging:
+            new.command("mirror", f"_capture.{name}", "--until-end", *clusters)
+            copies.source.run("DELETE FROM orders WHERE id > 1990")
+            copies.fill("delta")
+            new.command("mirror", "promote", "--to", new.servers, "--force", "--yes")
+        else:
+            new.command("mirror", "promote", *clusters)
+            assert f"delete the empty topic _capture.{name}" in new.capture("public.*", status=1)
+            new.command("topics", "delete", f"_capture.{name}", "--yes")
+            new.command("mirror", f"_capture.{name}", "--until-end", *clusters)
+            new.command("mirror", "promote", *clusters)
+
+        copies.pipeline = new
+        copies.source.run("UPDATE orders SET note = 'moved' WHERE id <= 5")
+        if is_lagging:
+            assert "--accept-loss" in new.capture("public.*", status=1)
+            copies.fill("delta", "--accept-loss", mode="--upsert --accept-loss")
+        else:
+            copies.fill("delta")
+            assert new.ops("orders") == "r" * 2000 + "u" * 5
+        copies.verify(status=0)
