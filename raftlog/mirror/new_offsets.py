@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
+from raftlog.config.successors import NO_TIME_LIMIT, TIME_LIMITS
 from raftlog.ids import (
     MIRROR_ORIGIN_CONFIG,
     MIRROR_POSITIONS_PREFIX,
@@ -32,7 +33,15 @@ from .last_records import has_copy
 from .losses import Stop, accepting
 from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
-from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
+from .source import (
+    RECORD_CONFIGS,
+    TUNING_CONFIGS,
+    Config,
+    SourceTopic,
+    bounds_in,
+    topic_configs,
+    values_of,
+)
 from .target import Chunk, Fenced, Position, TargetTopic
 from .target_configs import LIMITS, TargetConfigs
 from .target_topics import add_partitions, create_topic, existing_topics, set_configs
@@ -44,10 +53,7 @@ if TYPE_CHECKING:
 TIME_TYPE: Final = "message.timestamp.type"
 # The target must take the times of the source's records, whatever they are. Kafka has these two
 # configs only since 3.6, and refuses to create a topic with an unknown one.
-ANY_TIME: Final = {
-    "message.timestamp.before.max.ms": str(2**63 - 1),
-    "message.timestamp.after.max.ms": str(2**63 - 1),
-}
+ANY_TIME: Final = dict.fromkeys(TIME_LIMITS, NO_TIME_LIMIT)
 
 
 class NewOffsets:
@@ -106,6 +112,7 @@ class NewOffsets:
         names = (MIRROR_SOURCE_CONFIG, MIRROR_ORIGIN_CONFIG, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*names, *RECORD_CONFIGS, *TUNING_CONFIGS))
 
+        found: dict[TopicName, TargetTopic | ClientError] = {}
         warnings: dict[TopicName, str | None] = {}
         for topic in topics:
             name = self._options.target_name(topic.name)
@@ -113,12 +120,15 @@ class NewOffsets:
             with _noting(errors, topic.name):
                 if isinstance(present, ClientError):
                     raise present
-                values = {key: config.value for key, config in present.items()}
+                if stopped := self._release_if_stopped(topic, existing[name]):
+                    found[topic.name] = stopped
+                    continue
+                values = values_of(present)
                 self._check(topic, existing[name], values)
                 warnings[topic.name] = self._update(topic, existing[name], present)
         errors |= self._resume(warnings)
 
-        found: dict[TopicName, TargetTopic | ClientError] = dict(errors)
+        found |= errors
         for name in warnings.keys() - errors.keys():
             claim = self._writers[name].claim
             assert claim is not None
@@ -127,6 +137,17 @@ class NewOffsets:
             follows = self._configs.follows_retention(self._options.target_name(name))
             found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name], stop, follows)
         return found
+
+    def _release_if_stopped(self, topic: SourceTopic, target: Fields) -> TargetTopic | None:
+        """Give up a stopped copy, so that this mirror does not fence a run with --accept-loss."""
+        writer = self._writer(topic.name)
+        claim = _claim_of(target, self._stored.claim(writer.copy))
+        stop = claim and Stop.parse(self._stored.stop_of(claim))
+        if claim is None or stop is None or self._options.accepts_loss:
+            return None
+        writer.close()
+        writer.claim = None
+        return TargetTopic((claim.ids, writer.rewind_count), claim.caught_up_ms, stop=stop)
 
     def _create_missing(
         self, topics: Sequence[SourceTopic], errors: dict[TopicName, ClientError]
@@ -272,7 +293,7 @@ class NewOffsets:
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
     ) -> str | None:
         """Copy partition count and configs, except with --into. Return a warning, or None."""
-        values = {key: config.value for key, config in present.items()}
+        values = values_of(present)
         count = len(target.partitions)
         warning = None
         if self._options.into is None:
@@ -293,7 +314,8 @@ class NewOffsets:
         self._resumed(topic).change_claim(caught_up_ms=time_ms)
 
     def note_stop(self, topic: TopicName, stop: Stop | None) -> None:
-        self._resumed(topic).change_claim(stop=stop.encode() if stop else "")
+        text = stop.encode() if stop else ""
+        self._resumed(topic).change_claim(stop=text, restore=self._stored.restore)
 
     def go_back(self, topic: TopicName, partitions: Collection[int]) -> None:
         self._resumed(topic).change_claim(
