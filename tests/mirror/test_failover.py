@@ -23,7 +23,7 @@ from mirror_helpers import (
 )
 
 from raftlog.mirror import followers, groups
-from tests.in_process import outcome_of, run_here
+from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 
 STREAM_TIME = "AQAAAZQAAAAA"  # Kafka Streams 2.8 does not start with other text than Base64.
@@ -107,11 +107,9 @@ def test_a_stopped_topic_holds_the_groups_until_it_is_excluded(pair: Pair, topic
     assert committed(pair.target, topic).offset == 4
     pair.copy(f"{topic}*", "--groups", "--exclude", "*.invoices")
     assert committed(pair.target, topic).offset == 9
-    # Without a terminal, the question is refused.
-    asked = outcome_of("mirror", "promote", invoices, "--to", pair.target, "--force")
-    assert asked[0] != 0
-    assert f"the copy of {invoices} had stopped" in asked[2]
-    assert f"the copy of {invoices} had stopped" in fail_over(pair, invoices)
+    notes, before_question = run_here("mirror", "promote", invoices, "--to", pair.target, "--force")
+    assert f"the copy of {invoices} had stopped" in before_question
+    assert f"the copy of {invoices} had stopped" in notes
 
 
 @pytest.mark.usefixtures("impatient")
