@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
@@ -138,13 +139,17 @@ def test_a_mirror_does_not_undo_a_later_moment(pair: Pair, topic: str, invoices:
 
 
 class Shop:
-    """Writes orders, and bills them in transactions. An invoice has the key of its order."""
+    """Writes orders, and bills them in transactions. An invoice has the key of its order.
 
-    def __init__(self, servers: str, topic: str, seed: int) -> None:
+    On a slow machine the invoices are larger, so that they have at least `bytes_per_s`.
+    """
+
+    def __init__(self, servers: str, topic: str, seed: int, *, bytes_per_s: int) -> None:
         self.topic = topic
         self.invoices = f"{topic}.invoices"
         self._servers = servers
         self._random = random.Random(seed)
+        self._bytes_per_s = bytes_per_s
         self._ends = [0, 0]
         self._orders = Producer({"bootstrap.servers": servers})
         self._billing = transactional(servers, topic)
@@ -154,6 +159,7 @@ class Shop:
             consumer.commit(offsets=starts, asynchronous=False)
 
     def run(self, is_lost: threading.Event) -> None:
+        billed_s = time.monotonic()
         while not is_lost.wait(self._random.uniform(0, 0.05)):
             number = self._random.randrange(2)
             start = self._ends[number]
@@ -162,14 +168,17 @@ class Shop:
             for key in keys:
                 self._orders.produce(self.topic, "order", key, partition=number)
             assert self._orders.flush(WAIT_S) == 0
+            due_bytes = int(min(time.monotonic() - billed_s, 2) * self._bytes_per_s)
+            billed_s = time.monotonic()
+            size_bytes = max(4000, due_bytes // len(keys))
             if self._random.random() < 0.2:
-                self._bill(keys, number, end="abort")
-            self._bill(keys, number, end="commit")
+                self._bill(keys, number, size_bytes, end="abort")
+            self._bill(keys, number, size_bytes, end="commit")
 
-    def _bill(self, keys: list[str], number: int, *, end: str) -> None:
+    def _bill(self, keys: list[str], number: int, size_bytes: int, *, end: str) -> None:
         self._billing.begin_transaction()
         for key in keys:
-            invoice = self._random.randbytes(4000)
+            invoice = self._random.randbytes(size_bytes)
             self._billing.produce(self.invoices, invoice, key, partition=self._random.randrange(2))
         position = TopicPartition(self.topic, number, self._ends[number], metadata=STREAM_TIME)
         self._billing.send_offsets_to_transaction([position], self._group, WAIT_S)
@@ -182,7 +191,8 @@ def test_each_order_gets_its_invoice_after_a_failover(pair: Pair, topic: str, se
     chance = random.Random(seed)
     create(pair.source, topic, 2)
     create(pair.source, f"{topic}.invoices", 2)
-    shop = Shop(pair.source, topic, seed)
+    rate = chance.choice([16, 32, 64]) * 1024
+    shop = Shop(pair.source, topic, seed, bytes_per_s=2 * rate)
     is_lost = threading.Event()
     program = threading.Thread(target=shop.run, args=(is_lost,))
 
@@ -193,7 +203,6 @@ def test_each_order_gets_its_invoice_after_a_failover(pair: Pair, topic: str, se
         ]
         return ends[1] - ends[0]
 
-    rate = chance.choice([16, 32, 64]) * 1024
     with pair.running(f"{topic}*", copies_groups=True, bytes_per_s_max=rate, interval_s=0.05):
         eventually(lambda: committed(pair.target, topic).offset == 0)
         program.start()

@@ -402,7 +402,10 @@ def test_a_compaction_of_the_positions_ends_no_stop(topic, tmp_path, monkeypatch
             surveys.wait_for(2)
             stored = positions.positions_topic(source.cluster_id)
             with surveys.pause:
-                last_offset, *_ = read(pair.target, stored)[-1]
+                # A claim may come later, but only a position is replaced.
+                last_offset = max(
+                    offset for offset, key, *_ in read(pair.target, stored) if key.endswith(b"/0")
+                )
 
                 def is_compacted() -> bool:
                     send(pair.source, other, 1)
