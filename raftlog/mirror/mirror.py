@@ -33,7 +33,7 @@ from raftlog.records.fetching.leaders import DOUBT_S
 from raftlog.text.display import offsets_text
 
 from .copier import Copier
-from .differences import other_settings
+from .differences import other_settings, positions_left_out
 from .followers import Followers
 from .groups import ends_of
 from .losses import Reason, Stop, diverged
@@ -215,9 +215,8 @@ class Mirror:
         while not ended.wait(TICK_S):
             try:
                 self._start_waiting()
-                is_at_end = self._is_at_end()
-                is_last = is_at_end and not self._followers.is_waiting()
-                is_urgent = is_at_end or any(map(_must_store, self.topics.values()))
+                is_last = self._is_at_end()
+                is_urgent = is_last or any(map(_must_store, self.topics.values()))
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
@@ -242,7 +241,8 @@ class Mirror:
         if any(topic.state is State.STOPPING for topic in self.topics.values()):
             return False
         if self._options.until_end:
-            return all(each.has_reached(each.goal_offset) for each in self._partitions())
+            has_records = all(each.has_reached(each.goal_offset) for each in self._partitions())
+            return has_records and not self._followers.is_waiting()
         has_topics = bool(self.topics or self._refusals or self._promoted)
         return has_topics and not any(topic.is_active for topic in self.topics.values())
 
@@ -269,6 +269,9 @@ class Mirror:
         self._followers.before_records(found.keys())
         self._follow_topics(found)
         self._left_out = self._definitions_left_out(names)
+        if self._options.copies_groups:
+            for text in positions_left_out(names, self._options):
+                self._say_once(text)
         self._observe_all()
         with asking("target"):
             self._check_target_ends()
@@ -289,9 +292,10 @@ class Mirror:
             topic.state = State.STORING
             assert topic.stop is not None
             try:
-                if topic.stop.reason is Reason.TOMBSTONES:
+                if topic.stop.reason is Reason.TOMBSTONES and topic.stored_ms != LONG_AGO_MS:
                     # Mirrors and targets of earlier releases know only this form of a stop.
                     self._target.note_caught_up(name, LONG_AGO_MS)
+                    topic.stored_ms = LONG_AGO_MS
                 self._target.note_stop(name, topic.stop)
             except Fenced:
                 raise
@@ -362,7 +366,7 @@ class Mirror:
             self._go_back(source, target.stop)
             target = target._replace(caught_up_ms=None, stop=None)
             topic = None
-        if topic is not None and topic.state is State.STOPPED and target.stop is None:
+        if topic is not None and _is_cleared(topic, target):
             topic = None
         if topic is None or topic.target_identity != target.identity:
             name = self._options.target_name(source.name)
@@ -441,21 +445,33 @@ class Mirror:
 
     def _check_target_starts(self) -> None:
         """Say if a copied limit has deleted records that the source has. Raises ClientError."""
-        if not self._target.keeps_offsets:
-            return
         followers = {
             TopicPartition(each.topic.target_name, each.key.partition): each
             for each in self._partitions()
             if each.topic.follows_retention
         }
-        times = dict.fromkeys(followers, EARLIEST)
-        for key, start in list_offsets(self._target_brokers, times, retry_s=0).items():
-            bounds = followers[key].bounds
-            if isinstance(start, OffsetAt) and bounds is not None and start.offset > bounds.start:
-                self._say_once(
-                    f"{key.topic} has deleted records that its source still has, by the retention "
-                    f"that it follows. {ADVICE}"
-                )
+        moved = {}
+        for key, start in _offsets_at(self._target_brokers, followers, EARLIEST).items():
+            partition = followers[key]
+            if start.offset > partition.target_start and partition.bounds is not None:
+                partition.target_start = start.offset
+                if not self._target.keeps_offsets or start.offset > partition.bounds.start:
+                    moved[key] = partition.key
+        if moved and not self._target.keeps_offsets:
+            # The records have other offsets, but the same times.
+            kept = _offsets_at(self._target_brokers, moved, 0)
+            oldest = _offsets_at(self._source, moved.values(), 0)
+            moved = {
+                key: source
+                for key, source in moved.items()
+                if key in kept and source in oldest
+                if 0 <= oldest[source].timestamp_ms < kept[key].timestamp_ms
+            }
+        for key in moved:
+            self._say_once(
+                f"{key.topic} has deleted records that its source still has, by the retention "
+                f"that it follows. {ADVICE}"
+            )
 
     def _store_progress(self, topic: MirroredTopic) -> None:
         """Advance the target's log start, and store `caught_up_ms`. Raises ClientError."""
@@ -472,12 +488,12 @@ class Mirror:
         complete_ms = min(each.complete_ms or 0 for each in partitions)
         topic.caught_up_ms = max(topic.caught_up_ms, complete_ms)
         age_ms = topic.caught_up_ms - (topic.stored_ms or 0)
-        is_old = (
-            topic.source.compacts and age_ms > STORED_AGE_SHARE * topic.source.delete_retention_ms
-        )
+        age_ms_max = STORED_AGE_SHARE * topic.source.delete_retention_ms
+        is_old = topic.source.may_have_tombstones and age_ms > age_ms_max
         # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
         has_passed = topic.is_accepting and complete_ms > 0
-        if is_new or is_old or has_passed:
+        is_clearing = self._options.accepts_loss and self._options.until_end and age_ms > 0
+        if is_new or is_old or has_passed or is_clearing:
             self._target.note_caught_up(topic.source.name, topic.caught_up_ms)
             topic.stored_ms = topic.caught_up_ms
         if has_passed and topic.is_active:
@@ -580,8 +596,25 @@ class Mirror:
             partition.topic.stop_at(diverged(partition.key, problem))
 
 
+def _offsets_at(
+    brokers: Brokers, partitions: Iterable[TopicPartition], time_ms: int
+) -> dict[TopicPartition, OffsetAt]:
+    found = list_offsets(brokers, dict.fromkeys(partitions, time_ms), retry_s=0)
+    return {key: at for key, at in found.items() if isinstance(at, OffsetAt)}
+
+
 def _has_begun(topic: MirroredTopic) -> bool:
     return all(each.has_reached(each.skip_offset) for each in topic.partitions)
+
+
+def _is_cleared(topic: MirroredTopic, target: TargetTopic) -> bool:
+    """True if the topic has stopped, and another mirror or the operator has cleared that."""
+    if topic.state is State.STORING:
+        # A target of 0.3.0 stores no stop. A mirror that accepts the loss stores a later time.
+        return target.stop is None and believed_ms(target.caught_up_ms or 0) > (
+            topic.stored_ms or 0
+        )
+    return topic.state is State.STOPPED and target.stop is None
 
 
 def _must_store(topic: MirroredTopic) -> bool:

@@ -40,6 +40,7 @@ from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
     MIRROR_CAUGHT_UP_CONFIG,
     MIRROR_MARK,
     MIRROR_SOURCE_CONFIG,
@@ -59,6 +60,7 @@ from .groups import (
     Commits,
     Ends,
     copy_group,
+    copy_share_groups,
     forget_deleted,
     hidden_text,
     read_groups,
@@ -70,7 +72,6 @@ from .options import MirrorOptions, matches
 from .same_offsets import closed_moves
 from .source import (
     Bounds,
-    SourceTopic,
     asking,
     bounds_in,
     cluster_id_of,
@@ -110,6 +111,14 @@ class _Activity(NamedTuple):
     hidden: Collection[GroupId]
 
 
+class _Mirrors(NamedTuple):
+    """The mirror topics of one promotion, and notes on doubtful ones."""
+
+    origins: dict[TopicName, Origin]
+    staying: set[TopicName]  # The mirror of an edge could not continue them after a promotion.
+    notes: list[str]
+
+
 def promote(
     source: Brokers,
     target: Brokers,
@@ -125,7 +134,7 @@ def promote(
     except Unreachable as error:
         advice = "If it is lost, --force promotes the topics without the records that only it has"
         raise Unreachable(f"{error}. {advice}") from None
-    mirrors, notes = _mirrors(target, options, cluster_id=cluster_id)
+    mirrors, staying, notes = _mirrors(target, options, cluster_id=cluster_id)
     if gone := _without_source(source, mirrors):
         advice = shell_command("raftlog", "mirror", "promote", *gone, "--to", "TARGET", "--force")
         problem = f"the source has deleted the topics of these mirrors: {', '.join(gone)}"
@@ -146,12 +155,14 @@ def promote(
 
     with asking("copying the groups"):
         notes += forget_deleted(source, target, ends)
-        present = read_groups(target)
+        present = read_groups(target, before.groups)
         for name, commits in before.groups.items():
             copy_group(source, target, name, commits, ends, present)
+        notes += copy_share_groups(source, target, ends)
     notes += _groups_ahead(target, before, ends)
-    _open_topics(target, mirrors)
-    say(f"promoted {counted(len(mirrors), 'topic')}; watching the source for {QUIET_S:g} s")
+    opened = mirrors.keys() - staying
+    _open_topics(target, opened)
+    say(f"promoted {counted(len(opened), 'topic')}; watching the source for {QUIET_S:g} s")
 
     time.sleep(QUIET_S)
     missing: list[str] = []
@@ -168,7 +179,7 @@ def promote(
     if before.hidden:
         notes.append(hidden_text(before.hidden))
     return Promotion(
-        ends=dict(ends.values()),
+        ends={key: end for key, end in ends.values() if key.topic in opened},
         groups=tuple(sorted(before.groups)),
         missing=tuple(missing),
         notes=tuple(notes),
@@ -211,14 +222,15 @@ def promote_by_force(
 
     `confirm` gets the expected result first, and raises an exception to cancel the promotion.
     """
-    mirrors, notes = _mirrors(target, options, cluster_id=None)
+    mirrors, staying, notes = _mirrors(target, options, cluster_id=None)
     if len({origin.cluster_id for origin in mirrors.values()}) > 1:
         raise InvalidArgument(
             f"these are mirrors of several clusters: {', '.join(sorted(mirrors))}; "
             "name those of one cluster"
         )
-    planned = _forced(target, mirrors)
-    confirm(planned)
+    opened = mirrors.keys() - staying
+    planned = _forced(target, opened)
+    confirm(replace(planned, notes=tuple(notes)))
     if options.copies_schemas:
         from .schemas import end_imports
 
@@ -228,15 +240,13 @@ def promote_by_force(
             notes.append("no group has offsets in these topics, as far as this user can see")
     except ClientError as error:  # This must not keep a site from failing over.
         notes.append(f"some groups keep the metadata '{MIRROR_MARK}': {error}")
-    _open_topics(target, mirrors)
-    result = _forced(target, mirrors)
+    _open_topics(target, opened)
+    result = _forced(target, opened)
     return replace(result, notes=(*notes, *result.notes))
 
 
-def _mirrors(
-    target: Brokers, options: MirrorOptions, *, cluster_id: str | None
-) -> tuple[dict[TopicName, Origin], list[str]]:
-    """Return the mirror topics that match, and notes on doubtful ones. Raises ClientError.
+def _mirrors(target: Brokers, options: MirrorOptions, *, cluster_id: str | None) -> _Mirrors:
+    """Return the mirror topics that match. Raises ClientError.
 
     A pattern that matches no name on the target stands for names on the source.
     """
@@ -268,10 +278,21 @@ def _mirrors(
     if not found:
         of_source = "" if cluster_id is None else " of this source"
         raise ClientError(f"the target has no such mirror topic{of_source}, or it is promoted")
+    staying = set()
     for name, topic in topics.items():
-        if name in found and isinstance(topic, SourceTopic) and topic.stop is not None:
+        if name not in found or isinstance(topic, ClientError):
+            continue
+        if topic.stop is not None:
             notes.append(f"the copy of {name} had stopped: {topic.stop}")
-    return found, notes
+        if topic.is_of_edge and name not in options.patterns:
+            staying.add(name)
+    if staying:
+        note = (
+            f"these topics stay mirrors, as they were on the source: {', '.join(sorted(staying))}. "
+            "Point their own mirrors at this cluster, or name a topic to promote it"
+        )
+        notes.append(note)
+    return _Mirrors(found, staying, notes)
 
 
 def _without_source(source: Brokers, mirrors: Mapping[TopicName, Origin]) -> list[TopicName]:
@@ -307,8 +328,17 @@ def _required_bounds(
 def _activity(source: Brokers, topics: Collection[TopicName]) -> _Activity:
     with asking("source"):
         bounds = _required_bounds(source, topics)
+        _require_coordinators(source)
         groups = read_groups(source)
     return _Activity(bounds, groups.within(bounds), groups.hidden)
+
+
+def _require_coordinators(source: Brokers) -> None:
+    """Raise ClientError if groups have no coordinator, because no broker then lists them."""
+    # Old Kafka creates this topic if a request names it.
+    for key, leader in source.leaders().items():
+        if key.topic == GROUP_METADATA_TOPIC and isinstance(leader, ClientError):
+            raise ClientError(f"{key} has no leader, so its groups can't be read; start its broker")
 
 
 def _refuse_clients(
@@ -431,6 +461,9 @@ def _open_topics(target: Brokers, topics: Collection[TopicName]) -> None:
     outcomes = alter_configs(
         target, {Resource(TOPIC, name): changes + moves[name] for name in topics}
     )
+    # During an upgrade, a broker may show a config that the controller does not know yet.
+    if refused := [each for each, error in outcomes.items() if error and moves[each.name]]:
+        outcomes |= alter_configs(target, dict.fromkeys(refused, changes))
     for resource, error in outcomes.items():
         if error is not None:
             raise ClientError(f"target: {resource} may not be promoted: {error}; try again")
