@@ -19,7 +19,7 @@ The two clusters
     targets.py       chooses between the two kinds of targets
     same_offsets.py  a raftlog cluster, whose mirror topics keep the offsets
     batches.py       PURE: turns fetched batches into those of a mirror topic
-    last_records.py  finds the last record of a mirror topic
+    last_records.py  finds the last record that a target has
     new_offsets.py   any other target, written with transactions
     transactions.py  writes one topic and its positions, and fences other mirrors
     positions.py     the topic of the target that stores these positions

@@ -29,7 +29,15 @@ from .losses import Stop
 from .options import MirrorOptions
 from .positions import positions_topic
 from .same_offsets import check_origin
-from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs, values_of
+from .source import (
+    TAKES_LETTERS,
+    SourceTopic,
+    asking,
+    cluster_id_of,
+    describe_topics,
+    topic_configs,
+    values_of,
+)
 from .targets import why_new_offsets
 
 SOURCE_RIGHTS: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
@@ -111,6 +119,8 @@ class _Checks:
                 configs = {**names[name].configs, **options.topic_configs}
                 if reason is None:
                     configs[MIRROR_SOURCE_CONFIG] = str(names[name].origin)
+                else:
+                    configs.pop(TAKES_LETTERS, None)
                 yield from self._creation(name, names[name].partition_count, configs)
             if reason is None:
                 yield from self._origins({name: names[name] for name in existing - lacking.keys()})

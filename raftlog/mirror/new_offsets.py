@@ -35,6 +35,7 @@ from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
 from .source import (
     RECORD_CONFIGS,
+    TAKES_LETTERS,
     TUNING_CONFIGS,
     Config,
     SourceTopic,
@@ -173,7 +174,8 @@ class NewOffsets:
 
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
         """Return the source's configs, changed so that the target keeps old timestamps."""
-        configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
+        left_out = (*ANY_TIME, TAKES_LETTERS)
+        configs = {key: value for key, value in topic.configs.items() if key not in left_out}
         if self._options.into is not None:  # The size of one source is too small for all.
             configs["retention.bytes"] = "-1"
         return {**configs, TIME_TYPE: "CreateTime"}

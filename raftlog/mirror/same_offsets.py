@@ -45,6 +45,7 @@ from .losses import Stop, new_copy
 from .options import MirrorOptions
 from .source import (
     RECORD_CONFIGS,
+    TAKES_LETTERS,
     TUNING_CONFIGS,
     Bounds,
     Config,
@@ -118,7 +119,7 @@ class SameOffsets:
         if missing:
             existing = existing_topics(self._brokers, names.values())
 
-        own = (*MIRROR_CONFIGS, *self._options.topic_configs)
+        own = (*MIRROR_CONFIGS, TAKES_LETTERS, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*own, *RECORD_CONFIGS, *TUNING_CONFIGS))
         for topic in topics:
             name = names[topic.name]

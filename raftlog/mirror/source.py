@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.admin import dead_letter_topics
 from raftlog.admin.queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.admin.queries.transactions import open_transactions, owners_of
@@ -53,6 +54,8 @@ RECORD_CONFIGS: Final = (
 )
 # These only tune a topic, so they are copied only if the topic sets them itself.
 TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.ratio")
+# Without this, a dead-letter topic takes no letters after its promotion. Kafka has it since 4.4.
+TAKES_LETTERS: Final = dead_letter_topics.ENABLE
 MIN_ISR: Final = "min.insync.replicas"
 # Captures and mirrors with new offsets store their positions in these topics.
 STATE_PREFIXES: Final = (CAPTURE_PREFIX, MIRROR_POSITIONS_PREFIX)
@@ -147,7 +150,7 @@ def describe_topics(
         for topic in metadata.topics
         if topic.partitions and not topic.name.startswith("__") and is_wanted(topic.name)
     }
-    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS, MIN_ISR)
+    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS, MIN_ISR, TAKES_LETTERS)
     found: dict[TopicName, SourceTopic | ClientError] = {}
     for name, configs in topic_configs(brokers, wanted, names).items():
         if isinstance(configs, ClientError):
@@ -156,7 +159,7 @@ def describe_topics(
         needed = {
             key: config.value
             for key, config in configs.items()
-            if key in RECORD_CONFIGS or (key in TUNING_CONFIGS and config.is_own)
+            if key in RECORD_CONFIGS or (config.is_own and key in (*TUNING_CONFIGS, TAKES_LETTERS))
         }
         values = values_of(configs)
         moves = moves_in(values)

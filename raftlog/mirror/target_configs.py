@@ -66,14 +66,15 @@ class TargetConfigs:
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}
         changed = {key: new for key, new in new_values.items() if values.get(key) != new}
-        stored = OWN if own else "1 {} {}".format(*(new_values[key] for key in LIMITS))
+        limits = {key: kept.get(key, wanted[key]) for key in LIMITS}
+        stored = OWN if own else " ".join(["1", *limits.values()])
         if error := self._set(name, changed, stored, values):
             return f"{name} does not have the configs of its source: {error}"
 
         is_news = any(key in changed for key in LIMITS) or not (own or name in self._followed)
         if is_news:
             whose = "has its own retention" if own else "follows the retention of its source"
-            self._say(f"{name} {whose}: {_listed({key: new_values[key] for key in LIMITS})}")
+            self._say(f"{name} {whose}: {_listed(limits)}")
         if own:
             self._own.add(name)
         self._chosen |= {(name, key) for key in kept}

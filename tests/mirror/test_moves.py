@@ -193,6 +193,9 @@ def test_workers_continue_after_a_move(pair: Pair, topic: str) -> None:
     send(pair.source, topic, 3)
     assert work(pair.source, 2) == [0, 1, 2]
     send(pair.source, topic, 2)
-    pair.copy(topic)
-    assert f"the share group {topic} continues" in pair.command("promote", topic)
+    topics = (topic, f"dlq.{topic}")
+    pair.copy(*topics)
+    printed = pair.command("promote", *topics)
+    assert f"the share group {topic} continues" in printed
+    assert "unlike its source" not in printed  # The dead-letter topic still takes letters.
     assert work(pair.target, 4) == [3, 4]
