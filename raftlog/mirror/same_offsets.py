@@ -371,8 +371,9 @@ def _ends(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, lis
     bounds = bounds_in(target, target.leaders(topics), retry_s=target.retry_s)
     ends: dict[TopicName, list[Offset]] = {name: [] for name in topics}
     for key, each in sorted(bounds.items()):
-        # A partition without a leader must not hold up a failover. It then shares no records.
-        ends[key.topic].append(each.end if isinstance(each, Bounds) else 0)
+        if isinstance(each, ClientError):
+            raise ClientError(f"can't read the end of {key} on the target: {each}")
+        ends[key.topic].append(each.end)
     return ends
 
 

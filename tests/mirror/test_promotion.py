@@ -22,8 +22,9 @@ from mirror_helpers import (
 
 from raftlog.admin.queries.configs import SET, Change
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
-from raftlog.mirror import promotion
+from raftlog.mirror import promotion, same_offsets
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import PATIENT, WAIT_S, eventually
@@ -147,6 +148,13 @@ def test_a_promotion_refuses_groups_without_a_coordinator(pair: Pair, topic: str
         eventually(lambda: committed(pair.source, topic).offset == 8)
         eventually(lambda: pair.command("promote", topic), ignoring=AssertionError)
     assert committed(pair.target, topic).offset == 8
+
+
+def test_a_promotion_does_not_guess_where_the_copy_ends(pair, mirrored, monkeypatch) -> None:
+    failed = {(mirrored, 0): ClientError("not now")}
+    monkeypatch.setattr(same_offsets, "bounds_in", lambda *_, **__: failed)
+    assert "not now" in pair.command("promote", mirrored, "--force", "--yes", status=1)
+    assert produce_one(pair.target, mirrored).name() == "POLICY_VIOLATION"
 
 
 def test_a_controller_of_an_earlier_release_can_promote(pair, mirrored, monkeypatch) -> None:
