@@ -29,7 +29,15 @@ from .losses import Stop
 from .options import MirrorOptions
 from .positions import positions_topic
 from .same_offsets import check_origin
-from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs, values_of
+from .source import (
+    TAKES_LETTERS,
+    SourceTopic,
+    asking,
+    cluster_id_of,
+    describe_topics,
+    topic_configs,
+    values_of,
+)
 from .target_topics import existing_topics, refuse_itself
 from .targets import why_new_offsets
 
@@ -112,6 +120,8 @@ class _Checks:
                 configs = {**names[name].configs, **options.topic_configs}
                 if reason is None:
                     configs[MIRROR_SOURCE_CONFIG] = str(names[name].origin)
+                else:
+                    configs.pop(TAKES_LETTERS, None)
                 yield from self._creation(name, names[name].partition_count, configs)
             if reason is None:
                 yield from self._origins({name: names[name] for name in existing - lacking.keys()})

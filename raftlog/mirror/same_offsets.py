@@ -45,6 +45,7 @@ from .losses import Stop, new_copy
 from .options import MirrorOptions
 from .source import (
     RECORD_CONFIGS,
+    TAKES_LETTERS,
     TUNING_CONFIGS,
     Bounds,
     Config,
@@ -118,7 +119,7 @@ class SameOffsets:
         if missing:
             existing = existing_topics(self._brokers, names.values())
 
-        own = (*MIRROR_CONFIGS, *self._options.topic_configs)
+        own = (*MIRROR_CONFIGS, TAKES_LETTERS, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*own, *RECORD_CONFIGS, *TUNING_CONFIGS))
         for topic in topics:
             name = names[topic.name]
@@ -372,8 +373,9 @@ def _ends(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, lis
     bounds = bounds_in(target, target.leaders(topics), retry_s=target.retry_s)
     ends: dict[TopicName, list[Offset]] = {name: [] for name in topics}
     for key, each in sorted(bounds.items()):
-        # A partition without a leader must not hold up a failover. It then shares no records.
-        ends[key.topic].append(each.end if isinstance(each, Bounds) else 0)
+        if isinstance(each, ClientError):
+            raise ClientError(f"can't read the end of {key} on the target: {each}")
+        ends[key.topic].append(each.end)
     return ends
 
 
