@@ -16,6 +16,7 @@ from raftlog.postgres.topics import offsets_of, records_in
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
+from .source import or_raise
 from .target import LastRecord
 
 # The first limit is small, because the link may be slow. It grows while batches do not fit.
@@ -86,9 +87,7 @@ def last_records(
         answered_count = 0
         for key, fetched in fetch_partitions(brokers, wanted, limits, retry_s=0).items():
             try:
-                if isinstance(fetched, ClientError):
-                    raise fetched
-                answered_count += searches[key].take(key, fetched)
+                answered_count += searches[key].take(key, or_raise(fetched))
             except ClientError as error:
                 errors[key] = error
         if answered_count < len(wanted):
@@ -102,9 +101,7 @@ def last_records(
 def has_copy(brokers: Brokers, key: TopicPartition, wanted: LastRecord) -> bool:
     """True if a partition has this record at any offset. Raises ClientError."""
     time_ms = max(wanted.timestamp_ms, 0)
-    first = list_offsets(brokers, {key: time_ms})[key]
-    if isinstance(first, ClientError):
-        raise first
+    first = or_raise(list_offsets(brokers, {key: time_ms})[key])
     if first.offset < 0:
         return False
     offsets = range(first.offset, offsets_of(brokers, key, is_committed=True).stop)

@@ -433,38 +433,36 @@ class Mirror:
         copied = ends_of([topic for topic in self.topics.values() if topic.is_active])
         if not copied or not self._target.keeps_offsets:
             return
-        times = {target_key: LATEST for target_key, _ in copied.values()}
-        ends = list_offsets(self._target_brokers, times, retry_s=0)
+        ends = _offsets_at(self._target_brokers, dict(copied.values()), LATEST)
         for key, (target_key, offset) in copied.items():
-            end = ends[target_key]
-            if isinstance(end, OffsetAt) and end.offset < offset:
+            if target_key in ends and ends[target_key].offset < offset:
                 self.topics[key.topic].partitions[key.partition].is_target_short = True
 
     def _check_target_starts(self) -> None:
         """Say if a copied limit has deleted records that the source has. Raises ClientError."""
-        followers = {
+        following = {
             TopicPartition(each.topic.target_name, each.key.partition): each
             for each in self._partitions()
             if each.topic.follows_retention
         }
-        moved = {}
-        for key, start in _offsets_at(self._target_brokers, followers, EARLIEST).items():
-            partition = followers[key]
+        trimmed = {}
+        for key, start in _offsets_at(self._target_brokers, following, EARLIEST).items():
+            partition = following[key]
             if start.offset > partition.target_start and partition.bounds is not None:
                 partition.target_start = start.offset
                 if not self._target.keeps_offsets or start.offset > partition.bounds.start:
-                    moved[key] = partition.key
-        if moved and not self._target.keeps_offsets:
+                    trimmed[key] = partition.key
+        if trimmed and not self._target.keeps_offsets:
             # The records have other offsets, but the same times.
-            kept = _offsets_at(self._target_brokers, moved, 0)
-            oldest = _offsets_at(self._source, moved.values(), 0)
-            moved = {
+            kept = _offsets_at(self._target_brokers, trimmed, 0)
+            oldest = _offsets_at(self._source, trimmed.values(), 0)
+            trimmed = {
                 key: source
-                for key, source in moved.items()
+                for key, source in trimmed.items()
                 if key in kept and source in oldest
                 if 0 <= oldest[source].timestamp_ms < kept[key].timestamp_ms
             }
-        for key in moved:
+        for key in trimmed:
             self._say_once(
                 f"{key.topic} has deleted records that its source still has, by the retention "
                 f"that it follows. {ADVICE}"

@@ -17,7 +17,6 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.config.successors import NO_TIME_LIMIT, TIME_LIMITS
 from raftlog.ids import (
-    MIRROR_ORIGIN_CONFIG,
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
     NO_UUID,
@@ -34,17 +33,20 @@ from .losses import Stop, accepting
 from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
 from .source import (
-    RECORD_CONFIGS,
-    TUNING_CONFIGS,
     Config,
     SourceTopic,
     bounds_in,
-    topic_configs,
+    or_raise,
     values_of,
 )
 from .target import Chunk, Fenced, Position, TargetTopic
 from .target_configs import LIMITS, TargetConfigs
-from .target_topics import add_partitions, create_topic, existing_topics, set_configs
+from .target_topics import (
+    add_partitions,
+    create_topic,
+    ensure_targets,
+    set_configs,
+)
 from .transactions import BATCH_BYTES_MAX, Destination, Inherited, TopicWriter
 
 if TYPE_CHECKING:
@@ -107,25 +109,19 @@ class NewOffsets:
     ) -> Mapping[TopicName, TargetTopic | ClientError]:
         self._stored.find_topic(self._brokers)
         self._read_stable()
-        errors: dict[TopicName, ClientError] = {}
-        existing = self._create_missing(topics, errors)
-        names = (MIRROR_SOURCE_CONFIG, MIRROR_ORIGIN_CONFIG, *self._options.topic_configs)
-        configs = topic_configs(self._brokers, existing, (*names, *RECORD_CONFIGS, *TUNING_CONFIGS))
+        targets = ensure_targets(self._brokers, topics, self._options, self._create)
 
         found: dict[TopicName, TargetTopic | ClientError] = {}
+        errors: dict[TopicName, ClientError] = {}
         warnings: dict[TopicName, str | None] = {}
         for topic in topics:
-            name = self._options.target_name(topic.name)
-            present = configs.get(name, ClientError(f"the target does not show {name} yet"))
             with _noting(errors, topic.name):
-                if isinstance(present, ClientError):
-                    raise present
-                if stopped := self._release_if_stopped(topic, existing[name]):
+                target, present = or_raise(targets[topic.name])
+                if stopped := self._release_if_stopped(topic, target):
                     found[topic.name] = stopped
                     continue
-                values = values_of(present)
-                self._check(topic, existing[name], values)
-                warnings[topic.name] = self._update(topic, existing[name], present)
+                self._check(topic, target, values_of(present))
+                warnings[topic.name] = self._update(topic, target, present)
         errors |= self._resume(warnings)
 
         found |= errors
@@ -149,27 +145,16 @@ class NewOffsets:
         writer.claim = None
         return TargetTopic((claim.ids, writer.rewind_count), claim.caught_up_ms, stop=stop)
 
-    def _create_missing(
-        self, topics: Sequence[SourceTopic], errors: dict[TopicName, ClientError]
-    ) -> dict[TopicName, Fields]:
-        """Return the target topics that exist afterwards."""
-        names = {topic.name: self._options.target_name(topic.name) for topic in topics}
-        existing = existing_topics(self._brokers, names.values())
-        missing = [topic for topic in topics if names[topic.name] not in existing]
-        for topic in missing:
-            name = names[topic.name]
-            configs = self._configs.begin(name, self._wanted_configs(topic))
-            if error := create_topic(
-                self._brokers, name, topic.partition_count, configs, like=topic
-            ):
-                errors[topic.name] = error
-            else:
-                limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}
-                set_configs(self._brokers, name, limits)  # An older Kafka refuses this.
-                if self._options.into is not None:
-                    kept = ", ".join(f"{key}={configs.get(key, -1)}" for key in LIMITS)
-                    self._say(f"created {name}, with {kept} for all its sources")
-        return existing_topics(self._brokers, names.values()) if missing else existing
+    def _create(self, topic: SourceTopic, name: TopicName) -> ClientError | None:
+        configs = self._configs.begin(name, self._wanted_configs(topic))
+        if error := create_topic(self._brokers, name, topic.partition_count, configs, like=topic):
+            return error
+        limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}
+        set_configs(self._brokers, name, limits)  # An older Kafka refuses this.
+        if self._options.into is not None:
+            kept = ", ".join(f"{key}={configs.get(key, -1)}" for key in LIMITS)
+            self._say(f"created {name}, with {kept} for all its sources")
+        return None
 
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
         """Return the source's configs, changed so that the target keeps old timestamps."""
@@ -282,12 +267,8 @@ class NewOffsets:
     def _has_records(self, target: Fields) -> bool:
         """True if anything was ever written. A mirror that was killed may leave an empty topic."""
         keys = [TopicPartition(target.name, each.partition_index) for each in target.partitions]
-        for bounds in bounds_in(self._brokers, keys, retry_s=self._brokers.retry_s).values():
-            if isinstance(bounds, ClientError):
-                raise bounds
-            if bounds.end > 0:
-                return True
-        return False
+        found = bounds_in(self._brokers, keys, retry_s=self._brokers.retry_s)
+        return any(or_raise(bounds).end > 0 for bounds in found.values())
 
     def _update(
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]

@@ -44,18 +44,22 @@ from .last_records import last_records
 from .losses import Stop, new_copy
 from .options import MirrorOptions
 from .source import (
-    RECORD_CONFIGS,
-    TUNING_CONFIGS,
     Bounds,
     Config,
     SourceTopic,
     bounds_in,
+    or_raise,
     topic_configs,
     values_of,
 )
 from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
 from .target_configs import TargetConfigs
-from .target_topics import add_partitions, create_topic, existing_topics, set_configs
+from .target_topics import (
+    add_partitions,
+    create_topic,
+    ensure_targets,
+    set_configs,
+)
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -108,27 +112,13 @@ class SameOffsets:
     def prepare(
         self, topics: Sequence[SourceTopic]
     ) -> Mapping[TopicName, TargetTopic | ClientError]:
-        names = {topic.name: self._options.target_name(topic.name) for topic in topics}
+        targets = ensure_targets(self._brokers, topics, self._options, self._create)
         found: dict[TopicName, TargetTopic | ClientError] = {}
-        existing = existing_topics(self._brokers, names.values())
-        missing = [topic for topic in topics if names[topic.name] not in existing]
-        for topic in missing:
-            if (error := self._create(topic, names[topic.name])) is not None:
-                found[topic.name] = error
-        if missing:
-            existing = existing_topics(self._brokers, names.values())
-
-        own = (*MIRROR_CONFIGS, *self._options.topic_configs)
-        configs = topic_configs(self._brokers, existing, (*own, *RECORD_CONFIGS, *TUNING_CONFIGS))
         for topic in topics:
-            name = names[topic.name]
-            present = configs.get(name, ClientError(f"the target does not show {name} yet"))
             try:
-                if isinstance(present, ClientError):
-                    raise present
-                found[topic.name] = self._update(topic, existing[name], present)
+                found[topic.name] = self._update(topic, *or_raise(targets[topic.name]))
             except ClientError as error:
-                found.setdefault(topic.name, error)
+                found[topic.name] = error
         return found
 
     def _create(self, topic: SourceTopic, name: TopicName) -> ClientError | None:
@@ -188,27 +178,21 @@ class SameOffsets:
         positions = self.positions(keys)  # First, because another mirror may still advance them.
         bounds = bounds_in(self._source, topic.partitions)
         for key, position in positions.items():
-            if not self._is_prefix(key, position, bounds.get(key, Bounds(0, 0, 0))):
+            source = or_raise(bounds.get(key, Bounds(0, 0, 0)))
+            if not self._is_prefix(key, or_raise(position), source):
                 raise PossibleLoss(
                     f"{key}: the source was restored or moved, and lacks the last records of "
                     f"{target.name}. {new_copy(target.name)}"
                 )
 
-    def _is_prefix(
-        self, key: TopicPartition, position: Position | ClientError, source: Bounds | ClientError
-    ) -> bool:
-        if isinstance(position, ClientError):
-            raise position
-        if isinstance(source, ClientError):
-            raise source
+    def _is_prefix(self, key: TopicPartition, position: Position, source: Bounds) -> bool:
         last = position.last
         if position.offset > source.end:
             return False
         if last is None or last.offset < source.start:
             return True  # Retention has emptied an idle partition, so nothing can be compared.
-        found = last_records(self._source, {key: range(last.offset, last.offset + 1)})[key]
-        if isinstance(found, ClientError):
-            raise found
+        offsets = range(last.offset, last.offset + 1)
+        found = or_raise(last_records(self._source, {key: offsets})[key])
         return found is not None and LastRecord.of(found) == last
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
@@ -381,12 +365,11 @@ def closed_moves(target: Brokers, topics: Collection[TopicName]) -> dict[TopicNa
     ends = _ends(target, topics)
     changes: dict[TopicName, list[Change]] = {name: [] for name in topics}
     for name, configs in topic_configs(target, topics, MIRROR_CONFIGS).items():
-        if isinstance(configs, ClientError):
-            raise configs
-        values = values_of(configs)
+        values = values_of(or_raise(configs))
         # A target of an earlier release does not know this config.
         if MIRROR_ORIGIN_CONFIG in values and (moves := moves_in(values)):
             closed = (*moves[:-1], Move(moves[-1].origin, ends[name]))
+            # After a stop, the source may have other records, so no job may continue from it.
             text = encode_moves(() if values.get(MIRROR_STOP_CONFIG) else closed)
             changes[name].append(Change(MIRROR_ORIGIN_CONFIG, SET, text))
     return changes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftlog.admin.queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
@@ -35,6 +35,8 @@ from .losses import Stop
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
+
+T = TypeVar("T")
 
 # These configs say what happens to records. The target gets their values even if they are defaults
 # of the source's brokers: its own defaults could delete records that the source keeps.
@@ -249,6 +251,13 @@ def name_open_transaction(brokers: Brokers, key: TopicPartition) -> str:
     except ClientError:
         return "a transaction"
     return f"the transaction of {owner or f'producer {oldest.producer_id}'}"
+
+
+def or_raise(outcome: T | ClientError) -> T:
+    """Return the result for one topic or partition, or raise its error."""
+    if isinstance(outcome, ClientError):
+        raise outcome
+    return outcome
 
 
 @contextmanager

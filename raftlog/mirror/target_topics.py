@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from raftlog.admin.queries.configs import DELETE, SET, TOPIC, Change, Resource, alter_configs
@@ -13,9 +13,10 @@ from raftlog.admin.queries.topics import (
 )
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused
-from raftlog.ids import TopicName
+from raftlog.ids import MIRROR_CONFIGS, TopicName
 
-from .source import MIN_ISR, SourceTopic
+from .options import MirrorOptions
+from .source import MIN_ISR, RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, topic_configs
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -51,6 +52,31 @@ def create_topic(
     if error is None or isinstance(error, AlreadyExists):  # Another mirror was faster.
         return None
     return Refused(error.code, f"can't create {name} on the target: {error}")
+
+
+def ensure_targets(
+    brokers: Brokers,
+    topics: Sequence[SourceTopic],
+    options: MirrorOptions,
+    create: Callable[[SourceTopic, TopicName], ClientError | None],
+) -> dict[TopicName, tuple[Fields, Mapping[str, Config]] | ClientError]:
+    """Create the missing targets, and return the metadata and configs for each source topic."""
+    names = {topic.name: options.target_name(topic.name) for topic in topics}
+    # With --into, the target is created like the first of its sources.
+    firsts = {names[topic.name]: topic for topic in reversed(topics)}
+    existing = existing_topics(brokers, firsts)
+    errors = {name: create(firsts[name], name) for name in sorted(firsts) if name not in existing}
+    if errors:
+        existing = existing_topics(brokers, firsts)
+
+    keys = (*MIRROR_CONFIGS, *RECORD_CONFIGS, *TUNING_CONFIGS, *options.topic_configs)
+    configs = topic_configs(brokers, existing, keys)
+    found: dict[TopicName, tuple[Fields, Mapping[str, Config]] | ClientError] = {}
+    for source, name in names.items():
+        missing = errors.get(name) or ClientError(f"the target does not show {name} yet")
+        present = configs.get(name, missing)
+        found[source] = present if isinstance(present, ClientError) else (existing[name], present)
+    return found
 
 
 def add_partitions(brokers: Brokers, target: Fields, count: int) -> None:

@@ -174,11 +174,16 @@ class TopicWriter:
         with self._using_producer() as producer:
             producer.begin_transaction()
             producer.produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
-            for number, position in positions.items():
-                value = encode_position(claim.ids, position)
-                producer.produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
+            self._add_positions(producer, claim.ids, positions)
             finish(producer.commit_transaction, TRANSACTION_S_MAX)
         self.claim = claim
+
+    def _add_positions(
+        self, producer: Producer, ids: TopicIds, new: Mapping[int, Position]
+    ) -> None:
+        for number, position in positions.items():
+            value = encode_position(ids, position)
+            producer.produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
 
     def write(self, chunks: Sequence[Chunk], brokers: Brokers, size: RequestSize) -> None:
         """Append the chunks, in transactions that are small enough for the link."""
@@ -228,9 +233,7 @@ class TopicWriter:
                     timestamp=time_ms,
                     headers=record.headers or None,  # type: ignore[arg-type]
                 )
-            for number, position in moved.items():
-                value = encode_position(ids, position)
-                producer.produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
+            self._add_positions(producer, ids, moved)
             producer.flush(TRANSACTION_S_MAX)
 
             # librdkafka finds a topic by its name. A new topic of that name is copied from the
