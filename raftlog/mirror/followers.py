@@ -101,5 +101,6 @@ class Followers:
         """Return the source's start at the moment. Its groups may still need later records."""
         bounds = partition.bounds
         if self._groups is not None:
-            bounds = self._groups.reached and self._groups.reached.bounds.get(partition)
+            moment = self._groups.reached
+            bounds = None if moment is None else moment.bounds.get(partition)
         return bounds.start if bounds else 0

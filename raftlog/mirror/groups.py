@@ -174,6 +174,7 @@ class GroupCopier:
         unknown = {*stopped, *(each.key.topic for each in partitions if each not in bounds)}
         newest = None if unknown else Moment(self._read_s, groups, bounds)
         self._waiting_s = self._waiting_s or self._read_s
+        # Keep `next` until it is reached: a lagging mirror would never reach the newest moment.
         for moment in filter(None, (self.next, newest)):
             if not moment.waits_for():
                 self.reached = moment
@@ -207,7 +208,8 @@ class GroupCopier:
             self._refreshed_s = time.monotonic()
 
     def _wanted(self, at_moment: Commits, newest: Commits, copies: Commits, ends: Ends) -> Commits:
-        """Return the commits of the moment, or the newest ones where those are earlier."""
+        """Return the commits of the moment, or the newest ones after a reset on the source."""
+        # Until the group is in a moment, it keeps the copies of an earlier mirror.
         known = {key: at_moment.get(key) or copies.get(ends[key][0]) for key in newest}
         # Without any offset, most consumers would jump to the end after a failover.
         unknown = [ends[key][0] for key, commit in known.items() if commit is None]

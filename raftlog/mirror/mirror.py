@@ -375,14 +375,19 @@ class Mirror:
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
         topic.follows_retention = target.follows_retention
+        # Keep the warning of `_store_stops` while the target refuses the stop.
         if topic.state is not State.STORING or target.stop is not None:
             topic.warning = target.warning
+
+        # Obey the stored stop, unless this mirror has found one that must replace it.
         topic.is_accepting = target.stop is not None and self._accepts(target.stop)
         if topic.is_accepting:
             self._say_once(f"accepting the stop of {source.name}: {target.stop}")
         if target.stop is not None and not topic.is_accepting and topic.state is not State.STOPPING:
             topic.stop = target.stop
             topic.state = State.STOPPED
+
+        # Another mirror may have stored a later time.
         stored_times_ms = filter(None, (target.caught_up_ms, topic.stored_ms))
         topic.stored_ms = max(map(believed_ms, stored_times_ms), default=None)
         topic.caught_up_ms = max(believed_ms(topic.caught_up_ms), topic.stored_ms or 0)

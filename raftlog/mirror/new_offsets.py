@@ -238,6 +238,7 @@ class NewOffsets:
 
     def _earlier_copy(self, topic: SourceTopic, target_ids: Collection[str]) -> Inherited | None:
         """Return the copy into one of these topics, also from before a move of the source."""
+        # Each cluster that the source has been on has its own topic of positions.
         moved_from = (move.origin.cluster_id for move in reversed(topic.moves))
         clusters = dict.fromkeys([topic.cluster_id, *moved_from])
         names = []
@@ -246,15 +247,18 @@ class NewOffsets:
         if topic.may_be_restored:  # The id of the lost cluster is not known.
             others = (name for name in names if name.startswith(MIRROR_POSITIONS_PREFIX))
             clusters |= dict.fromkeys(name.removeprefix(MIRROR_POSITIONS_PREFIX) for name in others)
+
         copy = self._writers[topic.name].copy
         found = []
         for cluster_id in clusters:
             stored = self._stored
-            if (name := positions_topic(cluster_id)) != stored.topic and name in names:
+            if (name := positions_topic(cluster_id)) != stored.topic:
+                if name not in names:
+                    continue
                 stored = self._earlier.setdefault(name, StoredPositions(name))
                 stored.find_topic(self._brokers)
                 stored.read_all(self._brokers)
-            claim = stored.claim(copy) if name == stored.topic else None
+            claim = stored.claim(copy)
             if claim is None or claim.ids.target_topic_id not in target_ids:
                 continue
             if topic.continues(Origin(cluster_id, topic.name, claim.ids.source_topic_id)):

@@ -311,8 +311,8 @@ def _required_bounds(
     brokers: Brokers, topics: Collection[TopicName]
 ) -> dict[TopicPartition, Bounds]:
     partitions = list(brokers.leaders(topics))
-    for name in set(topics) - {key.topic for key in partitions}:
-        raise ClientError(f"there is no topic {name}")
+    if missing := set(topics) - {key.topic for key in partitions}:
+        raise ClientError(f"there is no topic {', '.join(sorted(missing))}")
     found = {}
     for key, bounds in bounds_in(brokers, partitions, retry_s=brokers.retry_s).items():
         if isinstance(bounds, ClientError):

@@ -179,7 +179,7 @@ class TopicWriter:
         self.claim = claim
 
     def _add_positions(
-        self, producer: Producer, ids: TopicIds, new: Mapping[int, Position]
+        self, producer: Producer, ids: TopicIds, positions: Mapping[int, Position]
     ) -> None:
         for number, position in positions.items():
             value = encode_position(ids, position)
