@@ -16,7 +16,15 @@ from raftlog.client.errors import AlreadyExists, ClientError, Refused
 from raftlog.ids import MIRROR_CONFIGS, TopicName
 
 from .options import MirrorOptions
-from .source import MIN_ISR, RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, topic_configs
+from .source import (
+    MIN_ISR,
+    RECORD_CONFIGS,
+    TAKES_LETTERS,
+    TUNING_CONFIGS,
+    Config,
+    SourceTopic,
+    topic_configs,
+)
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -69,7 +77,13 @@ def ensure_targets(
     if errors:
         existing = existing_topics(brokers, firsts)
 
-    keys = (*MIRROR_CONFIGS, *RECORD_CONFIGS, *TUNING_CONFIGS, *options.topic_configs)
+    keys = (
+        *MIRROR_CONFIGS,
+        *RECORD_CONFIGS,
+        *TUNING_CONFIGS,
+        TAKES_LETTERS,
+        *options.topic_configs,
+    )
     configs = topic_configs(brokers, existing, keys)
     found: dict[TopicName, tuple[Fields, Mapping[str, Config]] | ClientError] = {}
     for source, name in names.items():

@@ -389,8 +389,8 @@ def test_a_mirror_without_its_topics_does_not_look_healthy(pair: Pair, topic: st
         eventually(lambda: "misspelled is not copied" in str(mirror.report.warnings))
         assert mirror.report.error is None
         run_here("topics", "delete", topic, "-y", "-b", pair.source)
+        eventually(lambda: f"{topic} is not copied" in str(mirror.report.warnings))
         eventually(lambda: mirror.report.error)
-        assert f"{topic} is not copied" in str(mirror.report.warnings)
 
 
 def test_a_missing_topic_is_an_error(pair: Pair) -> None:
