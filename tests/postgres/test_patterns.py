@@ -17,7 +17,7 @@ from raftlog_cli.common_options import Given
 from raftlog import Admin, Record
 from raftlog.jobs.job_file import read_jobs
 from raftlog.jobs.work import WorkReport
-from raftlog.tables.sinks import copy_sink, destinations, topic_ends
+from raftlog.tables.sinks import copy_sink, destinations, postgres_locks, topic_ends
 from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.destinations import matching, table_name
 from raftlog.testing import Cluster
@@ -294,3 +294,54 @@ def test_large_rebuilds_hold_up_no_other_table(
             may_finish.set()
         eventually(lambda: reports[-1].lag_records == 0 and not reports[-1].differences, "the rest")
     assert [copies.numbers(f"app.{table}") for table in "abcd"] == [[5]] * 4
+
+
+@long
+@only_postgres
+@pytest.mark.parametrize("change", ["ADD extra int", "ALTER n TYPE bigint USING 5"])
+def test_a_migration_makes_no_reader_wait_behind_a_report(
+    copies: Copies, pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    source = pipeline.database
+    source.run("CREATE TABLE a (id int PRIMARY KEY, n int); INSERT INTO a VALUES (1, 1)")
+    pipeline.capture("a", "--prefix", copies.prefix)
+    source.run(f"CREATE DATABASE {copies.prefix}")
+    copy = copies.place = Database(source.server, copies.prefix)
+    copies.where = copy.url
+    copies.sink()
+    copy.run("CREATE VIEW v AS SELECT id, n FROM a; CREATE MATERIALIZED VIEW m AS TABLE v")
+    source.run(f"ALTER TABLE a {change}", "UPDATE a SET n = 2")
+    pipeline.capture("a", "--prefix", copies.prefix)
+
+    monkeypatch.setattr(postgres_locks, "WAIT_S", 0.5)
+    with copy.server.connect(copy.name) as report:
+        report.execute("BEGIN; TABLE v")
+        with copies.running() as reports:
+
+            def is_reported() -> bool:
+                assert copy.run("SET lock_timeout = 1", "SELECT n FROM v") == [(1,)]
+                return f"process {report.info.backend_pid}" in (reports[-1].error or "")
+
+            try:
+                eventually(is_reported, "the wait to be reported")
+            finally:
+                report.execute("COMMIT")
+            eventually(lambda: copies.numbers("v") == [2], "the migration")
+
+
+@long
+@only_postgres
+def test_the_copy_of_an_excluded_table_differs_until_its_topic_is_deleted(
+    copies: Copies, pipeline: Pipeline
+) -> None:
+    source = pipeline.database
+    source.run(*(f"CREATE TABLE {table} (id int PRIMARY KEY)" for table in "ab"))
+    capturing = ("*", "--prefix", copies.prefix)
+    pipeline.capture(*capturing)
+    source.run(f"CREATE DATABASE {copies.prefix}")
+    copies.where = Database(source.server, copies.prefix).url
+    copies.sink()
+    pipeline.capture(*capturing, "--exclude", "b", "--accept-loss")
+    assert "the capture no longer follows it" in copies.sink(status=1)
+    pipeline.command("topics", "delete", f"{copies.prefix}.public.b", "--yes")
+    assert "differs" not in pipeline.capture(*capturing, "--exclude", "b") + copies.sink()

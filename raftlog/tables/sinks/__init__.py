@@ -28,6 +28,7 @@ lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
 postgres_writer.py   runs the SQL that writes the rows of one commit
 postgres_columns.py  alters the columns of a table
+postgres_locks.py    locks it for that, without holding up its readers behind a long one
 postgres_views.py    creates its views again when a type changes
 postgres_constraints.py  refuses constraints that the sink could not honour
 postgres_rows.py     builds the rows that are sent to PostgreSQL

@@ -19,9 +19,10 @@ from ..changes.layout import UNAVAILABLE, Column
 from ..columns import PARTITION
 from .migrations import Migration
 from .postgres_constraints import has_cascades
+from .postgres_locks import TableLock
 from .postgres_store import NAMING, PostgresStore, quote
 from .postgres_text import sql_type
-from .postgres_views import without_views
+from .postgres_views import view_locks, without_views
 
 DROPPED_PREFIX: Final = "_dropped_"
 SPARE_NAME: Final = "_raftlog_renamed"  # A column has it only within a transaction.
@@ -69,9 +70,21 @@ class Columns:
         found |= {column.name: sql_type(column.kind) for column in self._retyped}
         return {name: found.get(name, kind) for name, kind in wanted.items()}
 
+    def needed_lock(self, wanted: Collection[str]) -> TableLock | None:
+        """Return the lock that `migrated` takes, or None if readers can continue meanwhile."""
+        has_changes = self._dropped or self._renamed or self._retyped or self._migration.relaxed
+        if not self._actual or not (has_changes or set(wanted) - self._actual.keys()):
+            return None
+        retyped = [self._renamed.get(column.name, column.name) for column in self._retyped]
+        return TableLock(self._store.database, self._table, view_locks(self._store, retyped))
+
     @contextmanager
-    def migrated(self, wanted: Mapping[str, str], *, keeps_values: bool) -> Iterator[None]:
+    def migrated(
+        self, wanted: Mapping[str, str], *, keeps_values: bool, lock_wait_s: float = 0
+    ) -> Iterator[None]:
         """Alter the table. Without `keeps_values`, the block must write all rows again."""
+        if (lock := self.needed_lock(wanted)) is not None:
+            lock.take(wait_s=lock_wait_s)
         for name in self._dropped:
             self._drop(name)
         for new, old in self._renamed.items():
@@ -139,6 +152,7 @@ class Columns:
             return
         if self._run(f"SELECT 1 FROM {self._table} WHERE num_nonnulls({quote(kept)}) = 1 LIMIT 1"):
             return  # The user has put it to another use.
+        TableLock(self._store.database, self._table).take()
         alter = f"ALTER TABLE {self._table}"
         try:
             with self._store.database.connection.transaction():

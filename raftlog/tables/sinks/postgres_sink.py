@@ -34,6 +34,7 @@ from .layout import Layout
 from .migrations import Migration
 from .postgres_columns import Columns, ensure_index, ensure_unavailable_index
 from .postgres_constraints import refuse_foreign_keys, refuse_source_table, refuse_unfilled_columns
+from .postgres_locks import TableLock
 from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
 from .postgres_store import NAMING, PostgresStore, quote
@@ -176,6 +177,8 @@ class PostgresSink(CopySink):
                 f"{self._store.place} is partitioned, so it can't have the unique key that "
                 "--upsert needs; choose an ordinary table"
             )
+        if not is_primary:
+            TableLock(self._store.database, table).take()
         constraint = "PRIMARY KEY" if is_primary else "UNIQUE"
         run(f"ALTER TABLE {table} ADD {constraint} ({KEY}, {PARTITION})")
 

@@ -6,6 +6,7 @@ trigger or foreign key sees a delete that the source has not made.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -40,6 +41,10 @@ class PostgresStage:
         self._wanted = wanted_columns(layout)
         refuse_foreign_keys(store)
         self._columns = Columns(store, migration, warn)
+        # Otherwise the sink would fill one stage after another during a long report.
+        if (lock := self._columns.needed_lock(self._wanted)) is not None:
+            lock.check()
+        self._started_s = time.monotonic()
         types = self._columns.types_after(self._wanted)
         listed = ", ".join(f"{quote(name)} {kind}" for name, kind in types.items())
         store.database.run(
@@ -59,7 +64,9 @@ class PostgresStage:
             f"DELETE FROM {store.sql_name} t "
             f"WHERE NOT EXISTS (SELECT FROM {TABLE} s WHERE {SAME_ROW})"
         )
-        with self._columns.migrated(self._wanted, keeps_values=False):
+        # To give up loses the stage, so the wait may take as long as that has.
+        spent_s = time.monotonic() - self._started_s
+        with self._columns.migrated(self._wanted, keeps_values=False, lock_wait_s=spent_s):
             writer = Writer(store, self._layout)
             writer.merge(TABLE)
             ensure_index(store, self._migration.new_key)

@@ -40,6 +40,7 @@ from ..columns import (
 from .bad_records import ERRORS
 from .layout import Layout
 from .postgres_database import Database as Database
+from .postgres_locks import TableLock
 from .store import ERRORS_SUFFIX, TOPIC_ID, LastRecord, State, Store
 
 VERSION: Final = 1
@@ -298,6 +299,7 @@ class PostgresStore(Store):
             self._ensure_schema()
             self.database.run(f"CREATE TABLE {self.sql_name} ({', '.join(missing)})")
         elif missing:
+            TableLock(self.database, self.sql_name).take()
             self.database.run(f"ALTER TABLE {self.sql_name} ADD {', ADD '.join(missing)}")
         return not found
 

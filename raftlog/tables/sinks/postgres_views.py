@@ -14,6 +14,7 @@ import psycopg
 from raftlog.client.errors import ClientError
 from raftlog.postgres.connections import is_temporary, reason_of
 
+from .postgres_locks import ViewLock
 from .postgres_store import PostgresStore, quote
 
 # The views on some columns, and the views on those. Each comes after all that it uses.
@@ -104,6 +105,14 @@ def without_views(store: PostgresStore, columns: Collection[str]) -> Iterator[No
                 run(f"REVOKE ALL ON {view.name} FROM {grantee}")
             for statement in others:
                 run(statement)
+
+
+def view_locks(store: PostgresStore, columns: Collection[str]) -> list[ViewLock]:
+    """Return the views that `without_views` would drop, in that order."""
+    found = store.database.run(VIEWS_QUERY, store.sql_name, list(columns)) if columns else []
+    return [
+        ViewLock(name, quote(owner)) for _, name, _, owner, is_owner, _ in found[::-1] if is_owner
+    ]
 
 
 def _views_on(store: PostgresStore, columns: Collection[str]) -> Iterator[_View]:
