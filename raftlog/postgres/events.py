@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from copy import copy
 from typing import Final, NamedTuple, TypeAlias
 
@@ -15,8 +15,9 @@ from raftlog.version import VERSION
 from .definitions import SNAPSHOT_HEADER
 from .encodings import Encodings, Envelope, Source
 from .pgoutput import Fields, Lsn, Row, parse_row_change
+from .placeholders import LITERALS_HEADER, apparent_placeholders
 from .state import TableState
-from .values import COLUMNS_HEADER, Values, ValueType, converter_of
+from .values import COLUMNS_HEADER, PLACEHOLDER, Values, ValueType, converter_of
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
 Record: TypeAlias = tuple[bytes | None, bytes | None, Headers | None]  # Key, value, headers.
@@ -111,6 +112,11 @@ class TableEvents:
             for name, each in columns.items()
         ]
         self._types = {fields[name]: each for name, each in shown.items()}
+        self._suspects = [
+            field
+            for field, each in self._types.items()
+            if each.delimiter is not None or each.kind in ("bytea", "json", "jsonb")
+        ]
         type_names = msgspec.json.encode({name: each.name for name, each in self._types.items()})
         self._headers: Headers = [(COLUMNS_HEADER, type_names)]
         self._overhead_bytes = RECORD_OVERHEAD_BYTES + len(type_names)
@@ -146,22 +152,25 @@ class TableEvents:
             self._delete(before, source, [])
             return
 
-        is_whole = not change.unchanged or self._fill(after, before, change.unchanged)
+        lacking = self._fill(after, before, change.unchanged) if change.unchanged else ()
+        headers = self._headers
+        if self._suspects or PLACEHOLDER in after.values():  # This saves most events a call.
+            headers = self._with_literals(headers, after, lacking)
         key = self._key_of(after)
         old_key = key if before is None else self._key_of(before)
         if old_key == key:
             old_row = before if change.is_old_whole else None
             op = "c" if change.is_insert else "u"
-            records = self._add(key, op, old_row, after, source, self._headers)
+            records = self._add(key, op, old_row, after, source, headers)
         else:
             # The old key may be in another partition, so the row is deleted there and created here.
             assert before is not None
             self._delete(before, source, [("__debezium.newkey", key)])
             old_row = None
             op = "c"
-            headers = [*self._headers, ("__debezium.oldkey", old_key)]
+            headers = [*headers, ("__debezium.oldkey", old_key)]
             records = self._add(key, op, old_row, after, source, headers)
-        if is_whole:
+        if not lacking:
             return
         if not self._notes_gaps or key is None:
             self._on_placeholder(old_key != key)
@@ -198,7 +207,8 @@ class TableEvents:
                 return False
         key, old_value, headers = gap.records[gap.place]
         value = self._encoding.value(gap.envelope)
-        gap.records[gap.place] = (key, value, headers)
+        others = [each for each in headers or () if each[0] != LITERALS_HEADER]
+        gap.records[gap.place] = (key, value, self._with_literals(others, after))
         self._batch.size_bytes += len(value) - len(old_value or b"")
         return True
 
@@ -232,20 +242,27 @@ class TableEvents:
             lsn,
         )
 
-    def _fill(self, after: Row, before: Row | None, unchanged: list[str]) -> bool:
-        """Copy unchanged values from the old row. Return False if one needs the placeholder."""
-        is_whole = True
+    def _fill(self, after: Row, before: Row | None, unchanged: list[str]) -> list[str]:
+        """Copy unchanged values from the old row. Return the fields that need the placeholder."""
+        lacking = []
         for field in unchanged:
             # A large value is never NULL, so None means that the old row does not have it.
             after[field] = None if before is None else before[field]
             if after[field] is None:
                 after[field] = self._types[field].placeholder
-                is_whole = False
-        return is_whole
+                lacking.append(field)
+        return lacking
+
+    def _with_literals(self, headers: Headers, row: Row, lacking: Collection[str] = ()) -> Headers:
+        """Add a header if real values of the row look like the placeholder."""
+        apparent = apparent_placeholders(row, self._suspects)
+        literals = [field for field in apparent if field not in lacking]
+        return [*headers, (LITERALS_HEADER, msgspec.json.encode(literals))] if literals else headers
 
     def _delete(self, before: Row, source: Source, headers: Headers) -> None:
         key = self._key_of(before)
-        records = self._add(key, "d", before, None, source, self._headers + headers)
+        event_headers = self._with_literals(self._headers + headers, before)
+        records = self._add(key, "d", before, None, source, event_headers)
         if key is not None:
             # This tombstone lets compaction remove the key.
             records.append((key, None, headers or None))

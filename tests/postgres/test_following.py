@@ -653,3 +653,9 @@ def test_a_placeholder_without_an_envelope_keeps_the_earlier_value(table: Table)
     for big in ("a", UNCHANGED):
         table.follow(Record({"id": 1, "big": big}, key="1", partition=0))
     assert table.values("big") == {1: "a"}
+
+
+@long
+def test_a_value_that_only_looks_like_a_placeholder_is_kept(table: Table) -> None:
+    literal = change("u", 1, n=2, big=UNCHANGED, literals='["big"]')
+    assert table.follow(change("c", 1, n=1, big="a"), literal).values("big") == {1: UNCHANGED}

@@ -10,6 +10,7 @@ import pytest
 import raftlog
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.tables.envelopes import UNCHANGED
 from tests.tables.lakes import FORMATS, Lake
 
 from .databases import Database
@@ -86,3 +87,37 @@ def test_an_avro_field_stays_with_its_column(database: Database, copy: Database)
         run_here("capture", database.url, "t", "--format", "avro", "--until-end")
     run_here("sink", topic, "--postgres", copy.url, "--upsert", "--until-end")
     assert copy.run('SELECT "n#" FROM t ORDER BY id') == [(7,), (8,)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("form", ["json", "avro"])
+def test_a_value_that_equals_the_placeholder(database: Database, copy: Database, form: str) -> None:
+    topic = f"{database.name}.public.t"
+    columns = ["id", "note", "data", "tags", "doc", "body"]
+    text = f"'{UNCHANGED}'"
+    for statement in (
+        "CREATE TABLE t "
+        "(id int PRIMARY KEY, note text, data bytea, tags text[], doc json, body text);"
+        f"INSERT INTO t SELECT n, 'a', 'a', '{{}}', '1', {LARGE} FROM generate_series(1, 4) n",
+        f"""INSERT INTO t VALUES (5, {text}), (6, 'a');
+        UPDATE t SET data = {text}, doc = '{{"{UNCHANGED}":"{UNCHANGED}"}}' WHERE id = 6;
+        UPDATE t SET note = {text} WHERE id = 1;
+        UPDATE t SET note = {text}, id = 7 WHERE id = 2;
+        UPDATE t SET note = {text} WHERE id = 3; UPDATE t SET tags = ARRAY[{text}] WHERE id = 3;
+        UPDATE t SET body = {text} WHERE id = 4""",
+    ):
+        database.run(statement)
+        run_here("capture", database.url, "t", "--format", form, "--until-end")
+        run_here("sink", topic, "--postgres", copy.url, "--upsert", "--until-end")
+    assert texts(copy, "t", columns) == texts(database, "t", columns)
+    latest = raftlog.read(topic, latest="rows").read_all().sort_by("id")
+    assert latest["note"].to_pylist() == [
+        each for (each,) in copy.run("SELECT note FROM t ORDER BY id")
+    ]
+
+    # The first update of row 3 has both a real placeholder and a value that looks like one.
+    run_here("sink", topic, "--postgres", copy.url, "--table", "log", "--until-end")
+    assert copy.run("SELECT note, _unavailable FROM log WHERE id = 3 ORDER BY _offset")[1:] == [
+        (UNCHANGED, ["body"]),
+        (UNCHANGED, None),
+    ]

@@ -18,16 +18,18 @@ def change(
     partition: int = 0,
     columns: dict[str, str] | None = COLUMNS,
     ts_us: int = 1,
+    literals: str | None = None,
     **values: Any,
 ) -> Record:
     """Return an envelope. Without `columns`, it is Debezium's own, without a schema."""
     row = None if op == "t" else {"id": key, **values}
     rows = {"before": row, "after": None} if op == "d" else {"before": None, "after": row}
     no_key = "{}" if op == "t" and columns else None
+    headers = {"raftlog.columns": json.dumps(columns)} if columns else {}
     return Record(
         rows | {"source": {}, "op": op, "ts_us": ts_us},
         key=no_key if key is None else json.dumps({"id": key}),
-        headers={"raftlog.columns": json.dumps(columns)} if columns else {},
+        headers=headers | ({"raftlog.literals": literals} if literals else {}),
         partition=partition,
     )
 

@@ -6,9 +6,7 @@ A conversion never gets null. It raises one of UNREADABLE.
 from __future__ import annotations
 
 import base64
-import hashlib
 import math
-import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -17,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Raw
 
-from raftlog.postgres.values import PLACEHOLDER
 from raftlog.records.formats.avro_logical import Date, Timestamp
 from raftlog.records.formats.avro_reader import Reader
 from raftlog.records.formats.problems import BeyondLimit, Mismatch, is_not, quoted
@@ -50,19 +47,6 @@ UNREADABLE: Final = (
     AttributeError,
     ArithmeticError,
     RecursionError,
-)
-_BYTES: Final = PLACEHOLDER.encode()
-_BASE64: Final = base64.b64encode(_BYTES).decode()
-_UUID: Final = str(uuid.UUID(bytes=hashlib.md5(_BYTES, usedforsecurity=False).digest(), version=3))
-PLACEHOLDERS: Final = (
-    PLACEHOLDER,
-    _BASE64,
-    [PLACEHOLDER],
-    [_BASE64],
-    [_UUID],
-    list(_BYTES),
-    {PLACEHOLDER: PLACEHOLDER},
-    f'{{"{PLACEHOLDER}":"{PLACEHOLDER}"}}',
 )
 # Debezium's numbers for infinite times. The second of each pair is that of PostgreSQL's driver.
 INFINITE_COUNTS: Final = {

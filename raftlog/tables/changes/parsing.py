@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from raftlog.client.errors import ClientError, SubjectForbidden
+from raftlog.postgres.placeholders import LITERALS_HEADER, apparent_placeholders
 from raftlog.postgres.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.schemas.codec import Frame, Part, Unconvertible, frame_of, header_of
@@ -34,7 +35,6 @@ from ..table import NO_TIME, TIMES_MS
 from .change import DELETE, PLAIN, TOMBSTONE, TRUNCATE, Change, Form, Horizon
 from .encodings import (
     GUESSED,
-    PLACEHOLDERS,
     UNREADABLE,
     ConnectReader,
     Convert,
@@ -97,6 +97,7 @@ class ChangeParser:
         self._has_looked = False  # True once this batch has looked for the registry.
         self._declared: Mapping[str, str] = {}
         self._takes_whole = True
+        self._literals: bytes | None = None  # That header of the record that is being parsed.
         self._plan = lru_cache(PLANS_KEPT_MAX)(self._make_plan)
 
     def use(self, declared: Mapping[str, str], *, has_fields: bool) -> None:
@@ -112,13 +113,15 @@ class ChangeParser:
         numbers = [raw[name].to_numpy().tolist() for name in ("partition", "offset")]
         times_ms = raw["timestamp_ms"].to_numpy().tolist()
         changes = list(map(Change, *numbers, times_ms, self._keys(raw)))
-        for change, value, header, schema_header in zip(
+        for change, value, header, schema_header, literals in zip(
             changes,
             raw["value"].to_pylist(),
             _last_headers(raw, COLUMNS_HEADER),
             _last_headers(raw, header_of("value")),
+            _last_headers(raw, LITERALS_HEADER),
             strict=True,
         ):
+            self._literals = literals
             try:
                 if value is None:
                     change.op = TOMBSTONE
@@ -304,13 +307,21 @@ class ChangeParser:
         is_typed = header is not None or schema is not None
         plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
         if op != "r" and (plan is None or plan.suspects or PLACEHOLDER in row.values()):
-            _take_placeholders(change, row, plan)
+            self._take_placeholders(change, row, plan)
         _take_row(change, row, plan or self._guessed_plan(row, True))
 
     def _take_plain(self, change: Change, row: dict[str, Any], schema: Any) -> None:
         plan = None if schema is None else self._plan(None, schema, False, (*row,), ())
-        _take_placeholders(change, row, plan)  # Debezium's ExtractNewRecordState keeps them.
+        self._take_placeholders(change, row, plan)  # Debezium's ExtractNewRecordState keeps them.
         _take_row(change, row, plan or self._guessed_plan(row, False))
+
+    def _take_placeholders(self, change: Change, row: dict[str, Any], plan: Plan | None) -> None:
+        fields = apparent_placeholders(row, row if plan is None else plan.suspects)
+        if not fields:
+            return
+        literals = msgspec.json.decode(self._literals or b"[]", type=set[str])
+        change.unavailable = tuple(field for field in fields if field not in literals)
+        row |= dict.fromkeys(change.unavailable)
 
     def _guessed_plan(self, row: dict[str, Any], is_envelope: bool) -> Plan:
         return self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))
@@ -362,13 +373,6 @@ def are_events(raw: pa.RecordBatch, changes: Sequence[Change]) -> list[bool]:
         header is not None or change.op not in (PLAIN, TOMBSTONE)
         for change, header in zip(changes, _last_headers(raw, COLUMNS_HEADER), strict=True)
     ]
-
-
-def _take_placeholders(change: Change, row: dict[str, Any], plan: Plan | None) -> None:
-    suspects = row if plan is None or PLACEHOLDER in row.values() else plan.suspects
-    if suspects:
-        change.unavailable = tuple(name for name in suspects if row.get(name) in PLACEHOLDERS)
-        row |= dict.fromkeys(change.unavailable)
 
 
 def _take_row(change: Change, row: dict[str, Any], plan: Plan) -> None:

@@ -14,10 +14,10 @@ from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlia
 import msgspec
 from msgspec import Raw
 
+from raftlog.postgres.placeholders import PLACEHOLDERS
 from raftlog.postgres.values import PLACEHOLDER
 
 from .change import Form
-from .encodings import PLACEHOLDERS
 from .layout import COLUMNS_MAX
 
 DECODERS_KEPT_MAX: Final = 8
