@@ -33,6 +33,7 @@ The database:
     database.py        the server's state, the slot and the publication
     catalog.py         the definitions of tables and types
     copy_stream.py     reads what a command streams, without blocking
+    visibility.py      waits until queries see a transaction of the stream
     pgoutput.py        PURE: parses the messages of logical replication
     decoder.py         PURE: moves the position with these messages
 
@@ -40,6 +41,7 @@ The topics:
     events.py          PURE: the records for a row or a change
     hidden_columns.py  PURE: which columns are left out of events
     values.py          PURE: converts the text of values
+    placeholders.py    PURE: recognizes the placeholder for a large value
     encodings.py       Debezium's envelope, and JSON
     avro_encoding.py   Avro, and its schemas in the registry
     state.py           PURE: what a capture stores in its own topic

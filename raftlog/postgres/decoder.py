@@ -21,8 +21,8 @@ ALL: Final = float("inf")
 class Tables(Protocol):
     """The part of FollowedTables that the decoder uses."""
 
-    def events_of(self, relation: Relation) -> TableEvents | None:
-        """Return None if the table is not followed."""
+    def events_of(self, relation: Relation, xid: int) -> TableEvents | None:
+        """Return None if the table is not followed. `xid` is the transaction that changes it."""
 
     def note_truncation(self, oid: int, lsn: Lsn) -> None: ...
 
@@ -137,7 +137,8 @@ class Decoder:
 
     def _events_of(self, oid: int) -> TableEvents | None:
         if oid not in self._events:
-            self._events[oid] = self._tables.events_of(self._relations[oid])
+            assert self._last is not None
+            self._events[oid] = self._tables.events_of(self._relations[oid], self._last.xid)
         return self._events[oid]
 
     def _other_history(self) -> Loss:

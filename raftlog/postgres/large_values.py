@@ -7,9 +7,8 @@ an event never mixes two versions of a row. Otherwise a later event follows, whi
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import psycopg
@@ -22,11 +21,9 @@ from .connections import Connection, is_temporary, reason_of
 from .events import BATCH_BYTES_MAX, Batch, Gap, TableEvents
 from .pgoutput import Row
 from .tables import FollowedTables
+from .visibility import wait_until_visible
 
 GAPS_MAX: Final = 200  # For one query.
-VISIBLE_S_MAX: Final = 5.0
-POLL_S: Final = 0.005
-XID_COUNT: Final = 2**32
 
 
 class LargeValues:
@@ -43,7 +40,7 @@ class LargeValues:
         gaps = self._batch.gaps
         if not gaps:
             return
-        self._wait_until_visible({gap.xid for gap in gaps}, on_wait)
+        wait_until_visible(self._connection, {gap.xid for gap in gaps}, on_wait)
         by_table: defaultdict[TableEvents, list[Gap]] = defaultdict(list)
         for gap in gaps:
             by_table[gap.events].append(gap)
@@ -57,18 +54,6 @@ class LargeValues:
         else:
             self.gaps_max = min(self.gaps_max + 1, GAPS_MAX)
         gaps.clear()
-
-    def _wait_until_visible(self, xids: Collection[int], on_wait: Callable[[], object]) -> None:
-        """The stream has a commit before queries see it. They would return an older value."""
-        deadline_s = time.monotonic() + VISIBLE_S_MAX
-        while True:
-            (snapshot,) = self._connection.execute("SELECT pg_current_snapshot()::text").fetchall()
-            if sees_all(snapshot[0], xids):
-                return
-            if time.monotonic() >= deadline_s:
-                raise Unreachable("a commit in the database waits for a synchronous standby")
-            on_wait()
-            time.sleep(POLL_S)
 
     def _fill_table(self, events: TableEvents, gaps: list[Gap]) -> None:
         table = self._tables.surveyed(events.table)
@@ -118,13 +103,3 @@ class LargeValues:
                 row[column] = None if value is None else value.decode()
             rows[tuple(row[column] for column in key)] = row
         return rows
-
-
-def sees_all(snapshot: str, xids: Collection[int]) -> bool:
-    """True if a `pg_snapshot` shows these committed transactions, whose ids have only 32 bits."""
-    _, next_xid, running = snapshot.split(":")
-    running_xids = {int(each) % XID_COUNT for each in running.split(",") if each}
-    return all(
-        xid not in running_xids and (xid - int(next_xid)) % XID_COUNT >= XID_COUNT // 2
-        for xid in xids
-    )

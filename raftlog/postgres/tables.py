@@ -28,6 +28,7 @@ from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
 from .state import State, TableState
 from .verdicts import NEEDS_SNAPSHOT, OTHER_COLUMNS, Verdict, judge_followed, judge_unfollowed
+from .visibility import wait_until_visible
 
 KEY_CHANGED = "its key has changed"
 
@@ -113,9 +114,10 @@ class FollowedTables:
 
     def _hide_renamed_columns(self, survey: Survey) -> None:
         """Call this before the survey replaces the shapes, which have the earlier names."""
-        for name, table in survey.tables.items():
-            known = self._state.tables.get(name)
-            if known and known.oid == table.root.oid and known.shape != table.shape:
+        by_oid = {table.root.oid: table for table in survey.tables.values()}
+        for name, known in self._state.tables.items():
+            table = by_oid.get(known.oid)
+            if table is not None and known.shape != table.shape:
                 names = {number: each.name for number, each in table.shape.columns.items()}
                 self._note_columns(name, known.columns, names)
 
@@ -275,6 +277,8 @@ class FollowedTables:
             begun = msgspec.structs.replace(
                 begun, columns=known.columns, hidden=hidden, doubted=known.doubted
             )
+        if known is None or known.oid != begun.oid:
+            begun = self._with_former_exclusions(begun)
         self._state.tables[table.name] = begun
         events = self._events(table.name, table.columns)
         self._state.change_table(table.name, key_form=events.key_form)
@@ -286,6 +290,15 @@ class FollowedTables:
         number = self._descriptions.begin_snapshot(table, truncates=truncates)
         self._judge(table.name)
         return BegunSnapshot(events, truncates, number)
+
+    def _with_former_exclusions(self, begun: TableState) -> TableState:
+        """Hide what was hidden under an earlier name of the table, which the options may use."""
+        former = [each for each in self._state.tables.values() if each.oid == begun.oid]
+        names = {name for each in former for name in each.hidden}
+        added = sorted(names.difference(begun.hidden, begun.key))
+        return msgspec.structs.replace(
+            begun, hidden=(*begun.hidden, *added), doubted=(*begun.doubted, *added)
+        )
 
     def complete_snapshot(self, name: str) -> None:
         self._state.change_table(name, last_key=None, snapshot="done", is_repair=False)
@@ -301,21 +314,27 @@ class FollowedTables:
         events = self._events(table.name, table.columns)
         return events if events.key_form == known.key_form else None
 
-    def events_of(self, relation: Relation) -> TableEvents | None:
+    def events_of(self, relation: Relation, xid: int) -> TableEvents | None:
         name = self._name_of(relation.oid)
         if name is None:
             return None
         known = self._state.tables[name]
         has_key = relation.has_full_identity or bool(known.key)
         if has_key and relation.identity.issuperset(known.key):
-            may_hide = known.hidden or self._options.excluded
-            catalog_names = self._database.column_names(known.oid) if may_hide else None
-            events = self._events(name, relation.columns, catalog_names)
+            events = self._events(name, relation.columns, self._catalog_names(known, xid))
             if events.key_form == known.key_form:
                 self._check_columns(known, relation)
                 return events
         self._give_up(name, KEY_CHANGED)
         return None
+
+    def _catalog_names(self, known: TableState, xid: int) -> dict[int, str] | None:
+        """Return the names of the columns after a transaction, if it may rename a hidden one."""
+        names = (column.name for column in known.shape.columns.values())
+        if not known.hidden and not any(self._options.excludes(known.name, each) for each in names):
+            return None
+        wait_until_visible(self._database.connection, [xid])
+        return self._database.column_names(known.oid)
 
     def _check_columns(self, known: TableState, relation: Relation) -> None:
         """A column that is renamed and gets its name back between two surveys shows only here."""

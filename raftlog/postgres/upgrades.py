@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from .catalog import GENERATED_VERSION, Table
 from .database import Database
-from .large_values import XID_COUNT
 from .state import Position, State, TableState
+from .visibility import XID_COUNT
 
 KEEPS_SLOTS_VERSION: Final = 170000
 
