@@ -18,7 +18,7 @@ from raftlog.records.schemas.registry import Failing, Missing
 from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, open_registry
 
 from .encodings import Encoding, Envelope, Source
-from .options import Format
+from .options import Format, truncation_topic
 from .pgoutput import Row
 from .values import ValueType
 
@@ -63,11 +63,15 @@ class AvroEncodings:
             names,
             keys=self._writer(f"{topic}-key", key_schema) if key else None,
             values=self._writer(f"{topic}-value", envelope),
-            truncations=self._writer(f"{self._prefix}-truncation-key", TRUNCATION_KEY),
+            truncations=self._writer(f"{truncation_topic(self._prefix)}-key", TRUNCATION_KEY),
         )
 
     def fields_of(self, columns: Iterable[str]) -> Mapping[str, str]:
         return _field_names(columns)
+
+    def check_rights(self) -> None:
+        """Ask for the only subject that rights on `PREFIX.*` do not cover."""
+        self._registry.versions(truncation_topic(self._prefix), "key")
 
     def close(self) -> None:
         self._registry.close()

@@ -57,7 +57,7 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
     ARRAY(
         SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing
     ) AS filled,
-    relnatts,
+    relnatts, reltoastrelid,
     ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped) AS dropped,
     pg_has_role(relowner, 'USAGE') AS is_owned,
     has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
@@ -261,6 +261,7 @@ def _table_of(
         {part.oid: int(part.link_xid) for part in parts if part is not root},
         root.relnatts,
         {each.oid: tuple(each.attributes) for each in types if each.attributes},
+        root.reltoastrelid,
     )
     return Table(
         schema=root.nspname,

@@ -8,17 +8,24 @@ from contextlib import closing
 import psycopg
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, Unreachable
+from raftlog.client.errors import (
+    ClientError,
+    InvalidArgument,
+    NotAuthorized,
+    SubjectForbidden,
+    Unreachable,
+)
 from raftlog.client.lookups import TRANSACTION
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.jobs.rights import may_use_topic
 
+from .catalog import table_names
 from .connections import USE_NO_POOLER, database_errors
 from .continuity import check_slot, unknown_slot
 from .database import Database, Server, Survey
 from .definitions import definitions_topic
-from .options import CaptureOptions, is_pattern, matches
+from .options import CaptureOptions, is_pattern, matches, truncation_topic
 from .requirements import VERSION_MIN, Requirements, server_problems
 from .state import State, state_partition
 from .topics import ensure_definitions_topic, ensure_event_topic, ensure_state_topic, read_state
@@ -51,7 +58,12 @@ def _writer_problems(options: CaptureOptions, brokers: Brokers) -> list[str]:
     if options.format == "avro":
         with needed_for("--format avro", extra="registry"):
             from .avro_encoding import AvroEncodings
-        AvroEncodings(brokers.session, options.registry, options.prefix).close()
+        with closing(AvroEncodings(brokers.session, options.registry, options.prefix)) as encodings:
+            try:
+                encodings.check_rights()
+            except SubjectForbidden:
+                topic = truncation_topic(options.prefix)
+                return [f"it needs READ, WRITE and ALTER_CONFIGS on the topic {topic}"]
     return []
 
 
@@ -164,6 +176,20 @@ def _unmatched(
     for pattern in requirements.unmatched_exclusions(survey):
         if not any(matches(name, pattern.rpartition(".")[0]) for name in tables):
             yield f"--exclude-column {pattern} names none of the captured tables"
+
+
+def idle_exclusions(options: CaptureOptions, database: Database) -> list[str]:
+    """Return each `--exclude` that leaves out no table. It may be misspelt, or for a later one."""
+    names = [
+        name
+        for name, (_, is_plain) in table_names(database.connection).items()
+        if is_plain and any(matches(name, pattern) for pattern in options.tables)
+    ]
+    return [
+        pattern
+        for pattern in options.excluded_tables
+        if not any(matches(name, pattern) for name in names)
+    ]
 
 
 def _cluster_problems(

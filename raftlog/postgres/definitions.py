@@ -138,6 +138,11 @@ def places_of(topic: TopicName) -> list[tuple[TopicName, bytes]]:
     ]
 
 
+def places_text(topic: TopicName) -> str:
+    """Return the topics of `places_of`, for a message."""
+    return " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
+
+
 def encode_definition(definition: Definition) -> bytes:
     return msgspec.json.encode(definition)
 

@@ -60,6 +60,11 @@ def distinct_topic(prefix: str, table: str) -> str:
     return f"{usual_topic(prefix, table)}_{zlib.crc32(table.encode()):08x}"
 
 
+def truncation_topic(prefix: str) -> str:
+    """Return the topic whose key subject has the Avro schema of truncations. It need not exist."""
+    return f"{prefix}-truncation"
+
+
 def slot_of(name: str) -> str:
     """Return the name of a capture's replication slot, which is also that of its publication."""
     allowed = re.sub(r"[^a-z0-9_]", "_", name.lower())[:SLOT_NAME_CHARS_MAX]

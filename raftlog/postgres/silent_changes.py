@@ -39,7 +39,10 @@ def silent_changes(
     if was_truncated:
         rewritten = set()
     # PostgreSQL refuses SET UNLOGGED only for a table that a publication names itself.
-    if table.root.oid in rewritten and not table.is_listed and not column_changes:
+    # That replaces the TOAST table, whereas VACUUM FULL and CLUSTER keep its OID.
+    has_same_toast = old.toast_oid != 0 and old.toast_oid == new.toast_oid
+    may_have_been_unlogged = not table.is_listed and not has_same_toast
+    if table.root.oid in rewritten and may_have_been_unlogged and not column_changes:
         yield SilentChange("it was rewritten or unlogged for a time", removes_keys=True)
 
     for oid, label in old.labels.items():

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 
-from .checks import check_options, problems_of, will_follow_migrations
+from .checks import check_options, idle_exclusions, problems_of, will_follow_migrations
 from .connections import address_of
 from .continuity import check_history, check_publication, check_slot, unknown_slot
 from .database import Database, Server
@@ -34,6 +34,7 @@ from .writer import Writer
 
 # A broker with stale metadata can make a topic look short or missing for a moment.
 SECOND_LOOK_AFTER_S: Final = 2.0
+REFUSAL_CHARS_MAX: Final = 800
 
 
 class TakenOver(ClientError):
@@ -86,7 +87,9 @@ class Starter:
         if self._claimed is not None and state.position.lsn:
             return
         if problems := problems_of(options, state, brokers, database, server, is_strict=False):
-            raise ClientError("; ".join(problems).replace(";;", ";"))
+            raise self._refusal(problems)
+        for pattern in idle_exclusions(options, database):
+            self._progress.say(f"--exclude {pattern} matches none of the tables of the patterns")
         existing = database.survey().all_names
         omitted = [
             name
@@ -100,7 +103,19 @@ class Starter:
                 "following the others"
             )
         for name in omitted:
-            self._progress.say(f"{name} is not named, so its topic gets no more changes")
+            self._progress.say(
+                f"{name} is not named or is excluded, so its topic gets no more changes"
+            )
+
+    def _refusal(self, problems: list[str]) -> ClientError:
+        """Return the error for these problems. If they are too long for it, each gets a line."""
+        *earlier, last = problems
+        text = "; ".join(problems).replace(";;", ";")
+        if len(text) <= REFUSAL_CHARS_MAX or not earlier:
+            return ClientError(text)
+        for problem in earlier:
+            self._progress.say(problem)
+        return ClientError(f"the capture has printed {len(problems)} problems; the last is: {last}")
 
     def _check_owner(self, state: State) -> None:
         check_options(self._options, state)

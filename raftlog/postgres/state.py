@@ -77,6 +77,7 @@ class Shape(Struct, frozen=True):
     links: dict[int, int] = {}  # The transaction that attached each partition, by OID.
     last_number: int = 0  # The highest `attnum`, even if it was dropped. 0.3.0 did not store it.
     attributes: dict[int, tuple[int, ...]] = {}  # The `attnum`s of its composite types, by OID.
+    toast_oid: int = 0  # Its TOAST table. It is 0 if there is none, or if that was not stored.
 
 
 class Description(Struct, frozen=True):
@@ -159,7 +160,9 @@ class State:
         if name in self.tables:
             return self.tables[name].topic
         usual = usual_topic(prefix, name)
-        is_taken = any(table.topic == usual for table in self.tables.values())
+        # Kafka refuses a topic that differs from another one only in `.` and `_`.
+        taken = {table.topic.replace(".", "_") for table in self.tables.values()}
+        is_taken = usual.replace(".", "_") in taken
         return distinct_topic(prefix, name) if is_taken else usual
 
     def change_table(self, name: str, **changes: Any) -> None:

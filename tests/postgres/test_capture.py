@@ -285,6 +285,36 @@ def test_an_excluded_column_stays_out_when_another_takes_its_name_and_place(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("column", ["secret", "token"])
+def test_an_excluded_column_stays_out_when_its_table_is_renamed(
+    pipeline: Pipeline, column: str
+) -> None:
+    database = pipeline.database
+    capture = ("*", "--exclude-column", "users.secret")
+    database.run("CREATE TABLE users (id int PRIMARY KEY, secret text)")
+    pipeline.capture(*capture)
+    database.run("INSERT INTO users VALUES (1, 'hunter2'); ALTER TABLE users RENAME TO people")
+    if column != "secret":
+        database.run(f"ALTER TABLE people RENAME secret TO {column}")
+    assert f"the column {column} is left out" in pipeline.capture(*capture)
+    database.run("INSERT INTO people VALUES (2, 'hunter2')")
+    assert "differs" not in pipeline.capture("*", "--exclude-column", f"people.{column}")
+    assert replay(pipeline.events("people")) == [{"id": 1}, {"id": 2}]
+
+
+@pytest.mark.long
+def test_topics_that_kafka_takes_for_the_same(pipeline: Pipeline) -> None:
+    pipeline.database.run(
+        "CREATE SCHEMA a; CREATE TABLE a.b_c (id int PRIMARY KEY); INSERT INTO a.b_c VALUES (1)",
+        "CREATE SCHEMA a_b; CREATE TABLE a_b.c (id int PRIMARY KEY); INSERT INTO a_b.c VALUES (2)",
+    )
+    for _ in range(2):
+        pipeline.capture("*.*")
+    assert [event.after for event in pipeline.events("a.b_c")] == [{"id": 1}]
+    assert [event.after for event in pipeline.events("a_b.c_65f19094")] == [{"id": 2}]
+
+
+@pytest.mark.long
 def test_a_table_whose_topic_is_taken_gets_another_and_keeps_it(pipeline: Pipeline) -> None:
     database = pipeline.database
     database.run(

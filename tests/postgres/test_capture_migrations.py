@@ -238,12 +238,42 @@ def test_a_migration_that_the_stream_has_before_queries_see_it(
         assert own.ops("users") == "rrruuu"
 
 
+@pytest.mark.long
+def test_an_excluded_column_is_replaced_before_queries_see_it(
+    version: int, pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = {"synchronous_commit": "local", "synchronous_standby_names": "absent"}
+    waiting = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+    replace = (
+        f"{ALTER} DROP name; {ALTER} RENAME age TO old; {ALTER} ADD age int; "
+        "UPDATE users SET id = id"
+    )
+    monkeypatch.setattr("raftlog.postgres.visibility.VISIBLE_S_MAX", 0)
+    with PostgresServer(version, settings) as server, ThreadPoolExecutor() as threads:
+        server.create_database(pipeline.database.name)
+        database = Database(server, pipeline.database.name)
+        own = Pipeline(database, pipeline.servers)
+        database.run(USERS)
+        with own.running("users", excluded=("public.users.age",)) as capture:
+            capture.wait_until_caught_up()
+            migration = threads.submit(database.run, "SET synchronous_commit = on", replace)
+            try:
+                capture.wait_for(lambda: capture.report.error or "u" in own.ops("users"))
+            finally:
+                database.run(f"SELECT pg_cancel_backend(pid) {waiting}")
+            migration.result()
+            capture.wait_for(lambda: "uuu" in own.ops("users"))
+        assert not any("old" in event.after for event in own.events("users"))
+
+
 def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
     database = pipeline.database
     generated = ", publish_generated_columns = stored" if database.server.version >= 18 else ""
     database.run(
         f"{USERS}; {ALTER} ADD months int GENERATED ALWAYS AS (age * 12) STORED",
         "CREATE TABLE loaded (id int PRIMARY KEY); INSERT INTO loaded VALUES (1)",
+        "CREATE TABLE notes (id int PRIMARY KEY, body text); INSERT INTO notes VALUES (1)",
+        "CREATE TABLE tidied (id int PRIMARY KEY, body text); INSERT INTO tidied VALUES (1)",
         f"CREATE PUBLICATION raftlog_{database.name} FOR TABLES IN SCHEMA public "
         f"WITH (publish_via_partition_root{generated})",
     )
@@ -253,10 +283,15 @@ def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
         "ALTER TABLE loaded SET UNLOGGED",
         "UPDATE loaded SET id = 2",
         "ALTER TABLE loaded SET LOGGED",
+        "ALTER TABLE notes SET UNLOGGED; UPDATE notes SET id = 2; ALTER TABLE notes SET LOGGED",
+        "VACUUM FULL notes, tidied",
+        "CLUSTER tidied USING tidied_pkey",
     )
     pipeline.capture("*")
     check_equal(pipeline, "users")
     check_equal(pipeline, "loaded")
+    check_equal(pipeline, "notes")
+    assert pipeline.ops("tidied") == "r"
 
 
 def test_types_that_change_within_a_column(pipeline: Pipeline) -> None:

@@ -16,6 +16,7 @@ from raftlog import Admin
 from raftlog.jobs.metrics import JobMetrics
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
+from tests.waiting import catch_up
 
 from .captures import Pipeline
 from .databases import Database
@@ -239,6 +240,24 @@ def test_a_table_with_a_topic_is_excluded_only_with_accept_loss(pipeline: Pipeli
     assert database.run("SELECT tablename FROM pg_publication_tables") == [("orders",)]
 
 
+@pytest.mark.long
+def test_an_exclusion_that_matches_nothing_is_named(pipeline: Pipeline) -> None:
+    pipeline.database.run(ORDERS, "CREATE TABLE t (id int)")
+    output = pipeline.capture("*", "--exclude", "t", "--exclude", "order")
+    assert "--exclude public.order matches none" in output
+    assert "--exclude public.t " not in output
+
+
+@pytest.mark.long
+def test_many_problems_get_a_line_each(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(*(f"CREATE TABLE t{number} (id int)" for number in range(8)))
+    output = pipeline.capture("*", status=1)
+    assert len(output.splitlines()) == 8
+    database.run(*advised_sql(output))
+    assert "differs" not in pipeline.capture("*")
+
+
 def test_one_error_has_the_sql_for_all_missing_rights(pipeline: Pipeline) -> None:
     """Trap 16 is the row security."""
     database = pipeline.database
@@ -374,3 +393,47 @@ def test_a_capture_is_not_removed_through_another_database(pipeline: Pipeline) -
     output = pipeline.command("jobs", "remove", database.name, "--yes", *other, status=1)
     assert "belongs to the database" in output
     assert database.value(SLOTS) == 1
+
+
+@pytest.mark.long
+def test_jobs_check_finds_missing_rights_beside_the_topics(
+    database: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    login = "org.apache.kafka.common.security.plain.PlainLoginModule required"
+    settings = {
+        "listener.security.protocol.map": "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "inter.broker.listener.name": "PLAINTEXT",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "sasl.mechanism.inter.broker.protocol": "PLAIN",
+        "listener.name.plaintext.plain.sasl.jaas.config": (
+            f'{login} username="anna" password="pw" user_anna="pw";'
+        ),
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+        "schema.registry.acls.enable": "true",
+    }
+    config = tmp_path / "client.properties"
+    config.write_text(
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"
+        f'sasl.jaas.config={login} username="anna" password="pw";\n'
+    )
+    monkeypatch.setenv("RAFTLOG_CLIENT_CONFIG", str(config))
+    name = database.name
+    file = tmp_path / "jobs.toml"
+    file.write_text(
+        f'[{name}]\ncapture = "{database.url}"\ntables = ["orders"]\nformat = "avro"\n'
+        f'[lake]\nsink = "{name}.public.*"\ndelta = "lake"\nupsert = true\n'
+    )
+    database.run(ORDERS)
+    with (
+        Cluster(1, settings) as cluster,
+        Admin(cluster.bootstrap_servers, client_config=config) as admin,
+    ):
+        pipeline = Pipeline(database, cluster.bootstrap_servers)
+        pipeline.capture("orders", "--format", "avro")
+        pipeline.command("jobs", "check", str(file))
+        for topic in (f"{name}-truncation", f"{name}._definitions"):
+            admin.create_acls("*", operations="all", topics=topic, permission="deny")
+            catch_up(cluster)
+            lines = pipeline.command("jobs", "check", str(file), status=1).splitlines()
+            assert {line.partition(":")[0] for line in lines if topic in line} == {name, "lake"}

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from typing import Final
+
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.errors import ClientError, SubjectForbidden, Unreachable
 from raftlog.client.session import Session
 from raftlog.jobs.rights import may_use_topic
+from raftlog.postgres.definitions import places_text
+from raftlog.postgres.options import truncation_topic
+from raftlog.records.reading.reader import Events
 
 from ..client import TableClient
+from ..sampling import sample_of
+from ..scan import Scanner, Topic
 from .destinations import ANY_TABLE, Tables
+from .newer_records import has_captured_records
 from .sink import Options
 from .store import Store
+
+SAMPLE_RECORDS: Final = 10
 
 
 def check_sink(session: Session, tables: Tables, options: Options) -> list[str]:
@@ -42,7 +53,7 @@ def _problems_of(
     registry = options.registry
     if registry is not None and (schemas := client.registry(registry)) is not None:
         schemas.has_schema(topic)
-    if problems := store.problems():
+    if problems := [*_capture_problems(client, found, options), *store.problems()]:
         return problems
     store.load(str(found.id))
     if store.state is not None and store.state.topic_name not in (None, topic):
@@ -50,6 +61,31 @@ def _problems_of(
     if options.upserts and store.FORMAT == "postgres":
         _check_foreign_keys(store)
     return []
+
+
+def _capture_problems(client: TableClient, topic: Topic, options: Options) -> list[str]:
+    """Return the missing rights on what a capture writes beside the topic."""
+    definition = client.definitions.of(topic.name)
+    if definition is None:
+        is_needed = options.upserts and client.definitions.is_denied(topic.name)
+        if is_needed and _is_captured(client, topic):
+            return [f"to follow migrations, it needs READ on the topic {places_text(topic.name)}"]
+        return []
+    registry = client.registry(options.registry) if definition.format == "avro" else None
+    if registry is None:
+        return []
+    # The prefix may have dots, so it is what the name has before SCHEMA.TABLE.
+    prefix = topic.name.rsplit(".", definition.name.count(".") + 1)[0]
+    try:
+        registry.versions(truncation_topic(prefix), "key")
+    except SubjectForbidden:
+        return [f"it needs READ on the topic {truncation_topic(prefix)}"]
+    return []
+
+
+def _is_captured(client: TableClient, topic: Topic) -> bool:
+    with closing(Scanner(client.session(), topic, Events())) as scanner:
+        return any(map(has_captured_records, sample_of(scanner, topic.offsets, SAMPLE_RECORDS)))
 
 
 def _check_foreign_keys(store: Store) -> None:

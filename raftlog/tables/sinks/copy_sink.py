@@ -26,7 +26,7 @@ import msgspec
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
-from raftlog.postgres.definitions import Definition, places_of
+from raftlog.postgres.definitions import Definition, places_text
 
 from ..changes.captured import by_field, gone_warning, has_other_producer, has_whole_snapshot
 from ..changes.change import Change, Refusal
@@ -137,7 +137,7 @@ class CopySink(ChangeSink):
     def _warnings(self) -> list[str]:
         if self._is_captured and self._is_definition_denied:
             return [
-                f"without READ on {_places_text(self._topic.name)}, the sink can't follow "
+                f"without READ on {places_text(self._topic.name)}, the sink can't follow "
                 "migrations, and does not learn when a topic differs from its source"
             ]
         gone = self._definition and gone_warning(self._definition, holder="the copy")
@@ -442,12 +442,8 @@ class CopySink(ChangeSink):
         return reasons
 
 
-def _places_text(topic: str) -> str:
-    return " or ".join(dict.fromkeys(name for name, _ in places_of(topic)))
-
-
 def _lacks_definition(topic: str) -> str:
-    places = _places_text(topic)
+    places = places_text(topic)
     return (
         f"the sink no longer finds the table's definition in {places}. Let its user read that "
         f"topic, and in a mirror, copy that topic and allow DESCRIBE_CONFIGS on {topic}; "
