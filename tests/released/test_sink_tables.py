@@ -7,6 +7,8 @@
 `sink-3` has them of version 3, for a table with upserts, and its row of `raftlog_sinks`.
 
 `sink-4` has the layout of version 4, for a copy that follows the definition of its source.
+
+`txn-count-1` has a Delta table whose commits say how many `txn` actions they have.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import pyarrow as pa
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
+from raftlog.client.errors import ClientError
 from raftlog.records.schemas.codec import Schema
 from raftlog.tables.changes.layout import ChangeLayout, Column
 from raftlog.tables.sinks.delta import DeltaStore
@@ -121,3 +124,27 @@ def test_a_sink_finds_its_offsets_and_columns(name: str, tmp_path: Path) -> None
         assert store.state == state
         store.load("an earlier topic")
         assert store.state == state._replace(topic_id=None, offsets={0: 3})
+
+
+def test_a_sink_notices_that_a_stored_delta_commit_was_cut(tmp_path: Path) -> None:
+    table = shutil.copytree(Path(__file__).with_name("txn-count-1"), tmp_path / "delta")
+    store = DeltaStore(str(table))
+    store.load(TOPIC_ID)
+    assert store.state == STATE
+
+    commit = max(table.glob("_delta_log/*.json"))
+    commit.write_bytes(b"\n".join(commit.read_bytes().splitlines()[:-1]))
+    with pytest.raises(ClientError, match=f"its commit {commit.name} is missing or incomplete"):
+        DeltaStore(str(table)).load(TOPIC_ID)
+
+
+def test_earlier_releases_find_the_number_of_txn_actions_in_a_new_commit(tmp_path: Path) -> None:
+    table = shutil.copytree(Path(__file__).with_name("txn-count-1"), tmp_path / "delta")
+    store = DeltaStore(str(table))
+    store.load(TOPIC_ID)
+    store.commit(STATE._replace(offsets={0: 8, 1: 0}), store.schema().empty_table())
+    _, stored, written = sorted(table.glob("_delta_log/*.json"))
+    for commit in (stored, written):
+        first, *actions = map(json.loads, commit.read_bytes().splitlines())
+        txn_count = sum("txn" in action for action in actions)
+        assert first["commitInfo"]["raftlog.txnCount"] == str(txn_count)
