@@ -22,9 +22,12 @@ raftlog:last:PARTITION  the offset of that record; only tables with upserts have
 A commit that replaces the rows can't set properties. It stores its layout in the metadata of the
 column `_offset`.
 
-The library writes the files and the commit in one call, and flushes neither. So `_flush` follows
-each call at once. If a power cut leaves a commit empty, the library reads it as a commit without
-rows or offsets, so the sink copies its records again.
+The sink writes the files of a table with upserts itself. The library collects 8,192 rows of any
+size before it writes, and merges files by their compressed size. Large rows then need gigabytes.
+
+The library flushes neither files nor commits. So `_flush` follows each commit at once. If a power
+cut leaves a commit empty, the library reads it as a commit without rows or offsets, so the sink
+copies its records again.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -43,7 +46,14 @@ from urllib.request import url2pathname
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from deltalake import CommitProperties, DeltaTable, Transaction, WriterProperties, write_deltalake
+from deltalake import (
+    CommitProperties,
+    DeltaTable,
+    TableFeatures,
+    Transaction,
+    WriterProperties,
+    write_deltalake,
+)
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 from deltalake.fs import DeltaStorageHandler
 from deltalake.transaction import AddAction, RemoveAction
@@ -76,6 +86,7 @@ from .store import (
     Replacement,
     State,
     Store,
+    joined,
     padded,
     wall_ms,
 )
@@ -86,7 +97,10 @@ EPOCH_FACTOR: Final = 2**31
 # This prefix keeps the layout from being JSON, which engines may parse and store in another form.
 LAYOUT_MARK: Final = "layout "
 FILE_BYTES: Final = 16 * 2**20  # Small files are merged up to this size.
-UPSERT_FILE_BYTES: Final = 2 * 2**20  # An upsert writes a whole file again to change one row.
+# An upsert reads a whole file, and writes it again, to change one row. So its files are small: on
+# the disk, and in memory.
+UPSERT_FILE_BYTES: Final = 2 * 2**20
+UPSERT_ROWS_BYTES: Final = 8 * 2**20
 SMALL_FILE_SHARE: Final = 0.25
 WRITER: Final = WriterProperties(compression="ZSTD", compression_level=1, max_row_group_size=2**17)
 # Keep statistics only for these columns. The library rounds the minimum and maximum of decimals, so
@@ -96,6 +110,7 @@ RETENTION_PROPERTY: Final = "delta.deletedFileRetentionDuration"
 UPSERT_PROPERTIES: Final = {RETENTION_PROPERTY: f"interval {HISTORY_S} seconds"}
 CHECKPOINT_PROPERTY: Final = "delta.checkpointInterval"
 CHECKPOINT_VERSIONS: Final = 100  # The library's default.
+LOCAL_TIME_FEATURE: Final = "timestampNtz"  # A table needs it for timestamps without a time zone.
 
 
 class DeltaStore(LakeStore):
@@ -114,6 +129,8 @@ class DeltaStore(LakeStore):
             self._directory = Path(url2pathname(urlsplit(place).path))
         self._table: Any = None
         self._file_system: Any = None  # The file system that `_files` used last.
+        # The bytes that the rows of small files need in memory, by path. Files never change.
+        self._rows_bytes: dict[str, int] = {}
         # The table id, table version and topic id for which `state` is valid.
         self._known: tuple[str, int, str | None] | None = None
         # The table id and the version up to which this object has flushed a local table.
@@ -361,22 +378,46 @@ class DeltaStore(LakeStore):
                 {LAYOUT_PROPERTY: LAYOUT_MARK + state.layout.text()}
             )
             schema = schema.set(schema.get_field_index(OFFSET), marked)
-        batches = (batch for rows in parts for batch in rows.cast(schema).to_batches())
-        write_deltalake(
-            self._table,
-            pa.RecordBatchReader.from_batches(schema, batches),
-            mode="overwrite",
-            schema_mode="overwrite" if has_new_layout else None,
-            target_file_size=UPSERT_FILE_BYTES if state.layout.changes else None,
-            writer_properties=WRITER,
-            commit_properties=self._with_offsets(state, self._table.version() + 1),
-        )
+        parts = (rows.cast(schema) for rows in parts)
+        if state.layout.changes:
+            self._overwrite_files(state, schema if has_new_layout else self._schema(), parts)
+        else:
+            batches = (batch for rows in parts for batch in rows.to_batches())
+            write_deltalake(
+                self._table,
+                pa.RecordBatchReader.from_batches(schema, batches),
+                mode="overwrite",
+                schema_mode="overwrite" if has_new_layout else None,
+                writer_properties=WRITER,
+                commit_properties=self._with_offsets(state, self._table.version() + 1),
+            )
         self._known = None
         # Earlier releases read only the property, and must refuse the table.
         if has_new_layout:
             self._flush()  # The next commit must not survive a power cut without this one.
             with suppress(CommitFailedError):
                 self._set_layout(state)
+
+    def _overwrite_files(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
+        """Overwrite a table with upserts. No reader sees the new files before the commit."""
+        self._files()  # It refuses a table whose files only the library can write.
+        added = self._write_files(joined(parts, UPSERT_ROWS_BYTES))
+        self._allow_types(schema)
+        self._commit_actions(state, added, "overwrite", schema)
+
+    def _allow_types(self, schema: pa.Schema) -> None:
+        """Give the table the feature that these columns need, in a commit that changes no row.
+
+        The library would commit the columns without it, and could then no longer read the table.
+        """
+        has_feature = LOCAL_TIME_FEATURE in (self._table.protocol().reader_features or ())
+        if not has_feature and _has_local_time(pa.struct(schema)):
+            self._table.alter.add_feature(
+                TableFeatures.TimestampWithoutTimezone,
+                allow_protocol_versions_increase=True,
+                commit_properties=CommitProperties(max_commit_retries=0),
+            )
+            self._flush()  # The next commit must not survive a power cut without this one.
 
     def _files(self) -> list[DataFile]:
         if self._maps_columns or self._table.metadata().partition_columns:
@@ -396,26 +437,36 @@ class DeltaStore(LakeStore):
         self._file_system = dataset.filesystem
         return [DataFile(each.path, partial(read, each)) for each in dataset.get_fragments()]
 
-    def _replace(self, state: State, replacement: Replacement) -> None:
-        now_ms = wall_ms()
-        actions: list[Any] = [
-            RemoveAction(quote(file.path, safe="/="), True, now_ms) for file in replacement.removed
+    def _replace(
+        self, state: State, replacement: Replacement, *, changes_rows: bool = True
+    ) -> None:
+        """Without `changes_rows`, streaming readers skip the commit."""
+        removed = [
+            RemoveAction(quote(file.path, safe="/="), changes_rows, wall_ms())
+            for file in replacement.removed
         ]
-        for rows in replacement.added:
+        added = self._write_files(replacement.added, changes_rows=changes_rows)
+        self._commit_actions(state, removed + added, "append", self._table.schema())
+
+    def _write_files(self, parts: Iterable[pa.Table], *, changes_rows: bool = True) -> list[Any]:
+        """Write each part into a new file. Return the actions that add them to the table."""
+        actions = []
+        for rows in parts:
             path = f"part-00000-{uuid.uuid4()}-c000.zstd.parquet"
             with self._file_system.open_output_stream(path) as file:
                 pq.write_table(rows, file, compression="zstd", store_schema=False)
                 size_bytes = file.tell()
             statistics = json.dumps({"numRecords": len(rows)})
-            actions.append(AddAction(path, size_bytes, {}, now_ms, True, statistics))
+            actions.append(AddAction(path, size_bytes, {}, wall_ms(), changes_rows, statistics))
+        return actions
+
+    def _commit_actions(self, state: State, actions: list[Any], mode: str, schema: Any) -> None:
         version = self._table.version() + 1
         self._table.create_write_transaction(
-            actions,
-            "append",
-            self._table.schema(),
-            commit_properties=self._with_offsets(state, version),
+            actions, mode, schema, commit_properties=self._with_offsets(state, version)
         )
-        self._table.update_incremental()
+        # Load no later version. A second commit of this state must conflict with another sink's.
+        self._table.load_as_version(version)
         self._known = self._table.metadata().id, version, state.topic_id
 
     def _set_layout(self, state: State) -> None:
@@ -475,17 +526,33 @@ class DeltaStore(LakeStore):
         )
 
     def _tidy(self) -> None:
-        sizes = pa.table(self._table.get_add_actions())["size_bytes"].to_numpy()
-        file_bytes = UPSERT_FILE_BYTES if self.state and self.state.layout.changes else FILE_BYTES
-        small_count = (sizes < SMALL_FILE_SHARE * file_bytes).sum()
-        if small_count >= SMALL_FILES_MIN and not self._maps_columns:
-            self._table.optimize.compact(
-                target_size=file_bytes, max_concurrent_tasks=1, writer_properties=WRITER
-            )
+        assert self.state is not None
+        file_bytes = UPSERT_FILE_BYTES if self.state.layout.changes else FILE_BYTES
+        files = pa.table(self._table.get_add_actions())
+        is_small = files["size_bytes"].to_numpy() < SMALL_FILE_SHARE * file_bytes
+        small = {unquote(path) for path in files["path"].filter(is_small).to_pylist()}
+        if len(small) >= SMALL_FILES_MIN and not self._maps_columns:
+            if self.state.layout.changes:
+                self._merge(self.state, [file for file in self._files() if file.path in small])
+            else:
+                self._table.optimize.compact(
+                    target_size=file_bytes, max_concurrent_tasks=1, writer_properties=WRITER
+                )
         self._flush()  # The merged files must be on disk before the replaced ones are deleted.
         # A full vacuum would also delete files that never were part of the table.
         self._table.vacuum(dry_run=False)
         self._delete_forgotten_files()
+
+    def _merge(self, state: State, files: Sequence[DataFile]) -> None:
+        """Merge those files of a table with upserts that are small in memory, too."""
+        self._rows_bytes = {
+            file.path: self._rows_bytes.get(file.path) or file.read(None).nbytes for file in files
+        }
+        small_bytes = SMALL_FILE_SHARE * UPSERT_ROWS_BYTES
+        small = [file for file in files if self._rows_bytes[file.path] < small_bytes]
+        if len(small) >= SMALL_FILES_MIN:
+            merged = joined((file.read(None) for file in small), UPSERT_ROWS_BYTES)
+            self._replace(state, Replacement(small, merged), changes_rows=False)
 
     def _delete_forgotten_files(self) -> None:
         """Delete the replaced files that have expired between a vacuum and the last checkpoint.
@@ -528,6 +595,13 @@ def _files_added_by(commit: Path) -> Iterator[Path]:
         added = action.get("add") or action.get("cdc")
         if added is not None:
             yield commit.parent.parent / unquote(added["path"])
+
+
+def _has_local_time(kind: pa.DataType) -> bool:
+    """True if a type is or contains a timestamp without a time zone."""
+    if pa.types.is_timestamp(kind):
+        return kind.tz is None
+    return any(_has_local_time(kind.field(index).type) for index in range(kind.num_fields))
 
 
 def _packed(value: int, offset: int) -> int:

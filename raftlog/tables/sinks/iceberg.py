@@ -74,6 +74,7 @@ from .store import (
     Replacement,
     State,
     Store,
+    joined,
     wall_ms,
 )
 
@@ -513,7 +514,7 @@ class IcebergStore(LakeStore):
             with _Overwrite(transaction, self._table.io, offsets) as overwrite:
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
-                for rows in _batched(parts):
+                for rows in joined(parts, BUFFER_BYTES // 2):
                     for file in _dataframe_to_data_files(
                         transaction.table_metadata, rows, self._table.io
                     ):
@@ -676,18 +677,6 @@ def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
     with transaction.update_schema() as update:
         for name in reversed(new.names):
             update.move_first(name)
-
-
-def _batched(parts: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Join small parts, so that they do not become small files. Each result has rows."""
-    group: list[pa.Table] = []
-    for rows in filter(len, parts):
-        group.append(rows)
-        if sum(each.nbytes for each in group) >= BUFFER_BYTES // 2:
-            yield pa.concat_tables(group)
-            group = []
-    if group:
-        yield pa.concat_tables(group)
 
 
 def _plain_type(kind: pa.DataType) -> pa.DataType:

@@ -44,8 +44,7 @@ class LakeStage:
         self._store = store
         self._layout = layout
         self._migration = migration
-        # Delta's library takes the rows in a thread of its own.
-        self._file = sqlite3.connect("", check_same_thread=False)
+        self._file = sqlite3.connect("")
         self._file.executescript(SCHEMA)
         self._stored = lru_cache(PARTS_CACHED)(self._read_part)
 

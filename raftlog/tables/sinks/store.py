@@ -17,7 +17,7 @@ import os
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
@@ -496,6 +496,21 @@ class LakeStore(Store):
     @abstractmethod
     def _replace(self, state: State, replacement: Replacement) -> None:
         """Raise one of CONFLICTS as `_commit` does."""
+
+
+def joined(parts: Iterable[pa.Table], size_bytes: int) -> Iterator[pa.Table]:
+    """Join parts until they have this size, so that they make no small files. Each has rows."""
+    group: list[pa.Table] = []
+    group_bytes = 0
+    for rows in filter(len, parts):
+        group.append(rows)
+        group_bytes += rows.nbytes
+        if group_bytes >= size_bytes:
+            yield pa.concat_tables(group)
+            group = []
+            group_bytes = 0
+    if group:
+        yield pa.concat_tables(group)
 
 
 def padded(rows: pa.Table, schema: pa.Schema) -> pa.Table:
