@@ -108,7 +108,8 @@ def read_table(servers: str, url: str, topic: str, count: int) -> tuple[float, i
 def sink_into(form: str, servers: str, url: str, topic: str, count: int) -> tuple[float, int]:
     """Return the rate, and the largest resident memory."""
     from raftlog.tables.client import TableClient
-    from raftlog.tables.sinks.sink import Committed, Options, Sink
+    from raftlog.tables.sinks.append_sink import AppendSink
+    from raftlog.tables.sinks.sink import Committed, Options
 
     kind = getattr(importlib.import_module(f"raftlog.tables.sinks.{form.lower()}"), f"{form}Store")
     commits: list[Committed] = []
@@ -118,7 +119,7 @@ def sink_into(form: str, servers: str, url: str, topic: str, count: int) -> tupl
         watched_memory() as sizes,
     ):
         start_s = time.process_time()
-        Sink(
+        AppendSink(
             client,
             topic,
             kind(f"{directory}/flights"),

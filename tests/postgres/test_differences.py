@@ -10,7 +10,7 @@ import pytest
 from raftlog import Record
 from raftlog.jobs.work import WorkReport
 from raftlog.tables.scan import Scanner
-from raftlog.tables.sinks import sink
+from raftlog.tables.sinks import progress
 from raftlog.tables.sinks.unresolved import UnresolvedRecords
 from tests.tables.envelopes import UNCHANGED, change, tombstone
 from tests.waiting import eventually
@@ -59,8 +59,8 @@ def test_a_sink_that_starts_never_reports_a_resolved_record(
     target.sink(change("u", 1, n=1), options=UPSERT)
 
     reports = mock.Mock(wraps=WorkReport)
-    monkeypatch.setattr(sink, "WorkReport", reports)
-    monkeypatch.setattr(sink, "REPORT_INTERVAL_S", 0)
+    monkeypatch.setattr(progress, "WorkReport", reports)
+    monkeypatch.setattr(progress, "REPORT_INTERVAL_S", 0)
     target.sink(options=UPSERT)
     assert {call.kwargs["differences"] for call in reports.call_args_list} == {()}
 

@@ -24,7 +24,7 @@ from raftlog.postgres.definitions import (
     places_of,
 )
 from raftlog.postgres.topics import identity_of
-from raftlog.tables.sinks import sink
+from raftlog.tables.sinks import progress
 from raftlog.tables.sinks.change_sink import ChangeSink
 from raftlog.tables.sinks.copy_sink import CopySink
 from raftlog.tables.sinks.lake_stage import LakeStage
@@ -273,7 +273,7 @@ def test_the_unfinished_snapshot_of_a_dropped_table_is_no_lag(
     source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reports = mock.Mock(wraps=WorkReport)
-    monkeypatch.setattr(sink, "WorkReport", reports)
+    monkeypatch.setattr(progress, "WorkReport", reports)
     source.begin()
     source.copy.produce(change("r", 1, n=5))
     source.define(status="dropped")

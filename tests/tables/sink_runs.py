@@ -12,8 +12,10 @@ import pytest
 from raftlog.tables.client import TableClient
 from raftlog.tables.sinks import sink as sinks
 from raftlog.tables.sinks import store as stores
+from raftlog.tables.sinks.append_sink import AppendSink
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.iceberg import IcebergStore
+from raftlog.tables.sinks.turns import Stopped
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
 
@@ -36,12 +38,12 @@ def follow(
 
     def pause() -> None:
         if not left:
-            raise sinks._Stopped
+            raise Stopped
         left.pop(0)()
 
     with TableClient(cluster.bootstrap_servers, timeout_s=30) as client:
         store = STORES[lake.form](str(lake.path))
-        sink = sinks.Sink(
+        sink = AppendSink(
             client,
             topic,
             store,

@@ -52,7 +52,7 @@ def add_files(store: LakeStore, *parts: pa.Table) -> None:
 
 
 def peak_bytes_of(lake: Lake, row_count: int) -> int:
-    """Build a table again, merge its files, and rename a column. Return the peak of this process."""
+    """Build a table again, merge its files, and rename a column. Return the peak memory."""
 
     def parts() -> Iterator[pa.Table]:
         for start in range(0, row_count, PART_ROWS):

@@ -288,14 +288,14 @@ def _print_end(topic: str, copier: Sink, *, repairs: bool) -> None:
 
 
 def _sink_class(store: Store, options: Options) -> type[Sink]:
+    from raftlog.tables.sinks.append_sink import AppendSink
     from raftlog.tables.sinks.lake_upserts import LakeUpsertSink
-    from raftlog.tables.sinks.sink import Sink
 
     if store.FORMAT == "postgres":
         from raftlog.tables.sinks.postgres_sink import PostgresSink
 
         return PostgresSink
-    return LakeUpsertSink if options.upserts else Sink
+    return LakeUpsertSink if options.upserts else AppendSink
 
 
 def _check(

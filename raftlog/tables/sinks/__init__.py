@@ -3,12 +3,18 @@
 Start with sink.py, which states the invariant, and then read store.py.
 
 Records
-sink.py           reads the topic, separates the bad records, and commits
+sink.py           the base class of all sinks, which reads the topic and commits
+append_sink.py    the sink that adds a row for each record, in Delta or Iceberg
+refusals.py       refuses tables of another topic, or with other options
+retries.py        decides for how long a sink retries
+progress.py       reports the lag to the job, and to a consumer group
 destinations.py   tells which topics a sink has, and the table of each one
 pattern_sink.py   runs a sink for each topic of a pattern
+turns.py          lets those sinks share threads
 topic_ends.py     finds the topics of a pattern, and where they end
 checks.py         finds what would keep a sink from working, for `raftlog jobs check`
 bad_records.py    the rows and reasons of bad records
+errors_table.py   commits them to their table
 repair.py         moves bad records into the main table
 truncations.py    detects records that a restore or an unclean election has replaced
 last_records.py   detects such records if the leader epoch is repeated

@@ -10,7 +10,7 @@ the user accepts that loss, the sink empties the table and fills it again.
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import cache
@@ -73,7 +73,7 @@ def _with_fields(changes: list[Change]) -> list[Change]:
     return [each for each in changes if each.form.kinds.keys() - {VALUE}]
 
 
-class ChangeSink(Sink, ABC):
+class ChangeSink(Sink):
     NAMING: ClassVar[Naming] = Naming()
     RETRIED: ClassVar[tuple[str, ...]] = ()  # How the reasons of retried bad records begin.
     # A chunk is copied several times. With twice this size, page faults cost 5 % of the CPU time.

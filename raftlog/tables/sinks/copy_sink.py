@@ -35,6 +35,7 @@ from ..changes.parsing import warn_of_deleted_start
 from ..scan import Offsets, Scanner, count_of
 from .bad_records import ERRORS, REASONS_MAX, Reason, reasons_of
 from .change_sink import ChangeSink
+from .errors_table import find_bad_ahead
 from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration, defined_layout, migration_between
@@ -325,7 +326,7 @@ class CopySink(ChangeSink):
             starts = self._starts_of(definition)
             is_long = sum(ends[n] - starts[n] for n in ends) >= LONG_REBUILD_RECORDS_MIN
             try:
-                with self._long_turn() if is_long else nullcontext():
+                with self._turn.long() if is_long else nullcontext():
                     self._rebuild(scanner, definition, layout)
             except _NewerRecord:
                 self._outdated = definition
@@ -376,7 +377,7 @@ class CopySink(ChangeSink):
         self._missed.complete_ms = self._found_ms
         self._refused = {}
         self._repeated_ends = None
-        self._bad_ahead = self._find_bad_ahead()
+        self._bad_ahead = find_bad_ahead(self.errors, self._topic_id, self._offsets)
 
         with self._store.transaction():
             self._store.refresh(self._topic_id)
@@ -392,8 +393,8 @@ class CopySink(ChangeSink):
         self._is_loaded = True
 
         self._warn_of(migration)
-        self._copied_count += record_count
-        self._publish_offsets()
+        self._progress.copied_count += record_count
+        self._lag_group.publish(self._topic, self._store.state)
         self._report(Committed(record_count - len(bad), len(bad), dict(self._offsets), reasons))
         self._store.tidy(self._events.warn)
 

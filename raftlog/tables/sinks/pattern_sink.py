@@ -27,7 +27,8 @@ from raftlog.text.display import counted, duration_text
 
 from ..client import TableClient
 from .destinations import Tables
-from .sink import PAUSE_S, RETRY_S_MAX, Sink
+from .retries import RETRY_S_MAX
+from .sink import PAUSE_S, Sink
 from .store import Store
 from .topic_ends import TopicEnd, TopicEnds
 

@@ -248,7 +248,7 @@ class PostgresSink(CopySink):
             return
         is_due = self._options.until_end or time.monotonic() >= self._retry_due_s
         # A buffered record may be newer than a bad one.
-        if is_due and self._read_s is not None and not self._rows:
+        if is_due and self._progress.read_s is not None and not self._rows:
             self._retry(conflicts)
             super()._review(scanner)
             self._retry_due_s = time.monotonic() + self._retry_pause_s

@@ -6,7 +6,7 @@ No commit covers both tables. So each table stores the number of repaired record
 - The table of bad records takes the same number in the commit that removes the records.
 If the main table's number is higher, a repair is unfinished, and its records are in both tables.
 
-`Sink._repair` therefore takes these steps, and may be killed after any of them:
+`AppendSink._repair` therefore takes these steps, and may be killed after any of them:
 1. `finish_earlier` removes the records that are in both tables, so that they are not added twice.
 2. The sink decodes `records`, and commits those that fit to the main table.
 3. `remove` deletes them from the table of bad records.

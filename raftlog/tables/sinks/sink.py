@@ -12,48 +12,40 @@ rules keep it true:
 - A column changes its type in one commit that rewrites all rows.
 
 Each `Sink._step` loads or creates the tables if needed, checks the logs for truncations, reads the
-new records, and commits if a commit is due.
+new records, and commits if a commit is due. The subclasses turn records into rows: append_sink.py
+adds one for each record, and change_sink.py applies changes.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from threading import Semaphore
-from typing import Any, ClassVar, Final, NoReturn
+from typing import Any, ClassVar, Final
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import (
-    ClientError,
-    InvalidArgument,
-    NotAuthorized,
-    NotFound,
-    Refused,
-    Unreachable,
-)
-from raftlog.ids import SINK_MARK, TopicId
-from raftlog.jobs.work import Difference, OnReport, PossibleLoss, WorkReport
+from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.ids import TopicId
+from raftlog.jobs.work import Difference, OnReport, PossibleLoss
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
 
 from ..client import TableClient
-from ..columns import ERROR, OFFSET, PARTITION
 from ..declared import Wanted
 from ..scan import BYTES_MAX, Offsets, Scanner, count_of
 from . import INTERVAL_S_DEFAULT
-from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
-from .column_choice import ColumnChoice
-from .late_fields import WHOLE_VALUE_COLUMN
+from .bad_records import ERRORS, Reason, reasons_of
+from .errors_table import commit_bad, find_bad_ahead
 from .layout import Layout
-from .partitions import PartitionField, check_partitions
-from .reading import LayoutReader
-from .repair import Repair
-from .retyping import changes_between, retyped_rows
+from .partitions import PartitionField
+from .progress import LagGroup, Progress
+from .refusals import refuse_other_mode, refuse_other_partitions, refuse_other_tables
+from .retries import Failures, PossiblyStale, PossiblyTruncated
 from .store import (
     BUFFER_BYTES,
     ERRORS_SUFFIX,
@@ -72,13 +64,10 @@ from .truncations import (
     positions_of,
     retire_bad_records,
 )
+from .turns import Stopped, Turn, TurnOver
 
 # The pause before the sink looks for new records, or retries after an error.
 PAUSE_S: Final = 1.0
-# A broker with stale metadata may lack the topic or its newest records. The sink retries for this
-# long before it gives up. With `until_end`, the same limit applies to outages.
-RETRY_S_MAX: Final = 30.0
-REPORT_INTERVAL_S: Final = 0.25
 # The maximum number of batches in one commit. Each batch needs memory in addition to its rows.
 BATCHES_MAX: Final = 1000
 # A commit has many bad records if they are at least this fraction of its records.
@@ -136,51 +125,6 @@ class Repaired:
     reasons: list[Reason] = field(default_factory=list)
 
 
-class _Stopped(Exception):
-    """The caller has asked the sink to stop."""
-
-
-class _TurnOver(_Stopped):
-    """The sink makes way for the other sinks of a pattern."""
-
-
-class _PossiblyStale(ClientError):
-    """An error that a broker with stale metadata may have caused, so the sink retries."""
-
-
-class _PossiblyTruncated(_PossiblyStale, PossibleLoss):
-    """A partition ends before the table. That is a loss unless the broker is stale."""
-
-
-class _Failures:
-    """The errors since the last successful step. They decide when the sink stops retrying."""
-
-    def __init__(self, *, waits_for_outages: bool) -> None:
-        self._waits_for_outages = waits_for_outages
-        self._since_s: float | None = None
-        # The start of the current series of errors that stale metadata could explain.
-        self._stale_since_s: float | None = None
-
-    @property
-    def is_empty(self) -> bool:
-        return self._since_s is None
-
-    def clear(self) -> None:
-        self._since_s = self._stale_since_s = None
-
-    def may_retry(self, error: Exception) -> bool:
-        """Record an error. Return False if the errors have lasted too long."""
-        now_s = time.monotonic()
-        if self._since_s is None:
-            self._since_s = now_s
-        if isinstance(error, _PossiblyStale | NotFound | UnknownEpoch):
-            if self._stale_since_s is None:
-                self._stale_since_s = now_s
-            return now_s - self._stale_since_s <= RETRY_S_MAX
-        self._stale_since_s = None
-        return self._waits_for_outages or now_s - self._since_s <= RETRY_S_MAX
-
-
 class _ScanEvents(Events):
     """Turns the events of the scanner into warnings and exceptions of the sink."""
 
@@ -191,17 +135,17 @@ class _ScanEvents(Events):
 
     def polling(self) -> None:
         if self.is_stopped():
-            raise _Stopped
+            raise Stopped
         self._on_poll()
 
     def gap(self, problem: str) -> None:
-        raise _PossiblyStale(problem)  # The next look at the topic finds what is missing.
+        raise PossiblyStale(problem)  # The next look at the topic finds what is missing.
 
     def warn(self, problem: str) -> None:
         self._warn(problem)
 
 
-class Sink:
+class Sink(ABC):
     """Copies one topic into one table. Call `run` once."""
 
     CHUNK_BYTES_MAX: ClassVar[int] = BYTES_MAX
@@ -224,15 +168,12 @@ class Sink:
         store.on_loss = self.errors.on_loss = self._report_loss
         store.on_recovery = self.errors.on_recovery = warn
         self._events = _ScanEvents(warn, self._report_lag_if_due)
-        self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
+        group = options.group or f"sink-{store.FORMAT}-{store.name}"
+        self._lag_group = LagGroup(client, group, warn)
         self._topic = client.find(topic)
         self._end = self._topic  # With `until_end`, the sink stops at these end offsets.
         self._found_ms = wall_ms()  # About when the current end offsets were fetched.
         self._former_ids: set[TopicId] = set()
-        self._reader = LayoutReader(client, self._topic, store, options.registry)
-        self._columns = ColumnChoice(
-            self._reader, store, change=self._change, commit=self._commit, warn=warn
-        )
         self._truncations = Truncations(client, topic, warn)
         # True if the leaders have confirmed the positions since the tables were loaded.
         self._are_positions_checked = False
@@ -244,10 +185,6 @@ class Sink:
         # True while the rows and offsets in memory continue the loaded tables. It is False during
         # each write, so that after an error nothing is committed until the tables are loaded again.
         self._is_loaded = False
-        self._has_publishing_failed = False
-        # The state whose offsets were sent to the group at `_published_s`.
-        self._published: State | None = None
-        self._published_s = 0.0
         self._due_s = 0.0  # The first commit is due as soon as the sink has caught up.
         self._refresh_due_s = time.monotonic() + options.interval_s
         # The records before these offsets are in the tables, or buffered in the next two lists.
@@ -257,17 +194,49 @@ class Sink:
         self._size_bytes = 0
         # By partition, the offsets of the bad records that were committed ahead of the main table.
         self._bad_ahead: dict[int, np.ndarray] = {}
-        self._on_lag: OnReport = lambda _report: None
-        self._lag_due_s = 0.0
-        self._copied_count = 0
-        self._error: str | None = None  # The error that is being retried.
-        self._is_idle = False  # True between a successful step and the next step.
-        # All that the topic had at these times is buffered or committed, and is committed.
-        self._read_s: float | None = None
-        self._delivered_s: float | None = None
-        self._failures = _Failures(waits_for_outages=not options.until_end)
-        self._turn_end_s: float | None = None  # It is None unless the sink takes turns.
-        self._long_turns = Semaphore()
+        self._progress = Progress()
+        self._failures = Failures(waits_for_outages=not options.until_end)
+        self._turn = Turn()
+
+    @property
+    @abstractmethod
+    def _layout(self) -> Layout: ...
+
+    @property
+    @abstractmethod
+    def _chunk_limits(self) -> tuple[int, int | None]:
+        """The `rows_max` and the `part_bytes` of a scan."""
+
+    @abstractmethod
+    def _use(self, layout: Layout) -> None:
+        """Read all further records with this layout."""
+
+    @abstractmethod
+    def _create(self, scanner: Scanner) -> bool:
+        """Create the table with the columns that the records of the topic need.
+
+        Return False if the topic has no record yet.
+        """
+
+    @abstractmethod
+    def _declare(self) -> None:
+        """Give the table the declared types. It is called before each scan. Raises Overtaken."""
+
+    @abstractmethod
+    def _add(self, raw: pa.RecordBatch) -> bool:
+        """Buffer records for the next commit.
+
+        Return False, and add no record, if the scan must start again. Raises ClientError at a
+        record that the sink must not pass.
+        """
+
+    @abstractmethod
+    def _commit_rows(self, parts: list[Any]) -> int:
+        """Commit what `_add` has buffered to the main table, and return the number of records."""
+
+    @abstractmethod
+    def _repair(self) -> None:
+        """Move the bad records that fit the current columns to the main table. Raises Overtaken."""
 
     def run(
         self,
@@ -279,10 +248,10 @@ class Sink:
         The records that were read are committed, also before a ClientError is raised.
         """
         self._events.is_stopped = is_stopped
-        self._on_lag = report
+        self._progress.on_report = report
         try:
             return self._run()
-        except (_Stopped, ClientError) as error:
+        except (Stopped, ClientError) as error:
             # After any other exception, the rows may not match the offsets.
             with suppress(Overtaken):
                 self._commit()
@@ -303,8 +272,7 @@ class Sink:
         A turn also ends at the first commit after `duration_s`. The next one continues there.
         Work that can't be divided like that needs one of the `long_turns`.
         """
-        self._long_turns = long_turns
-        self._turn_end_s = time.monotonic() + duration_s
+        self._turn = Turn(duration_s, long_turns)
         is_at_end = self.run(is_stopped, report)
         self._report_lag()
         return is_at_end
@@ -325,8 +293,8 @@ class Sink:
                 with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
                     while self._step(scanner):
                         failures.clear()
-                        self._error = None
-                        self._is_idle = True
+                        self._progress.error = None
+                        self._progress.is_idle = True
                         self._report_lag()
                         if self._options.until_end:
                             return True
@@ -341,8 +309,8 @@ class Sink:
                 )
             except NotAuthorized:
                 raise
-            except (Unreachable, Refused, Failing, _PossiblyStale, UnknownEpoch) as error:
-                self._error = str(error)
+            except (Unreachable, Refused, Failing, PossiblyStale, UnknownEpoch) as error:
+                self._progress.error = str(error)
                 self._are_positions_checked = False  # The cluster may come back with other logs.
                 if failures.is_empty:
                     self._events.warn(f"{error}; trying again")
@@ -353,23 +321,12 @@ class Sink:
                 self._pause()
 
     def _report_lag_if_due(self) -> None:
-        if time.monotonic() >= self._lag_due_s:
+        if self._progress.is_due:
             self._report_lag()
 
     def _report_lag(self) -> None:
-        now_s = time.monotonic()
-        self._lag_due_s = now_s + REPORT_INTERVAL_S
-        self._on_lag(
-            WorkReport(
-                copied_count=self._copied_count,
-                lag_records=self._lag_records(),
-                lag_s=None if self._delivered_s is None else now_s - self._delivered_s,
-                is_idle=self._is_idle,
-                error=self._error,
-                warnings=tuple(self._warnings()),
-                differences=tuple(Difference(self._store.place, each) for each in self._reasons()),
-            )
-        )
+        differences = (Difference(self._store.place, each) for each in self._reasons())
+        self._progress.report(self._lag_records(), self._warnings(), differences)
 
     def _reasons(self) -> list[str]:
         """Return why the table differs from its source, apart from its lag.
@@ -387,29 +344,21 @@ class Sink:
         """True if the last scan has left records unread on purpose. They count as lag."""
         return False
 
-    def _review(self, scanner: Scanner) -> None:
+    def _review(self, scanner: Scanner) -> None:  # noqa: B027 - only for upserts
         """Find out whether the committed table differs. It is called before and after reading."""
 
-    def _note_committed(self, bad: pa.Table) -> None:
+    def _note_committed(self, bad: pa.Table) -> None:  # noqa: B027 - only for upserts
         """Take note of a commit with these bad records."""
 
     def _lag_records(self) -> int | None:
         """Return the number of offsets that the table lacks, or None if that is not known."""
-        state = self._store.state
-        if self._error is not None or not self._is_loaded:
+        if not self._is_loaded:
             return None
-        if state is None:
-            return 0 if self._is_idle else None
-        lag = sum(
-            len(range(max(kept.start, state.offsets.get(partition, 0)), kept.stop))
-            for partition, kept in self._topic.offsets.items()
-        )
-        # A table that is ahead of a truncated topic also lacks nothing. The step finds that out.
-        return lag if lag or self._is_idle or self._read_s is not None else None
+        return self._progress.lag_records(self._store.state, self._topic.offsets)
 
     def _pause(self) -> None:
-        if self._turn_end_s is not None:
-            raise _TurnOver
+        if self._turn.is_limited:
+            raise TurnOver
         self._events.polling()
         time.sleep(min(PAUSE_S, self._options.interval_s))
         self._events.polling()
@@ -420,7 +369,7 @@ class Sink:
         Return False if the topic was deleted and created again. The caller then needs a new
         scanner.
         """
-        self._is_idle = False
+        self._progress.is_idle = False
         started_s = time.monotonic()
         if not self._options.until_end:
             self._found_ms = wall_ms()
@@ -431,7 +380,7 @@ class Sink:
         except ClientError as error:  # A partition has no leader, for example.
             raise Unreachable(str(error)) from None
         if found.id in self._former_ids:
-            raise _PossiblyStale(f"{found.name}: a broker still has the topic that was deleted")
+            raise PossiblyStale(f"{found.name}: a broker still has the topic that was deleted")
         if found.id != self._topic.id:
             self._commit()
             self._former_ids.add(self._topic.id)
@@ -444,7 +393,7 @@ class Sink:
         if not self._is_loaded:
             self._load()
         if self._store.state is None and not self._create(scanner):
-            self._delivered_s = started_s
+            self._progress.delivered_s = started_s
             return True
         self._declare()
         self._check_positions(scanner)
@@ -453,14 +402,14 @@ class Sink:
         while not self._scan(scanner):
             pass
         if not self._is_waiting:
-            self._read_s = started_s
+            self._progress.read_s = started_s
             if self._store.state is not None and self._store.state.offsets == self._offsets:
-                self._delivered_s = started_s
-        is_last_step = self._options.until_end or self._turn_end_s is not None
+                self._progress.delivered_s = started_s
+        is_last_step = self._options.until_end or self._turn.is_limited
         if is_last_step or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
-            self._publish_offsets()
+            self._lag_group.publish(self._topic, self._store.state)
         if self._options.repairs and self.errors.state is not None:
             self._repair()
         self._review(scanner)
@@ -505,37 +454,12 @@ class Sink:
                         scanner, {partition: self._offsets[partition] for partition in covered}
                     )
                 self._commit_if_full()
-                self._end_turn_if_due()
+                if self._turn.is_over and not self._rows:  # An early commit makes smaller files.
+                    raise TurnOver
         return True
 
-    @contextmanager
-    def _long_turn(self) -> Iterator[None]:
-        """End the turn at once if other sinks have all the long turns."""
-        if not self._long_turns.acquire(blocking=False):
-            raise _TurnOver
-        try:
-            yield
-        finally:
-            self._long_turns.release()
-
-    def _end_turn_if_due(self) -> None:
-        is_due = self._turn_end_s is not None and time.monotonic() >= self._turn_end_s
-        if is_due and not self._rows:  # An early commit would write smaller files.
-            raise _TurnOver
-
-    @property
-    def _chunk_limits(self) -> tuple[int, int | None]:
-        return self._reader.table.rows_max, self._reader.table.part_bytes
-
-    def _check_compaction(self) -> None:
+    def _check_compaction(self) -> None:  # noqa: B027 - only for upserts
         """Raise PossibleLoss if the table may need unread records that compaction has removed."""
-
-    @property
-    def _layout(self) -> Layout:
-        return self._reader.layout
-
-    def _use(self, layout: Layout) -> None:
-        self._reader.use(layout)
 
     def _check_positions(self, scanner: Scanner) -> None:
         """Look for truncated logs.
@@ -616,7 +540,7 @@ class Sink:
 
     def _load(self) -> None:
         """Drop the uncommitted rows, and continue after the last commit. Raises Overtaken."""
-        self._read_s = None
+        self._progress.read_s = None
         self._rows = []
         self._bad = []
         self._size_bytes = 0
@@ -628,11 +552,11 @@ class Sink:
         if state is not None and state.bad_count > self._bad_count:
             # Another sink may have committed to both tables meanwhile.
             self.errors.load(self._topic_id)
-        self._refuse_other_tables()
+        refuse_other_tables(self._store, self.errors, self._topic.name)
         if state is not None:
-            self._refuse_other_mode(state.layout)
+            refuse_other_mode(self.place, state.layout, upserts=self._options.upserts)
             self._check_for_loss(state)
-            self._refuse_other_partitions(state.layout)
+            refuse_other_partitions(self.place, state.layout, self._options.partition_by)
             self._continue_from(state)
         self._is_loaded = True
 
@@ -651,30 +575,6 @@ class Sink:
 
     def _use_errors(self, errors: Store) -> None:
         self.errors = errors
-
-    def _refuse_other_tables(self) -> None:
-        """Raise ClientError unless the loaded tables belong to each other and to this topic."""
-        state = self._store.state
-        errors = self.errors.state
-        if state is not None and state.layout == Layout():
-            raise ClientError(
-                f"{self._store.place} has the bad records of another table; choose another name"
-            )
-        if errors is not None and errors.layout != Layout():
-            raise ClientError(
-                f"{self._store.place} needs {self.errors.place} for bad records, "
-                "but that is another sink's table; choose another name"
-            )
-        if state is None and errors is not None:
-            raise ClientError(
-                f"{self.errors.place} has the bad records of an earlier table "
-                f"{self._store.place}; delete it, or choose another name"
-            )
-        if state is not None and state.topic_name not in (None, self._topic.name):
-            raise ClientError(
-                f"{self._store.place} has the records of the topic {state.topic_name}, "
-                f"not {self._topic.name}; choose a new table"
-            )
 
     def _check_for_loss(self, state: State) -> None:
         """Report a loss if the topic was replaced, or if only one table was rolled back."""
@@ -709,44 +609,16 @@ class Sink:
         """Appended rows of several topics can share a table. Upserts follow only the last one."""
         return not state.offsets or (self._options.upserts and state.topic_id is None)
 
-    def _refuse_other_mode(self, layout: Layout) -> None:
-        has_upserts = layout.changes is not None and layout.changes.is_upsert
-        if has_upserts != self._options.upserts:
-            made, fix = ("with", "add it") if has_upserts else ("without", "leave it out")
-            raise InvalidArgument(
-                f"{self._store.place} was created {made} --upsert; {fix}, or fill a new table"
-            )
-
-    def _refuse_other_partitions(self, layout: Layout) -> None:
-        if self._options.partition_by not in ((), layout.partition_by):
-            fields = " and ".join(map(str, layout.partition_by))
-            made = f"is partitioned by {fields}" if fields else "was created without partitions"
-            raise InvalidArgument(
-                f"{self._store.place} {made}; --partition-by can't change an existing table, "
-                "so leave it out or fill a new one"
-            )
-
     def _continue_from(self, state: State) -> None:
         """Take the offsets, the counters and the layout of the loaded main table."""
         self._repaired_count = max(state.repaired_count, self._removed_count)
         self._offsets = dict(state.offsets) or self._starts()
         self._truncations.begin(state)
         self._are_positions_checked = False
-        self._bad_ahead = self._find_bad_ahead()
+        self._bad_ahead = find_bad_ahead(self.errors, self._topic_id, self._offsets)
         self._use(state.layout)
         for store in (self.errors, self._store):
             store.keep_acceptance()
-
-    def _find_bad_ahead(self) -> dict[int, np.ndarray]:
-        """Return the offsets of the committed bad records that the sink will read again."""
-        found = {}
-        ends = self.errors.state.offsets if self.errors.state else {}
-        for partition, end in ends.items():
-            start = self._offsets.get(partition, 0)
-            if end > start:
-                offsets = self.errors.offsets_from(self._topic_id, partition=partition, start=start)
-                found[partition] = offsets.to_numpy()
-        return found
 
     def _starts(self) -> dict[int, int]:
         return {partition: each.start for partition, each in self._topic.offsets.items()}
@@ -777,7 +649,7 @@ class Sink:
                 offset = self._offsets[partition] = kept.start
             if offset > kept.stop:
                 self._commit()
-                raise _PossiblyTruncated(
+                raise PossiblyTruncated(
                     f"{name} ends at offset {kept.stop}, "
                     f"but the table has its records up to {offset}; the partition has lost records"
                 )
@@ -785,36 +657,10 @@ class Sink:
             unread[partition] = range(offset, end.stop)
         return unread
 
-    def _create(self, scanner: Scanner) -> bool:
-        """Create the table with the columns that the records of the topic need.
-
-        Return False if the topic has no record yet.
-        """
-        layout = self._reader.first_layout(
-            scanner, self._topic.offsets, self._options.types, self._events.warn
-        )
-        if layout is None:
-            return False
-        if self._options.repairs:
-            self._events.warn(
-                f"{self._store.place} does not exist, so it has no bad records to repair; "
-                "creating a new table"
-            )
-        self._skip_deleted_start()
-        self._offsets = self._starts()
-        self._columns.create(layout._replace(partition_by=self._options.partition_by))
-        self._is_declared = True
-        return True
-
     def _skip_deleted_start(self) -> None:
         """Let a new table begin where the topic begins after the check of its types."""
         offsets = self._client.retained(self._topic, self._topic.offsets, self._events.warn)
         self._topic = self._topic._replace(offsets=offsets)
-
-    def _declare(self) -> None:
-        if not self._is_declared:
-            self._columns.declare(self._options.types)
-            self._is_declared = True
 
     def _state(self) -> State:
         layout = self._layout
@@ -828,109 +674,6 @@ class Sink:
             self._repaired_count,
             epochs,
         )
-
-    def _change(self, layout: Layout) -> None:
-        """Commit a new layout.
-
-        If a column changes, all rows are written again. Raises Overtaken.
-        """
-        self._commit()  # The rows in memory have the old layout.
-        self._is_loaded = False
-        changes = [] if self._store.state is None else changes_between(self._reader.layout, layout)
-        if self._reader.layout.values.is_whole and not layout.values.is_whole:
-            self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
-            unfit = f"earlier ones that do not fit them stay in {WHOLE_VALUE_COLUMN}"
-            self._events.warn(f"rewriting {self._store.place}: the values have fields now; {unfit}")
-            self._store.rewrite(self._state(), self._reader.rows_with_fields)
-        elif changes:
-            self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
-            self._events.warn(f"rewriting {self._store.place}: {', '.join(map(str, changes))}")
-            in_table = [change.named(self._store.column_name) for change in changes]
-            self._store.rewrite(self._state(), partial(retyped_rows, in_table))
-        else:
-            self._reader.use(layout)
-            check_partitions(layout.partition_by, self._reader.empty.schema)
-            self._store.commit(self._state(), self._reader.empty)
-        self._is_loaded = True
-
-    def _add(self, raw: pa.RecordBatch) -> bool:
-        """Decode records, and buffer them for the next commit.
-
-        Return False, and add no record, if new columns change the size limits of a chunk. Raises
-        ClientError at a record that the sink must not pass.
-        """
-        # Skip the records that the table of bad records already has.
-        for partition, offsets in self._bad_ahead.items():
-            is_in_partition = raw["partition"].to_numpy() == partition
-            is_committed = is_in_partition & np.isin(raw["offset"].to_numpy(), offsets)
-            raw = raw.filter(~is_committed)
-        if not len(raw):
-            return True
-        fitted = self._columns.fit(raw)
-        if fitted is None:
-            return False
-        rows, good = self._reader.sorted_out(fitted.rows)
-        if self._options.stops_at_bad and len(good) < len(rows):
-            first_bad = rows[ERROR].is_valid().index(True).as_py()
-            self._stop_before(first_bad, raw, rows, "it is a bad record")
-        if fitted.conflict_row is not None:
-            cause = "its schema has a type that the table's column can't hold"
-            self._stop_before(fitted.conflict_row, raw, rows, cause)
-        self._keep(raw, rows, good)
-        return True
-
-    def _stop_before(
-        self, end: int, raw: pa.RecordBatch, rows: pa.RecordBatch, cause: str
-    ) -> NoReturn:
-        """Keep the rows before the index `end`, and raise ClientError. `run` then commits them."""
-        self._keep(raw[:end], *self._reader.sorted_out(rows[:end]))
-        partitions = raw["partition"][:end].to_pylist()
-        offsets = raw["offset"][:end].to_pylist()
-        for partition, offset in zip(partitions, offsets, strict=True):
-            self._offsets[partition] = offset + 1
-        (row,) = rows.select([PARTITION, OFFSET, ERROR])[end : end + 1].to_pylist()
-        raise ClientError(
-            f"stopped before {self._topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, "
-            f"because {cause}: {row[ERROR]}"
-        )
-
-    def _keep(self, raw: pa.RecordBatch, rows: pa.RecordBatch, good: pa.RecordBatch) -> None:
-        """Hold records for the next commit. `good` has those of `rows` that have no error."""
-        if len(good) < len(rows):
-            self._bad.append(bad_rows(rows, raw, self._topic_id))
-            self._size_bytes += self._bad[-1].nbytes
-        self._rows.append(good)
-        self._size_bytes += good.nbytes
-
-    def _repair(self) -> None:
-        """Move the bad records that fit the current columns to the main table. Raises Overtaken."""
-        repair = Repair(self._store, self.errors, self._topic_id)
-        repair.finish_earlier()
-        # An earlier attempt may have been overtaken. The records that stay bad are counted again.
-        self.repaired = Repaired(added=self.repaired.added)
-        added: list[pa.Table] = []
-        for raw in repair.records():
-            while len(raw):
-                self._events.polling()
-                fitted = self._columns.fit(raw[: self._reader.table.rows_max])
-                if fitted is not None:  # Otherwise the columns have changed, and so may `rows_max`.
-                    added.append(self._keep_repaired(fitted.rows))
-                    raw = raw[len(fitted.rows) :]
-        self._commit()
-        # This comes last, so that each record is in at least one table after a crash.
-        repair.remove(added)
-
-    def _keep_repaired(self, decoded: pa.RecordBatch) -> pa.Table:
-        """Hold the rows that fit for the next commit, and return their partitions and offsets."""
-        rows, good = self._reader.sorted_out(decoded)
-        self._rows.append(good)
-        self._size_bytes += good.nbytes
-        self._repaired_count += len(good)
-        self._commit_if_full()
-        self.repaired.left += len(rows) - len(good)
-        self.repaired.reasons += reasons_of(pa.table(rows.filter(rows[ERROR].is_valid())))
-        del self.repaired.reasons[REASONS_MAX:]
-        return pa.table(good.select([PARTITION, OFFSET]))
 
     def _commit(self) -> None:
         """Commit the buffered records and the offsets, if anything has changed.
@@ -957,22 +700,15 @@ class Sink:
         self.repaired.added += min(row_count, self._repaired_count - before.repaired_count)
         self._is_loaded = True
         self._due_s = time.monotonic() + self._options.interval_s
-        self._copied_count += row_count + len(bad)
-        self._delivered_s = self._read_s or self._delivered_s
+        self._progress.note_commit(row_count + len(bad))
 
         committed = Committed(row_count, len(bad), dict(self._offsets), reasons_of(bad))
         self._note_committed(bad)
         del rows, bad  # Merging small files needs the memory.
-        self._publish_offsets()
+        self._lag_group.publish(self._topic, self._store.state)
         self._report(committed)
         for store in (self._store, self.errors) if committed.errors else (self._store,):
             store.tidy(self._events.warn)
-
-    def _commit_rows(self, parts: list[Any]) -> int:
-        """Commit what `_add` has buffered to the main table, and return the number of records."""
-        rows = pa.Table.from_batches(parts, self._reader.empty.schema)
-        self._store.commit(self._state(), rows)
-        return len(rows)
 
     def _has_changes_since(self, committed: State) -> bool:
         """True if a commit is needed.
@@ -992,46 +728,4 @@ class Sink:
         """Add rows to the table of bad records, which is created if needed. Raises Overtaken."""
         # Check the main table first: another sink may have added columns that fit these records.
         self._store.refresh(self._topic_id)
-        # A commit that creates a table has no rows.
-        if self.errors.state is None:
-            self.errors.commit(State(self._topic_id, {}, Layout()), bad[:0])
-        before = self.errors.state
-        assert before is not None
-        # This table may be ahead of the main table. It then keeps its offsets and their epochs.
-        offsets = dict(before.offsets)
-        for partition, offset in self._offsets.items():
-            offsets[partition] = max(offsets.get(partition, 0), offset)
-        kept_epochs = {
-            partition: each.epoch
-            for partition, each in positions_of(before).items()
-            if each.offset == offsets[partition]
-        }
-        state = State(
-            self._topic_id,
-            offsets,
-            Layout(),
-            bad_count=before.bad_count + len(bad),
-            repaired_count=before.repaired_count,
-            epochs=kept_epochs | self._truncations.epochs_at(offsets),
-        )
-        self.errors.commit(state, bad)
-
-    def _publish_offsets(self) -> None:
-        """Copy the table's offsets to a consumer group, so that tools can show the sink's lag.
-
-        The sink never reads them from there. An idle sink repeats this, so that they do not expire.
-        """
-        state = self._store.state
-        if state is None:
-            return
-        if state is self._published and time.monotonic() < self._published_s + INTERVAL_S_DEFAULT:
-            return
-        self._published = state
-        self._published_s = time.monotonic()
-        try:
-            self._client.commit_offsets(self._group, self._topic, state.offsets, mark=SINK_MARK)
-            self._has_publishing_failed = False
-        except ClientError as error:
-            if not self._has_publishing_failed:
-                self._events.warn(f"the group {self._group} does not show the lag: {error}")
-            self._has_publishing_failed = True
+        commit_bad(self.errors, bad, self._topic_id, self._offsets, self._truncations)

@@ -1,0 +1,47 @@
+"""Ends the turn of a sink that shares its thread with the other sinks of a pattern."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from threading import Semaphore
+
+
+class Stopped(Exception):
+    """The caller has asked the sink to stop."""
+
+
+class TurnOver(Stopped):
+    """The sink makes way for the other sinks of a pattern."""
+
+
+class Turn:
+    """One run of a sink. Without `duration_s`, the sink has its own thread, and never makes way.
+
+    Work that can't be divided into turns needs one of the `long_turns`.
+    """
+
+    def __init__(
+        self, duration_s: float | None = None, long_turns: Semaphore | None = None
+    ) -> None:
+        self._end_s = None if duration_s is None else time.monotonic() + duration_s
+        self._long_turns = long_turns or Semaphore()
+
+    @property
+    def is_limited(self) -> bool:
+        return self._end_s is not None
+
+    @property
+    def is_over(self) -> bool:
+        return self._end_s is not None and time.monotonic() >= self._end_s
+
+    @contextmanager
+    def long(self) -> Iterator[None]:
+        """End the turn at once if other sinks have all the long turns."""
+        if not self._long_turns.acquire(blocking=False):
+            raise TurnOver
+        try:
+            yield
+        finally:
+            self._long_turns.release()
