@@ -37,6 +37,7 @@ from .source import (
     Config,
     SourceTopic,
     bounds_in,
+    cluster_id_of,
     or_raise,
     values_of,
 )
@@ -148,6 +149,10 @@ class NewOffsets:
         return TargetTopic((claim.ids, writer.rewind_count), claim.caught_up_ms, stop=stop)
 
     def _create(self, topic: SourceTopic, name: TopicName) -> ClientError | None:
+        # Unlike a mirror topic, this copy does not show where it is from.
+        is_matched = name != topic.name and self._options.matches(name)
+        if is_matched and cluster_id_of(self._brokers) == topic.cluster_id:
+            return PossibleLoss(f"the copy {name} would be copied again; give it to --exclude")
         configs = self._configs.begin(name, self._wanted_configs(topic))
         if error := create_topic(self._brokers, name, topic.partition_count, configs, like=topic):
             return error

@@ -506,8 +506,8 @@ def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
     for key in sorted(bounds):
         last = records[key]
         newest = ""
-        if isinstance(last, Consumed) and last.timestamp_ms is not None:
-            newest = f"; its last record is from {iso_time(last.timestamp_ms)}"
+        if isinstance(last, Consumed) and (time_ms := last.timestamp_ms or 0) > 0:
+            newest = f"; its last record is from {iso_time(time_ms)}"
         missing.append(f"{key} lacks what the source had from offset {bounds[key].end} on{newest}")
     notes = (
         "a transaction may be here with its records in only some of its partitions",

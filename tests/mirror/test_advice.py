@@ -9,6 +9,7 @@ from raftlog.admin.queries.groups import commit_offsets, committed_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
+from raftlog.mirror import targets
 from raftlog.mirror.checks import check_mirror
 from raftlog.mirror.options import MirrorOptions
 from raftlog.testing import Cluster
@@ -28,6 +29,15 @@ def test_a_topic_is_not_copied_into_itself(pair: Pair, topic: str) -> None:
     for printed in (checked, copied, merged):
         assert "the same cluster" in printed
         assert "delete" not in printed
+
+
+def test_new_offsets_do_not_copy_their_own_copies(pair: Pair, topic: str, monkeypatch) -> None:
+    monkeypatch.setattr(targets, "is_raftlog", lambda _: False)
+    send(pair.source, topic, 1)
+    same = Pair(pair.source, pair.source)
+    command = (f"*{topic}", "--prefix", "copy.")
+    assert "--exclude" in same.copy(*command, status=1)
+    assert "copied 1 record" in same.copy(*command, "--exclude", "copy.*")
 
 
 def test_the_wrong_cluster_is_noticed(pair: Pair, topic: str) -> None:
