@@ -9,6 +9,7 @@ from raftlog.jobs.work import PossibleLoss
 from raftlog.mirror.losses import Reason, Stop
 from raftlog.mirror.positions import Claim, StoredPositions, TopicIds, positions_topic
 from raftlog.mirror.target import LastRecord, Position
+from raftlog.mirror.target_configs import COPIED, OWN
 from raftlog.records.text.lines import Consumed
 
 SAMPLE = Path(__file__).with_name("mirror-positions-1") / "records.tsv"
@@ -41,6 +42,12 @@ def test_the_stops():
 @pytest.mark.parametrize("text", ["2 deleted 0 later", "1 other 0 later", "by hand"])
 def test_an_unknown_stop_is_never_accepted(text):
     assert not Stop.parse(text).can_be_accepted(keeps_offsets=False)
+
+
+def test_the_retention():
+    copied, own = STOPPED.with_name("retention.txt").read_text().splitlines()
+    assert COPIED.fullmatch(copied).groups() == ("604800000", "-1")
+    assert own == OWN
 
 
 def test_the_moves():
