@@ -14,6 +14,7 @@ There are three threads, so that a slow request delays neither the records nor t
 
 from __future__ import annotations
 
+import itertools
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -54,6 +55,9 @@ OBSERVE_S_MAX: Final = 5.0
 RETRY_S_MAX: Final = 30.0
 # The target's copy of `caught_up_ms` may be older by this fraction of `delete.retention.ms`.
 STORED_AGE_SHARE: Final = 0.1
+# Retention moves the target's starts rarely. With 1,000 partitions, reading them at each survey
+# cost more than 5% of the mirror's CPU time.
+SURVEYS_PER_STARTS: Final = 12
 
 
 class Mirror:
@@ -87,6 +91,7 @@ class Mirror:
         self._ended = threading.Event()
         self._is_done = False
         self._observed_s = 0.0
+        self._survey_numbers = itertools.count()
         self._crash: Exception | None = None
 
     def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
@@ -273,7 +278,8 @@ class Mirror:
         self._observe_all()
         with asking("target"):
             self._check_target_ends()
-            self._check_target_starts()
+            if next(self._survey_numbers) % SURVEYS_PER_STARTS == 0:
+                self._check_target_starts()
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
