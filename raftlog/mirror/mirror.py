@@ -87,6 +87,7 @@ class Mirror:
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
         self._left_out: list[TopicName] = []
+        self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.
         self._ended = threading.Event()
         self._is_done = False
@@ -131,6 +132,10 @@ class Mirror:
             raise errors[0]
         if not self.topics:
             problem = f"no topic of the source matches {', '.join(self._options.patterns)}"
+            if self._loops:
+                problem += ", except mirrors of the target: --from and --to may be swapped"
+            else:
+                problem += ", or the user may not describe it"
             if self._options.until_end:
                 raise ClientError(problem)
             self._say(f"{problem}; waiting for one")
@@ -263,11 +268,8 @@ class Mirror:
         with asking("source"):
             found = describe_topics(self._source, is_wanted)
         # Skip the mirrors of topics of the target, which would form a replication loop.
-        found = {
-            name: topic
-            for name, topic in found.items()
-            if isinstance(topic, ClientError) or not _came_from(topic, self._target_id)
-        }
+        self._loops = {name for name, topic in found.items() if _came_from(topic, self._target_id)}
+        found = {name: topic for name, topic in found.items() if name not in self._loops}
         # Consumers need a schema before its first record arrives.
         self._followers.before_records(found.keys())
         self._follow_topics(found)
@@ -324,7 +326,7 @@ class Mirror:
         topics: dict[TopicName, MirroredTopic] = {}
         refusals: dict[TopicName, ClientError] = {}
         for name, source in found.items():
-            target = source if isinstance(source, ClientError) else targets[name]
+            target = targets[name] if name in targets else ClientError(f"source: {source}")
             if isinstance(target, Promoted) and name in self.topics:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
@@ -381,14 +383,19 @@ class Mirror:
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
         topic.follows_retention = target.follows_retention
+        # Keep the warning of `_store_stops` while the target refuses the stop.
         if topic.state is not State.STORING or target.stop is not None:
             topic.warning = target.warning
+
+        # Obey the stored stop, unless this mirror has found one that must replace it.
         topic.is_accepting = target.stop is not None and self._accepts(target.stop)
         if topic.is_accepting:
             self._say_once(f"accepting the stop of {source.name}: {target.stop}")
         if target.stop is not None and not topic.is_accepting and topic.state is not State.STOPPING:
             topic.stop = target.stop
             topic.state = State.STOPPED
+
+        # Another mirror may have stored a later time.
         stored_times_ms = filter(None, (target.caught_up_ms, topic.stored_ms))
         topic.stored_ms = max(map(believed_ms, stored_times_ms), default=None)
         topic.caught_up_ms = max(believed_ms(topic.caught_up_ms), topic.stored_ms or 0)
@@ -440,38 +447,36 @@ class Mirror:
         copied = ends_of([topic for topic in self.topics.values() if topic.is_active])
         if not copied or not self._target.keeps_offsets:
             return
-        times = {target_key: LATEST for target_key, _ in copied.values()}
-        ends = list_offsets(self._target_brokers, times, retry_s=0)
+        ends = _offsets_at(self._target_brokers, dict(copied.values()), LATEST)
         for key, (target_key, offset) in copied.items():
-            end = ends[target_key]
-            if isinstance(end, OffsetAt) and end.offset < offset:
+            if target_key in ends and ends[target_key].offset < offset:
                 self.topics[key.topic].partitions[key.partition].is_target_short = True
 
     def _check_target_starts(self) -> None:
         """Say if a copied limit has deleted records that the source has. Raises ClientError."""
-        followers = {
+        following = {
             TopicPartition(each.topic.target_name, each.key.partition): each
             for each in self._partitions()
             if each.topic.follows_retention
         }
-        moved = {}
-        for key, start in _offsets_at(self._target_brokers, followers, EARLIEST).items():
-            partition = followers[key]
+        trimmed = {}
+        for key, start in _offsets_at(self._target_brokers, following, EARLIEST).items():
+            partition = following[key]
             if start.offset > partition.target_start and partition.bounds is not None:
                 partition.target_start = start.offset
                 if not self._target.keeps_offsets or start.offset > partition.bounds.start:
-                    moved[key] = partition.key
-        if moved and not self._target.keeps_offsets:
+                    trimmed[key] = partition.key
+        if trimmed and not self._target.keeps_offsets:
             # The records have other offsets, but the same times.
-            kept = _offsets_at(self._target_brokers, moved, 0)
-            oldest = _offsets_at(self._source, moved.values(), 0)
-            moved = {
+            kept = _offsets_at(self._target_brokers, trimmed, 0)
+            oldest = _offsets_at(self._source, trimmed.values(), 0)
+            trimmed = {
                 key: source
-                for key, source in moved.items()
+                for key, source in trimmed.items()
                 if key in kept and source in oldest
                 if 0 <= oldest[source].timestamp_ms < kept[key].timestamp_ms
             }
-        for key in moved:
+        for key in trimmed:
             self._say_once(
                 f"{key.topic} has deleted records that its source still has, by the retention "
                 f"that it follows. {ADVICE}"
@@ -626,5 +631,6 @@ def _must_store(topic: MirroredTopic) -> bool:
     return (is_new and _has_begun(topic)) or topic.state is State.STOPPING
 
 
-def _came_from(topic: SourceTopic, cluster_id: str) -> bool:
-    return topic.mirrored_from is not None and topic.mirrored_from.cluster_id == cluster_id
+def _came_from(topic: SourceTopic | ClientError, cluster_id: str) -> bool:
+    origin = topic.mirrored_from if isinstance(topic, SourceTopic) else None
+    return origin is not None and origin.cluster_id == cluster_id

@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftlog.admin import dead_letter_topics
 from raftlog.admin.queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.admin.queries.transactions import open_transactions, owners_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.config.successors import TIME_DIFFERENCE, TIME_LIMITS, with_successors
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.ids import (
+    BROKERS_TOPICS,
     MIRROR_CONFIGS,
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
@@ -36,6 +37,8 @@ from .losses import Stop
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
+
+T = TypeVar("T")
 
 # These configs say what happens to records. The target gets their values even if they are defaults
 # of the source's brokers: its own defaults could delete records that the source keeps.
@@ -148,7 +151,7 @@ def describe_topics(
     wanted = {
         topic.name: topic
         for topic in metadata.topics
-        if topic.partitions and not topic.name.startswith("__") and is_wanted(topic.name)
+        if topic.partitions and topic.name not in BROKERS_TOPICS and is_wanted(topic.name)
     }
     names = (*RECORD_CONFIGS, *TUNING_CONFIGS, *MIRROR_CONFIGS, MIN_ISR, TAKES_LETTERS)
     found: dict[TopicName, SourceTopic | ClientError] = {}
@@ -207,7 +210,10 @@ def topic_configs(
     for resource, configs in describe_several(
         brokers, resources, names, with_synonyms=False
     ).items():
-        if isinstance(configs, ClientError):
+        if isinstance(configs, NotAuthorized):
+            problem = f"the user lacks DescribeConfigs on the topic {resource.name}"
+            found[resource.name] = NotAuthorized(configs.code, problem)
+        elif isinstance(configs, ClientError):
             found[resource.name] = configs
         else:
             found[resource.name] = {
@@ -252,6 +258,13 @@ def name_open_transaction(brokers: Brokers, key: TopicPartition) -> str:
     except ClientError:
         return "a transaction"
     return f"the transaction of {owner or f'producer {oldest.producer_id}'}"
+
+
+def or_raise(outcome: T | ClientError) -> T:
+    """Return the result for one topic or partition, or raise its error."""
+    if isinstance(outcome, ClientError):
+        raise outcome
+    return outcome
 
 
 @contextmanager
