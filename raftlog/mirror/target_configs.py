@@ -17,16 +17,16 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.config.successors import RETENTION_LIMITS
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
 
 from .source import TUNING_CONFIGS, Config, values_of
 from .target_topics import set_configs
 
 POLICY: Final = "cleanup.policy"
-LIMITS: Final = ("retention.ms", "retention.bytes")
-UNLIMITED: Final = dict.fromkeys(LIMITS, "-1")
+UNLIMITED: Final = dict.fromkeys(RETENTION_LIMITS, "-1")
 # A higher value keeps more records, and a negative one keeps all.
-KEEPING_CONFIGS: Final = (*LIMITS, "delete.retention.ms", "min.compaction.lag.ms")
+KEEPING_CONFIGS: Final = (*RETENTION_LIMITS, "delete.retention.ms", "min.compaction.lag.ms")
 OWN: Final = "1 own"
 COPIED: Final = re.compile(r"1 (-?\d+) (-?\d+)")
 ADVICE: Final = "Choose what it keeps with --topic-config"
@@ -40,7 +40,7 @@ class TargetConfigs:
     ) -> None:
         self._brokers = brokers
         self._overrides = overrides
-        self._names_limit = any(key in overrides for key in LIMITS)
+        self._names_limit = any(key in overrides for key in RETENTION_LIMITS)
         self._say = say
         self._followed: dict[TopicName, Mapping[str, str]] = {}  # The values that were last set.
         self._own: set[TopicName] = set()  # The topics that have their own retention.
@@ -66,12 +66,14 @@ class TargetConfigs:
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}
         changed = {key: new for key, new in new_values.items() if values.get(key) != new}
-        limits = {key: kept.get(key, wanted[key]) for key in LIMITS}
+        limits = {key: kept.get(key, wanted[key]) for key in RETENTION_LIMITS}
         stored = OWN if own else " ".join(["1", *limits.values()])
         if error := self._set(name, changed, stored, values):
             return f"{name} does not have the configs of its source: {error}"
 
-        is_news = any(key in changed for key in LIMITS) or not (own or name in self._followed)
+        is_news = any(key in changed for key in RETENTION_LIMITS) or not (
+            own or name in self._followed
+        )
         if is_news:
             whose = "has its own retention" if own else "follows the retention of its source"
             self._say(f"{name} {whose}: {_listed(limits)}")
@@ -117,12 +119,18 @@ class TargetConfigs:
         stored = values.get(MIRROR_RETENTION_CONFIG, "")
         found = COPIED.fullmatch(stored)
         if name in self._own or (stored and not found):
-            return {key: values[key] for key in LIMITS}
+            return {key: values[key] for key in RETENTION_LIMITS}
         copied = (
-            dict(zip(LIMITS, found.groups(), strict=True)) if found else self._followed.get(name)
+            dict(zip(RETENTION_LIMITS, found.groups(), strict=True))
+            if found
+            else self._followed.get(name)
         )
         last = copied or source
-        chosen = {key: values[key] for key in LIMITS if values[key] not in (source[key], last[key])}
+        chosen = {
+            key: values[key]
+            for key in RETENTION_LIMITS
+            if values[key] not in (source[key], last[key])
+        }
         # If the copies are unknown, a lower limit proves nothing: the source may have raised its.
         is_seen = bool(chosen) if copied else _keeps_more(values, source)
         return UNLIMITED | chosen if is_seen or self._names_limit else {}
@@ -152,7 +160,7 @@ def _listed(configs: Mapping[str, str]) -> str:
 
 
 def _keeps_more(target: Mapping[str, str], source: Mapping[str, str]) -> bool:
-    return any(_amount(target[key]) > _amount(source[key]) for key in LIMITS)
+    return any(_amount(target[key]) > _amount(source[key]) for key in RETENTION_LIMITS)
 
 
 def keeping_most(key: str, old: str, new: str) -> str:
