@@ -24,7 +24,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.identity import Origin, moves_in
+from raftlog.jobs.identity import Origin, mirror_configs, moves_in
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.request_size import RequestSize
 
@@ -224,6 +224,8 @@ class NewOffsets:
     ) -> Inherited | None:
         """Return the copy from before a move of the target, if its records have moved, too."""
         found = self._earlier_copy(topic, earlier_ids)
+        if found is None and moves_in(mirror_configs(self._brokers, self._stored.topic)):
+            return None  # The positions have moved, too, so this topic is new.
         count = len(target.partitions)
         # After a failover, the positions may be ahead of the records.
         if found is not None and all(

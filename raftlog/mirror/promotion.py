@@ -36,7 +36,7 @@ from raftlog.admin.queries.groups import (
     list_groups,
 )
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, Refused, Unreachable
 from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
@@ -229,14 +229,13 @@ def promote_by_force(
             "name those of one cluster"
         )
     opened = mirrors.keys() - staying
-    planned = _forced(target, opened)
-    confirm(replace(planned, notes=tuple(notes)))
+    confirm(replace(_forced(target, opened), notes=tuple(notes)))
     if options.copies_schemas:
         from .schemas import end_imports
 
         end_imports(target.session, options, mirrors)
     try:
-        if not remove_marks(target, planned.ends):
+        if not remove_marks(target, target.leaders(mirrors)):
             notes.append("no group has offsets in these topics, as far as this user can see")
     except ClientError as error:  # This must not keep a site from failing over.
         notes.append(f"some groups keep the metadata '{MIRROR_MARK}': {error}")
@@ -462,7 +461,11 @@ def _open_topics(target: Brokers, topics: Collection[TopicName]) -> None:
         target, {Resource(TOPIC, name): changes + moves[name] for name in topics}
     )
     # During an upgrade, a broker may show a config that the controller does not know yet.
-    if refused := [each for each, error in outcomes.items() if error and moves[each.name]]:
+    if refused := [
+        each
+        for each, error in outcomes.items()
+        if isinstance(error, Refused) and error.code == Code.INVALID_CONFIG
+    ]:
         outcomes |= alter_configs(target, dict.fromkeys(refused, changes))
     for resource, error in outcomes.items():
         if error is not None:

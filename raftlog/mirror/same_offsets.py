@@ -139,7 +139,8 @@ class SameOffsets:
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
         is_moved = check_origin(topic, name, values)
         self._topic_ids[topic.name] = target.topic_id
-        if is_moved:
+        # The records of a moved centre came from its edge, so the usual check at a start is enough.
+        if is_moved and Move(topic.origin) not in moves_in(values):
             self._require_prefix(topic, target)
         moves = encode_moves(
             (*self._detours(topic, target, values), *topic.moves, Move(topic.origin))
@@ -151,7 +152,9 @@ class SameOffsets:
         add_partitions(self._brokers, target, topic.partition_count)
         warning = None
         if self._options.follows_configs:
-            warning = self._configs.follow(name, present=present, source=topic.configs)
+            warning = self._configs.follow(
+                name, present=present, source=topic.configs, is_moved=is_moved
+            )
         follows = self._configs.follows_retention(name)
         stop = Stop.parse(values.get(MIRROR_STOP_CONFIG))
         return TargetTopic(
@@ -184,7 +187,8 @@ class SameOffsets:
             if not self._is_prefix(key, or_raise(position), source):
                 raise PossibleLoss(
                     f"{key}: the source was restored or moved, and lacks the last records of "
-                    f"{target.name}. {new_copy(target.name)}"
+                    f"{target.name}. If another mirror has taken over, stop this mirror. "
+                    f"{new_copy(target.name)}"
                 )
 
     def _is_prefix(self, key: TopicPartition, position: Position, source: Bounds) -> bool:

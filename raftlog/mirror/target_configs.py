@@ -55,10 +55,18 @@ class TargetConfigs:
         return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides}
 
     def follow(
-        self, name: TopicName, *, present: Mapping[str, Config], source: Mapping[str, str]
+        self,
+        name: TopicName,
+        *,
+        present: Mapping[str, Config],
+        source: Mapping[str, str],
+        is_moved: bool = False,
     ) -> str | None:
         """Set the configs that differ. Return a warning, or None. Raises ClientError."""
         values = UNLIMITED | values_of(present)
+        if is_moved and COPIED.fullmatch(values.get(MIRROR_RETENTION_CONFIG, "")):
+            # These are copies from another source, such as the choice of an old centre.
+            values[MIRROR_RETENTION_CONFIG] = ""
         source = {**UNLIMITED, **source}
         own = self._own_limits(name, values, source)
         wanted = {**source, **own, **self._overrides}

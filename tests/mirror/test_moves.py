@@ -8,7 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from mirror_helpers import Pair, create, delete_records, read, send
+from mirror_helpers import Pair, commit, committed, create, delete_records, read, send
+from test_mirroring import COMPACTED, compact_until
+from test_target_retention import DAY, YEAR, alter, config, limits, wait_for_line
 
 import raftlog
 from raftlog import Admin, Record
@@ -16,7 +18,7 @@ from raftlog.mirror import promotion
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
-from tests.waiting import PATIENT, WAIT_S
+from tests.waiting import PATIENT, WAIT_S, eventually
 
 pytestmark = pytest.mark.long
 
@@ -199,3 +201,45 @@ def test_workers_continue_after_a_move(pair: Pair, topic: str) -> None:
     assert f"the share group {topic} continues" in printed
     assert "unlike its source" not in printed  # The dead-letter topic still takes letters.
     assert work(pair.target, 4) == [3, 4]
+
+
+def test_a_moved_centre_keeps_its_history(pair: Pair, topic: str) -> None:
+    collected = f"site1.{topic}"
+    create(pair.source, topic, **{"retention.ms": DAY})
+    pair.copy(topic, "--prefix", "site1.")
+    alter(pair.target, collected, f"retention.ms={YEAR}")
+    with new_centre(pair) as (move, edge):
+        move.copy(collected)
+        with edge.running(topic, prefix="site1.") as mirror:
+            wait_for_line(mirror, "mirroring")
+            alter(pair.source, topic, "retention.bytes=1000", "segment.ms=7654321")
+            eventually(lambda: config(edge.target, collected, "segment.ms") == "7654321")
+        assert limits(edge.target, collected) == (YEAR, "-1")
+
+
+def test_an_edge_may_compact_while_its_centre_moves(pair: Pair, topic: str) -> None:
+    collected = f"site1.{topic}"
+    create(pair.source, topic, **COMPACTED)
+    send(pair.source, topic, 1)
+    pair.copy(topic, "--prefix", "site1.")
+    commit(pair.target, collected, 1, "")
+    with new_centre(pair) as (move, edge):
+        move.copy(collected, "--groups")
+        move.command("promote", "--force", "--yes")
+        assert not committed(move.target, collected).metadata
+        send(pair.source, topic, 1, value="new")
+        compact_until(pair, topic, lambda records: records[0][0] > 0)
+        edge.copy(topic, "--prefix", "site1.")
+        assert "stop this mirror" in move.copy(collected, status=1)
+
+
+def test_a_new_topic_of_a_site_begins_in_a_moved_target(pair: Pair, topic: str) -> None:
+    into = (f"{topic}*", "--into", f"all.{topic}")
+    send(pair.source, topic, 2)
+    pair.copy(*into)
+    with new_centre(pair) as (move, edge):
+        move.copy(f"all.{topic}", "_mirror.*")
+        move.command("promote")
+        create(pair.source, f"{topic}.later")
+        send(pair.source, f"{topic}.later", 3)
+        assert "copied 3 records" in edge.copy(*into)

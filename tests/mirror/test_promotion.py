@@ -22,7 +22,7 @@ from mirror_helpers import (
 
 from raftlog.admin.queries.configs import SET, Change
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.mirror import promotion, same_offsets
 from raftlog.testing import Cluster
@@ -359,3 +359,12 @@ def test_replicas_that_a_copy_lacks_are_named(pair: Pair, topic: str) -> None:
         printed = smaller.command("promote", topic)
     assert f"{topic} has 1 replica, and its source has 2" in printed
     assert "does not have min.insync.replicas=2" in printed
+
+
+def test_a_passing_error_does_not_promote_without_the_ends(pair, mirrored, monkeypatch) -> None:
+    def fail_once(_brokers, changes):
+        monkeypatch.undo()
+        return dict.fromkeys(changes, Unreachable("no broker answers"))
+
+    monkeypatch.setattr(promotion, "alter_configs", fail_once)
+    assert "try again" in pair.command("promote", mirrored, "--force", "--yes", status=1)
