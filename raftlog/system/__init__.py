@@ -18,7 +18,7 @@ Processes:
   service_manager.py  tells systemd the state of this process
   loops.py            event loops, and their signal handlers
   clocks.py           clocks that no test has replaced
-  memory.py           lets threads share one heap; the limit of the address space
+  memory.py           settings of the memory allocator; the limit of the address space
   garbage.py          pauses garbage collection during a start
   thread_pools.py     thread pools that also work after a fork
 

@@ -1,11 +1,12 @@
-"""A table with upserts is written again in bounded memory, however large its rows are."""
+"""A table with upserts is written in bounded memory, however large its rows are."""
 
 from __future__ import annotations
 
 import json
 import re
+import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from datetime import datetime
 from multiprocessing import get_context
@@ -14,16 +15,29 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
+from raftlog import Admin, Record
 from raftlog.tables.changes.layout import ChangeLayout
 from raftlog.tables.sinks import delta
 from raftlog.tables.sinks.layout import Layout
-from raftlog.tables.sinks.store import LakeStore, Overtaken, Replacement, State
+from raftlog.tables.sinks.store import BUFFER_BYTES, LakeStore, Overtaken, Replacement, State
 from tests.tables.lakes import Lake
 
 SCHEMA = pa.schema({"_partition": pa.int32(), "_offset": pa.int64(), "text": pa.string()})
 ROW_BYTES = 100_000
 PART_ROWS = 40
 only_delta = pytest.mark.parametrize("lake", ["delta"], indirect=True)
+# The command in a process of its own, where a table goes to the next thread after each commit.
+SHORT_TURNS = """
+import sys
+from pathlib import Path
+from raftlog.tables.sinks.turns import Turn
+from raftlog_cli.main import run
+
+assert "pyarrow" not in sys.modules  # The command chooses its allocator.
+Turn.is_over = True
+assert run(sys.argv[1:]) == 0
+print(Path("/proc/self/status").read_text("ascii"))
+"""
 
 
 def created(lake: Lake) -> LakeStore:
@@ -63,7 +77,11 @@ def peak_bytes_of(lake: Lake, row_count: int) -> int:
     store.tidy(pytest.fail)
     store.rewrite(rewritten(store), lambda rows: rows.rename_columns({"text": "body"}))
     assert sum(map(len, store.tables(["_offset"]))) == row_count
-    (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text("ascii"))
+    return peak_bytes_in(Path("/proc/self/status").read_text("ascii"))
+
+
+def peak_bytes_in(status: str) -> int:
+    (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", status)
     return int(peak_kib) * 1024
 
 
@@ -74,6 +92,27 @@ def test_memory_does_not_grow_with_the_table(lake: Lake, tmp_path: Path) -> None
         small = process.submit(peak_bytes_of, lake, 2000).result()
         large = process.submit(peak_bytes_of, Lake(lake.form, tmp_path / "large"), 6000).result()
     assert large - small < 4000 * ROW_BYTES / 3
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
+def test_memory_of_a_pattern_does_not_grow_with_the_topic(
+    lake: Lake, admin: Admin, topic_with: Callable[..., str]
+) -> None:
+    def peak_bytes_of_fill(row_count: int) -> int:
+        topic = topic_with(name=f"{lake.form}{row_count}.mails")
+        texts = (str(n).ljust(ROW_BYTES) for n in range(row_count))
+        admin.produce(topic, (Record({"text": text}, key=text.strip()) for text in texts))
+        place = lake.path / str(row_count)
+        sink = ["sink", topic.replace("mails", "*"), f"--{lake.form}={place}", "--upsert"]
+        command = [sys.executable, "-c", SHORT_TURNS, *sink, "--until-end"]
+        status = subprocess.check_output(command, encoding="utf-8")
+        assert Lake(lake.form, place / "mails").column("_offset") == list(range(row_count))
+        return peak_bytes_in(status)
+
+    small = peak_bytes_of_fill(250)  # This fills the buffer once.
+    large = peak_bytes_of_fill(3000)
+    assert large - small < 2 * BUFFER_BYTES
 
 
 @only_delta

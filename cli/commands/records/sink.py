@@ -18,6 +18,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.job_file import NAME
 from raftlog.jobs.work import Destination, OnReport, Task, Work
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
+from raftlog.system.memory import release_large_buffers, share_heap
 from raftlog.tables.sinks import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.tables.sinks.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.text.display import counted
@@ -224,6 +225,10 @@ def _opened_pattern(
     # Arrow's own allocator keeps freed memory for each thread. With three large Iceberg tables, the
     # system's needs 423 MiB instead of 560, and no more CPU time. Arrow reads this at its import.
     os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
+    # A table moves from thread to thread, and the libraries have more threads. Without these two,
+    # each keeps the buffers of a commit: rows of 100 kB then need 1,200 MiB instead of 470.
+    share_heap()
+    release_large_buffers()
     tables = Tables(destination, warn=_warn)
     tables.check_place()
     options = options_of(destination.topics)
