@@ -39,10 +39,9 @@ def silent_changes(
     if was_truncated:
         rewritten = set()
     # PostgreSQL refuses SET UNLOGGED only for a table that a publication names itself.
-    # That replaces the TOAST table, whereas VACUUM FULL and CLUSTER keep its OID.
-    has_same_toast = old.toast_oid != 0 and old.toast_oid == new.toast_oid
-    may_have_been_unlogged = not table.is_listed and not has_same_toast
-    if table.root.oid in rewritten and may_have_been_unlogged and not column_changes:
+    # That replaces the TOAST table, whereas TRUNCATE, VACUUM FULL and CLUSTER keep its OID.
+    is_replaced = old.toast_oid != new.toast_oid if old.toast_oid else table.root.oid in rewritten
+    if is_replaced and not table.is_listed and not column_changes:
         yield SilentChange("it was rewritten or unlogged for a time", removes_keys=True)
 
     for oid, label in old.labels.items():

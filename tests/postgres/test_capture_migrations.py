@@ -273,6 +273,8 @@ def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
         f"{USERS}; {ALTER} ADD months int GENERATED ALWAYS AS (age * 12) STORED",
         "CREATE TABLE loaded (id int PRIMARY KEY); INSERT INTO loaded VALUES (1)",
         "CREATE TABLE notes (id int PRIMARY KEY, body text); INSERT INTO notes VALUES (1)",
+        "CREATE TABLE reloaded (id int PRIMARY KEY, body text)",
+        "CREATE TABLE emptied (id int PRIMARY KEY, body text)",
         "CREATE TABLE tidied (id int PRIMARY KEY, body text); INSERT INTO tidied VALUES (1)",
         f"CREATE PUBLICATION raftlog_{database.name} FOR TABLES IN SCHEMA public "
         f"WITH (publish_via_partition_root{generated})",
@@ -286,12 +288,17 @@ def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
         "ALTER TABLE notes SET UNLOGGED; UPDATE notes SET id = 2; ALTER TABLE notes SET LOGGED",
         "VACUUM FULL notes, tidied",
         "CLUSTER tidied USING tidied_pkey",
+        "TRUNCATE reloaded, emptied; ALTER TABLE reloaded SET UNLOGGED",
+        "INSERT INTO reloaded VALUES (1); INSERT INTO emptied VALUES (1)",
+        "ALTER TABLE reloaded SET LOGGED",
     )
     pipeline.capture("*")
     check_equal(pipeline, "users")
     check_equal(pipeline, "loaded")
     check_equal(pipeline, "notes")
+    check_equal(pipeline, "reloaded")
     assert pipeline.ops("tidied") == "r"
+    assert "r" not in pipeline.ops("emptied")
 
 
 def test_types_that_change_within_a_column(pipeline: Pipeline) -> None:
