@@ -104,6 +104,7 @@ class FollowedTables:
             for name, table in survey.tables.items()
             if name not in self.problems and self._needs_snapshot(table)
         ]
+        pending.sort(key=self._takes_over_name)
         for name, known in self._state.tables.items():
             if known.is_followed:
                 self._judge(name)
@@ -137,6 +138,14 @@ class FollowedTables:
             for name in self.problems
             if name not in self._state.tables and name not in self._options.tables
         }
+
+    def _takes_over_name(self, table: Table) -> bool:
+        """True if its snapshot replaces the state of another table, so that it must come last.
+
+        That table may have a new name, and needs this state to find its excluded columns.
+        """
+        known = self._state.tables.get(table.name)
+        return known is not None and known.oid != table.root.oid
 
     def _needs_snapshot(self, table: Table) -> bool:
         known = self._state.tables.get(table.name)

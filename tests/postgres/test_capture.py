@@ -303,6 +303,20 @@ def test_an_excluded_column_stays_out_when_its_table_is_renamed(
 
 
 @pytest.mark.long
+def test_an_excluded_column_stays_out_when_its_table_is_replaced(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    capture = ("*", "--exclude-column", "users.secret")
+    database.run(
+        "CREATE TABLE spare (id int PRIMARY KEY, secret text)",  # Its OID is the lower one.
+        "CREATE TABLE users (LIKE spare INCLUDING ALL); INSERT INTO users VALUES (1, 'hunter2')",
+    )
+    pipeline.capture(*capture)
+    database.run("ALTER TABLE users RENAME TO users_old; ALTER TABLE spare RENAME TO users")
+    pipeline.capture(*capture)
+    assert replay(pipeline.events("users_old")) == [{"id": 1}]
+
+
+@pytest.mark.long
 def test_topics_that_kafka_takes_for_the_same(pipeline: Pipeline) -> None:
     pipeline.database.run(
         "CREATE SCHEMA a; CREATE TABLE a.b_c (id int PRIMARY KEY); INSERT INTO a.b_c VALUES (1)",
