@@ -1,0 +1,29 @@
+"""What captures began to store within version 1. The sample never changes."""
+
+from pathlib import Path
+
+import msgspec
+
+from raftlog.postgres.placeholders import LITERALS_HEADER
+from raftlog.postgres.state import Shape, decode_state
+
+
+def values_in(path: str) -> dict[bytes, bytes]:
+    lines = (Path(__file__).parent / path).read_bytes().splitlines()
+    return dict(line.split(b"\t") for line in lines)
+
+
+def shape_in(values: dict[bytes, bytes]) -> Shape:
+    return decode_state("_capture.shop", values).tables["public.orders"].shape
+
+
+def test_the_shape_of_a_table():
+    first = values_in("capture-1/records.tsv")
+    assert shape_in(first).toast_oid == 0
+    shape = shape_in(first | values_in("capture-additions-1/state.tsv"))
+    assert (shape.last_number, shape.attributes, shape.toast_oid) == (2, {16394: (1, 3)}, 16388)
+
+
+def test_the_header_for_values_that_equal_a_placeholder():
+    value = values_in("capture-additions-1/header.tsv")[LITERALS_HEADER.encode()]
+    assert msgspec.json.decode(value, type=set[str]) == {"note", "tags"}
