@@ -112,7 +112,7 @@ class PostgresServer:
         """Run one of PostgreSQL's programs as the user of the server."""
         command = [str(installations()[self.version] / name), *arguments]
         done = subprocess.run(command, cwd=self.directory, capture_output=True, **UNPRIVILEGED)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def start(self) -> None:
         """Start the server, and wait until it accepts connections."""

@@ -257,7 +257,10 @@ def test_it_continues_after_pg_upgrade(pipeline: Pipeline) -> None:
         )
         with before.running("*") as running:
             running.wait_until_caught_up()
-            before.database.run(UPDATE)
+            ((end,),) = before.database.run(UPDATE, "SELECT pg_current_wal_lsn()")
+            # The shutdown can interrupt a query of the capture, which then ends its stream early.
+            is_read = f"SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn >= '{end}'"
+            running.wait_for(lambda: before.database.run(is_read))
             old.stop()
         new.stop()
         if old_version < 18 <= version:  # The default has changed.
