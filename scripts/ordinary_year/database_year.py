@@ -12,6 +12,8 @@ from typing import Final
 from clusters.pooler import Pooler
 from clusters.postgres_server import installations
 
+from tests.waiting import GaveUp, eventually
+
 from .costs import amounts_of
 from .database.world import DatabaseWorld
 from .event import name_of
@@ -64,6 +66,9 @@ def run(
     def live_through(event: DatabaseEvent) -> tuple[list[str], list[str]]:
         event(world)
         world.settle()
+        # Delta's library starts dozens of threads for a burst, and ends them 10 s after it.
+        with contextlib.suppress(GaveUp):
+            eventually(lambda: not any(_held_by_jobs(world).values()), "idle threads to end")
         held = _held_by_jobs(world)
         too_high = [text for text, is_too_high in held.items() if is_too_high]
         return too_high, list(held) if shows_costs else []
