@@ -81,11 +81,10 @@ def print_table(
 
     On a narrow terminal, the last columns are left out, and named below the table.
     """
-    cells = [[_cell(value) for value in row] for row in rows]
-    numeric = [_is_numeric([row[i] for row in cells]) for i in range(len(columns))]
     if not sys.stdout.isatty():
-        print_text(_aligned([[column.upper() for column in columns], *cells], numeric))
+        print_text(table_text(columns, rows))
         return
+    cells, numeric = _cells(columns, rows)
     from rich.box import SIMPLE_HEAD
     from rich.console import Console
     from rich.table import Table
@@ -105,6 +104,20 @@ def print_table(
     console.print(table)
     if count < len(columns):
         console.print(f"The terminal is too narrow for: {', '.join(columns[count:])}", style="dim")
+
+
+def table_text(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    """Return the rows as aligned columns, below their names."""
+    cells, numeric = _cells(columns, rows)
+    return _aligned([[column.upper() for column in columns], *cells], numeric)
+
+
+def _cells(
+    columns: Sequence[str], rows: Sequence[Sequence[object]]
+) -> tuple[list[list[str]], list[bool]]:
+    """Return the text of each cell, and whether each column has numbers."""
+    cells = [[_cell(value) for value in row] for row in rows]
+    return cells, [_is_numeric([row[i] for row in cells]) for i in range(len(columns))]
 
 
 def print_rows(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> None:

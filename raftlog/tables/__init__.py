@@ -12,6 +12,7 @@ columns.py         the columns that every topic has, such as `_offset`
 formats/           the Arrow types and values of Avro, Protobuf and JSON
 changes/           reads records as changes of a table: envelopes, and keys with tombstones
 sinks/             copies a topic into Delta Lake, Iceberg or PostgreSQL
+continuous/        SQL that keeps running
 verify/            compares the tables of a sink with their sources in PostgreSQL
 
 Reading:
@@ -31,6 +32,7 @@ split_keys.py      finds keys that are in several partitions, for `latest`
 
 SQL:
 sql.py             runs a query with DuckDB
+sql_tables.py      finds the topics and files of a query
 sql_text.py        splits statements, and rewrites SHOW TABLES and `_headers['name']`
 sql_uses.py        finds the columns that a query uses as numbers
 sql_tracing.py     follows columns with a usual type through a query

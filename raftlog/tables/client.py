@@ -20,7 +20,7 @@ from raftlog.admin.queries.offsets import (
 )
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
 from raftlog.admin.queries.topics import ensure_topic
-from raftlog.client.brokers import NO_LEADER, Leaders
+from raftlog.client.brokers import NO_LEADER, Brokers, Leaders
 from raftlog.client.errors import (
     ClientError,
     InvalidArgument,
@@ -67,6 +67,10 @@ class TableClient(RecordAdmin):
 
     def session(self) -> Session:
         return self._brokers.live_session()
+
+    @property
+    def brokers(self) -> Brokers:
+        return self._brokers
 
     @cached_property
     def definitions(self) -> DefinitionReader:

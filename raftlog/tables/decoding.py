@@ -24,7 +24,7 @@ from .cursor import Cursor, as_text
 from .formats.json_values import FastObjects, json_shape
 from .formats.misfits import explained
 from .formats.places import Places, with_simple_types
-from .formats.shapes import Columns, Problems, UnfitValue, same, struct_shape
+from .formats.shapes import NO_SKIPS, Columns, Problems, Skips, UnfitValue, same, struct_shape
 from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
 from .origin import DECLARED, Origin
 from .origin import kind_of as kind_of
@@ -73,6 +73,7 @@ class Decoder:
         declared: Places = frozenset(),
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
+        skips: Skips = NO_SKIPS,
     ) -> None:
         """Prepare to decode into the struct type `kind`.
 
@@ -88,13 +89,14 @@ class Decoder:
         self._is_whole = is_whole
         self._declared = declared
         self._option = option
+        self._skips = skips
         self._time_columns = [
             index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
         ]
-        self._json = Columns(json_shape(kind), kind, declared)
+        self._json = Columns(json_shape(kind), kind, declared, skips)
         self._objects: FastPath | None = None
         with suppress(ValueError):
-            self._objects = FastObjects(kind, declared).read
+            self._objects = FastObjects(kind, declared, skips).read
         self.schema_count = 0  # It grows when a record has a schema that was not used recently.
         self._plan = lru_cache(SCHEMAS_KEPT_MAX)(self._make_plan)
 
@@ -255,7 +257,8 @@ class Decoder:
         fast = (
             self._avro_path(schema_id, is_spread=is_spread) if kind_of(schema) == "Avro" else None
         )
-        return Plan(fields_of, Columns(fields, self._kind, self._declared), fast, fields.type)
+        columns = Columns(fields, self._kind, self._declared, self._skips)
+        return Plan(fields_of, columns, fast, fields.type)
 
     def _avro_path(self, schema_id: SchemaId, *, is_spread: bool) -> FastPath | None:
         """Return the vectorized reader for an Avro schema, or None if it has none."""
@@ -266,12 +269,13 @@ class Decoder:
             return None
         if not (is_spread or self.type.names == [VALUE]):
             return None
+        shapes = self._origin.avro_shapes(schema_id)
+        kind = self._kind if is_spread else self._kind[0].type
+        drops_fields = is_spread and self._skips.outer
+        if drops_fields:  # Avro can't skip a field without reading it.
+            kind = pa.struct({each.name: each.type for each in (*shapes.root.type, *kind)})
         try:
-            reader = reader_of(
-                root,
-                self._kind if is_spread else self._kind[0].type,
-                self._origin.avro_shapes(schema_id),
-            )
+            reader = reader_of(root, kind, shapes)
         except Unsupported:
             return None
 
@@ -280,6 +284,9 @@ class Decoder:
             columns = (
                 reader(cursor) if is_spread else struct_of([reader(cursor)], self.type, len(cursor))
             )
+            if drops_fields:
+                kept = [columns.field(name) for name in self.type.names]
+                columns = struct_of(kept, stored(self.type), len(columns))
             is_read = cursor.is_complete()
             return is_read, columns if is_read.all() else columns.filter(is_read), {}
 

@@ -65,6 +65,11 @@ class GuessedColumns:
         """The type of the fields as a query computes with them."""
         return self._with_usual(at for at, usual in self.usual_types.items() if usual.is_computed)
 
+    @property
+    def usual_kind(self) -> Type:
+        """The type for a `Decoder` that takes only the usual values of each field."""
+        return self._with_usual(self.usual_types)
+
     def narrow(self) -> None:
         """Give the fields of the form `number` their usual types, which hold no other values."""
         usual_types = self.usual_types.items()

@@ -8,15 +8,14 @@ next attempt has it in its sample.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import tempfile
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final, NamedTuple
@@ -37,14 +36,14 @@ from .changes.latest import LatestRows
 from .client import TableClient
 from .columns import UNDECODED, distinct
 from .conditions import cut_for
-from .confinement import check_node, confine
+from .confinement import confine
 from .declared import Wanted, wanted_by_topic
 from .duckdb_types import check_exportable, with_json
 from .formats.misfits import declaration_of
 from .late_values import LateValues, ReadAgain
 from .query_thread import QueryThread
 from .scan import count_of
-from .sql_csv import FileView, csv_views, with_bignums_as_text
+from .sql_csv import FileView, with_bignums_as_text
 from .sql_overflow import (
     HELD_BYTES_MAX,
     OVERFLOW,
@@ -55,12 +54,18 @@ from .sql_overflow import (
     spooled,
     warning_of,
 )
-from .sql_parquet import parquet_views
-from .sql_scopes import Column, Untraceable, columns_of
-from .sql_tracing import with_conversions
+from .sql_scopes import Column, columns_of
+from .sql_tables import (
+    converted_text,
+    register_views,
+    rewritten,
+    tables_in,
+    topics_among,
+    views_of_files,
+)
 from .sql_uses import ColumnUses, TableUses, name_in_query
 from .table import Cut, Misfits, TopicTable, progress_of
-from .usual_types import fall_back, respelled
+from .usual_types import respelled
 
 OFFLINE: Final = {
     "autoinstall_known_extensions": False,
@@ -193,7 +198,7 @@ def check_options(
     """Raise ClientError if these arguments of `query` are wrong whatever the query is."""
     topics = client.topic_names()
     for name in latest:
-        if not _topics_among([[name]], topics):
+        if not topics_among([[name]], topics):
             raise InvalidArgument(
                 f"the latest records of {name!r} are wanted, but there is no such topic"
             )
@@ -291,16 +296,16 @@ def _prepare(
     if sql_text.is_show_tables(text):
         visible = sorted(topic for topic in topics if not topic.startswith("__"))
         text = sql_text.select_of_names(visible)
-    tables = _tables_in(database, text, topics, is_confined=request.confined_bytes is not None)
-    names = _topics_among(tables.names, topics)
+    tables = tables_in(database, text, topics, is_confined=request.confined_bytes is not None)
+    names = topics_among(tables.names, topics)
 
     views = []
     if spill:
-        views = _views_of_files(database, text, tables, topics, Path(spill), scans.warn)
-    text = _rewritten(database, text, tables, widened, {view.file: str(view) for view in views})
+        views = views_of_files(database, text, tables, topics, Path(spill), scans.warn)
+    text = rewritten(database, text, tables, widened, {view.file: str(view) for view in views})
 
     latest, latest_rows = (
-        [(_topics_among([[name]], topics) or [name])[0] for name in given]
+        [(topics_among([[name]], topics) or [name])[0] for name in given]
         for given in (request.latest, request.latest_rows)
     )
     if unused := {*latest, *latest_rows} - set(topics if request.is_one_of_several else names):
@@ -339,7 +344,11 @@ def _prepare(
             scans.is_guessing |= table.is_guessing
         opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
 
-    text = _converted(database, text, opened, views, tables.uses, may_bind=not _reads_pipe(request))
+    usual_types = {view.file: view.usual_types for view in views}
+    usual_types |= {each.table.topic.name: each.table.usual_types for each in opened}
+    register = partial(_register, database, opened, views)
+    may_bind = not _reads_pipe(request)
+    text = converted_text(database, text, usual_types, register, tables.uses, may_bind=may_bind)
     for view in views:
         view.report(scans.warn, is_saved=request.is_saved)
         _add_operands(database, view, tables.uses, widened, scans.operands)
@@ -352,57 +361,11 @@ def _prepare(
     return text
 
 
-def _converted(
-    database: Any,
-    text: str,
-    topics: Sequence[TopicDataset],
-    views: Sequence[FileView],
-    uses: ColumnUses,
-    *,
-    may_bind: bool,
-) -> str:
-    """Register the tables, and return the query with conversions to the usual types of columns.
-
-    Each round that fails gives more fields one type in the whole query.
-    """
-    by_table = {view.file: view.usual_types for view in views}
-    by_table |= {each.table.topic.name: each.table.usual_types for each in topics}
-    fields = []
-    for name, usual_types in by_table.items():
-        for place, usual in usual_types.items():
-            usual.is_compared = name_in_query(place) in uses.of_table(name).compared
-            fields.append(usual)
-
-    failures = []
-    while True:
-        for usual in fields:
-            usual.forget_uses()
-        columns = _register(database, topics, views)
-        try:
-            converted = with_conversions(database, text, columns, may_bind=may_bind)
-            if may_bind and fields:
-                database.sql(converted)
-        except RecursionError:
-            raise InvalidArgument("the query is nested too deeply") from None
-        except Untraceable as problem:
-            for usual in problem.sources:
-                usual.stop_tracing()
-        except (duckdb.BinderException, duckdb.ParserException) as error:
-            failures.append(error)
-            if not fall_back(fields):
-                raise failures[0] from None
-        else:
-            return converted
-
-
 def _register(
     database: Any, topics: Sequence[TopicDataset], views: Sequence[FileView]
 ) -> dict[str, list[Column]]:
     """Register the tables, and return their columns by their names in lower case."""
-    columns = {}
-    for view in views:
-        view.create(database)
-        columns[f"{view.schema}.{view.alias}".lower()] = columns_of(view.names, view.usual_types)
+    columns = register_views(database, views)
     for dataset in topics:
         table = dataset.table = dataset.table.narrowed()
         database.register(table.topic.name, dataset)
@@ -439,99 +402,6 @@ def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
         )
 
 
-class Tables(NamedTuple):
-    """The tables and files of a query.
-
-    Their names are split at the dots that are not in quotes. `starts` are their places in the text.
-    """
-
-    names: list[list[str]]
-    starts: set[int]
-    uses: ColumnUses
-
-
-def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> Tables:
-    """Parse a query, and return the tables and files that it names. Raises InvalidArgument."""
-    found = Tables([], set(), ColumnUses(topics))
-
-    def note(node: dict[str, Any]) -> dict[str, Any]:
-        if is_confined:
-            check_node(node)
-        found.uses.add(node)
-        if node.get("show_type") == "SHOW_SPECIAL":
-            raise InvalidArgument(
-                "only SHOW TABLES knows the topics, and only as a statement of its own"
-            )
-        if node.get("type") == "BASE_TABLE":
-            parts = (node["catalog_name"], node["schema_name"], node["table_name"])
-            found.names.append([part for part in parts if part])
-            found.starts.add(node.get("query_location", -1))
-        if (
-            node.get("type") == "TABLE_FUNCTION"
-            and str(node["function"].get("function_name")).lower() == "query_table"
-        ):
-            found.names.extend([name.strip('"')] for name in _words_in(node["function"]))
-        return node
-
-    try:
-        count = len(database.extract_statements(text))
-    except duckdb.ParserException:
-        for topic in topics:
-            if "-" in topic and re.search(
-                rf"(?i)(?:from|join|describe|summarize|,)\s*{re.escape(topic)}(?![\w.-])", text
-            ):
-                raise InvalidArgument(
-                    f"the name of the topic {topic} has a hyphen, so it needs double quotes: "
-                    f'"{topic}"'
-                ) from None
-        raise
-    try:
-        ((tree,),) = database.execute("select json_serialize_sql(?)", [text]).fetchall()
-        parsed = json.loads(tree, object_hook=note)  # The hook visits every node.
-    except RecursionError:
-        raise InvalidArgument("the query is nested too deeply") from None
-    if count != 1 or parsed["error"]:
-        raise InvalidArgument(
-            "the query must be one SELECT, DESCRIBE or SUMMARIZE; "
-            "a PIVOT must list its values with IN"
-        )
-    return found
-
-
-def _words_in(node: Any) -> Iterator[str]:
-    """Yield the strings and the names in a part of a parsed query."""
-    if isinstance(node, dict):
-        yield from node.get("column_names", ())
-        if node.get("kind") == "STRING":
-            yield node["text"]
-        node = list(node.values())
-    for inner in node if isinstance(node, list) else ():
-        yield from _words_in(inner)
-
-
-def _views_of_files(
-    database: Any,
-    text: str,
-    tables: Tables,
-    topics: Sequence[str],
-    folder: Path,
-    warn: Callable[[str], None],
-) -> list[FileView]:
-    """Return a view for each local CSV file of the query, and for Parquet with mixed numbers.
-
-    Copies of the files are written to `folder`. Raises ClientError.
-    """
-    files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
-    tokens = sql_text.tokens_of(text)
-    words = {
-        token.name.lower()
-        for token in tokens
-        if not token.is_string and not token.text[0].isdecimal()
-    }
-    views = csv_views(database, files, words, tables.uses, folder, warn)
-    return [*views, *parquet_views(database, files)]
-
-
 def _add_operands(
     database: Any, view: FileView, uses: ColumnUses, widened: Sequence[Operand], operands: Operands
 ) -> None:
@@ -548,45 +418,6 @@ def _add_operands(
         selected = rows.project(", ".join(map(sql_text.quoted_name, names)))
         for batch in selected.to_arrow_reader(RESULT_ROWS):
             operands.add(file, batch)
-
-
-def _rewritten(
-    database: Any, text: str, tables: Tables, widened: Sequence[Operand], views: Mapping[str, str]
-) -> str:
-    """Return the query that DuckDB runs, and create the macros that it uses."""
-    tokens = sql_text.tokens_of(text)
-    edits = sql_text.header_edits(tokens)
-    if edits:
-        database.execute(sql_text.HEADER_MACRO).fetchall()
-    if widened:
-        database.execute(sql_text.CAST_MACROS).fetchall()
-    for operand in widened:
-        starts = tables.uses.starts_in_expressions(operand.name, operand.topic)
-        edits += sql_text.cast_edits(tokens, starts, operand.wider_type)
-    edits += sql_text.table_edits(tokens, tables.starts, views)
-    return sql_text.edited(text, edits)
-
-
-def _topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> list[str]:
-    """Return the topics that these tables mean. Raises InvalidArgument."""
-    found: dict[str, str] = {}
-    for parts in tables:
-        table = ".".join(parts)
-        if len(parts) > 1 and table in topics:
-            raise InvalidArgument(
-                f'the name of the topic {table} has a dot, so it needs double quotes: "{table}"'
-            )
-        if table in topics:
-            matching = [table]
-        else:
-            matching = [topic for topic in topics if topic.lower() == table.lower()]
-        for topic in matching:
-            if found.setdefault(topic.lower(), topic) != topic:
-                raise InvalidArgument(
-                    f"SQL ignores case, so one query can't tell the topics {found[topic.lower()]} "
-                    f"and {topic} apart"
-                )
-    return list(found.values())
 
 
 class Scans(Events):

@@ -19,7 +19,12 @@ from ...command import command
 from ...common_options import Given, add_common_options
 
 # The module of each kind. Its function of that name has the options, and returns a Task.
-KINDS: Final = {"sink": "..records.sink", "mirror": "..mirror", "capture": "..capture"}
+KINDS: Final = {
+    "sink": "..records.sink",
+    "mirror": "..mirror",
+    "capture": "..capture",
+    "sql": "..records.sql",
+}
 # These options of the commands are not allowed as keys.
 NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name")
 TABLES_KEY: Final = "tables"  # A capture has these arguments after its database.
@@ -42,6 +47,8 @@ def task_of(job: Job, given: Given) -> Task:
         arguments = _arguments_of(job, parser)
         with parser.make_context(job.kind, arguments, obj=given._replace(as_json=False)) as context:
             task = parser.invoke(context)
+        if job.kind == "sql" and "into" not in job.values:
+            raise InvalidArgument('a query needs a target, as in into = "totals"')
         if not isinstance(task, Task):
             raise InvalidArgument("a promotion can't be a job; run it as a command")
         _ = task.session.servers  # This checks the addresses and the client properties.

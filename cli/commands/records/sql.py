@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -15,16 +15,21 @@ import typer
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.extras import needed_for
+from raftlog.jobs.work import Task
 from raftlog.records.reading.reader import Events
 from raftlog.records.sending.ignored_properties import warn_for_reader
 from raftlog.records.text.input import lines_from, opened
 from raftlog.tables import SAMPLE_DEFAULT
+from raftlog.tables.continuous.options import Options
 from raftlog.text.decoding import NotText
 from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
+from ...exits import EXIT_OK
 from ...terminal.output import print_error
 from ...terminal.signals import check_interrupted, raising_on_hangup
+from ...work import Action, as_plain_command
+from .continuous_sql import continuous_task, parse_key, parse_memory, parse_window
 from .table_options import TypesOption
 from .table_output import FORMS, Warnings, print_batches, save_batches
 
@@ -37,6 +42,18 @@ REGISTRY_HELP: Final = (
     "The schema registry: a URL, `local`, `config` or `none`. Default: "
     "that of the client properties, or else `local`."
 )
+INTO_HELP: Final = "Keep running, and write the rows into this topic, each exactly once."
+FOLLOW_HELP: Final = "Keep running, and show the rows. Nothing is stored."
+WINDOW_HELP: Final = (
+    "Run the query for each window of this length of the records' timestamps, such as 1m."
+)
+KEY_HELP: Final = (
+    "This column of the result goes into the key. With --window, such columns must tell the rows "
+    "of a window apart. Can be repeated."
+)
+MEMORY_HELP: Final = "The limit for the records of one window. Default: 1GiB."
+UNTIL_END_HELP: Final = "With --into or --follow: end after the records that exist now."
+LOSS_HELP: Final = "Continue although records or the query's offsets were lost."
 
 
 def register(app: typer.Typer) -> None:
@@ -52,7 +69,10 @@ def register(app: typer.Typer) -> None:
         ),
         "sql \"select * from orders join 'cities.csv' using (city)\" --output orders.parquet",
         'sql "select count(*) from customers" --latest customers',
-    )(sql)
+        'sql "select id, page from clicks where ms > 900" --into slow-clicks',
+        'sql "select page, count(*) from clicks group by all" --window 1m --key page --into pages',
+        'sql "select count(*) from clicks" --window 10s --follow',
+    )(as_plain_command(sql))
 
 
 def sql(
@@ -110,7 +130,18 @@ def sql(
     registry: Annotated[
         str | None, typer.Option("--registry", metavar="URL", help=REGISTRY_HELP)
     ] = None,
-) -> None:
+    into: Annotated[str | None, typer.Option("--into", metavar="TOPIC", help=INTO_HELP)] = None,
+    follow: Annotated[bool, typer.Option("--follow", help=FOLLOW_HELP)] = False,
+    window: Annotated[
+        str | None, typer.Option("--window", metavar="DURATION", help=WINDOW_HELP)
+    ] = None,
+    key: Annotated[list[str] | None, typer.Option("--key", metavar="COLUMN", help=KEY_HELP)] = None,
+    memory: Annotated[
+        str | None, typer.Option("--memory", metavar="SIZE", help=MEMORY_HELP)
+    ] = None,
+    until_end: Annotated[bool, typer.Option("--until-end", help=UNTIL_END_HELP)] = False,
+    accept_loss: Annotated[bool, typer.Option("--accept-loss", help=LOSS_HELP)] = False,
+) -> Task | Action:
     """Query topics with SQL.
 
     A topic is a table of its committed records, and can be joined with other topics and with local
@@ -119,9 +150,76 @@ def sql(
 
     A topic whose name has a dot or a hyphen needs double quotes. `raftlog docs sql-reference`
     has the details.
+
+    With --into or --follow, the query keeps running: see `raftlog docs continuous-sql`.
     """
     check_format(form, output, as_json=session.as_json)
     check_query(query, file)
+    if into is None and not follow:
+        refuse_given(
+            "needs --into or --follow",
+            {"--window": window, "--key": key, "--memory": memory}
+            | {"--until-end": until_end, "--accept-loss": accept_loss},
+        )
+        return partial(
+            run_once,
+            session,
+            query,
+            file,
+            form=form,
+            output=output,
+            latest=latest,
+            latest_rows=latest_rows,
+            sample=sample,
+            types=types,
+            registry=registry,
+        )
+
+    refuse_given(
+        "is only for a query that runs once",
+        {"--output": output, "--latest": latest, "--latest-rows": latest_rows},
+    )
+    if into is not None:
+        refuse_given("and --into exclude each other", {"--format": form, "--follow": follow})
+    if query is None and file is None and is_typed():
+        raise InvalidArgument("--into and --follow need a query")
+    text, *others = statements_of(query, file)
+    if others:
+        raise InvalidArgument("--into and --follow need exactly one query")
+    options = Options(
+        text=text,
+        target=into,
+        window_ms=parse_window(window),
+        key=parse_key(key or (), has_windows=window is not None),
+        types=tuple(types or ()),
+        registry=registry,
+        sample=sample,
+        memory_bytes=parse_memory(memory),
+        until_end=until_end,
+        accepts_loss=accept_loss,
+    )
+    return continuous_task(session, options, "json" if session.as_json else form or "table")
+
+
+def refuse_given(problem: str, options: Mapping[str, object]) -> None:
+    for name, value in options.items():
+        if value:
+            raise InvalidArgument(f"{name} {problem}")
+
+
+def run_once(
+    session: CommandSession,
+    query: str | None,
+    file: Path | None,
+    *,
+    form: str | None,
+    output: Path | None,
+    latest: list[str] | None,
+    latest_rows: list[str] | None,
+    sample: int,
+    types: list[str] | None,
+    registry: str | None,
+) -> int:
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
@@ -185,6 +283,7 @@ def sql(
                     print_error(f"statement {number} of {len(statements)} has failed")
                 raise
             sys.stdout.flush()  # CSV is written past the buffer of the other forms.
+    return EXIT_OK
 
 
 def check_format(form: str | None, output: Path | None, *, as_json: bool) -> None:
@@ -222,10 +321,11 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
 
     Raises ClientError.
     """
-    from raftlog.tables.sql_text import split_statements
-
     if query is not None and query != "-":
         return [query]
+    with needed_for("raftlog sql", extra="tables"):
+        from raftlog.tables.sql_text import split_statements
+
     name = "the input" if file is None else str(file)
     with nullcontext(sys.stdin.buffer) if file is None else opened(file) as source:
         try:

@@ -48,8 +48,10 @@ class Warnings(Events):
             print_error(problem)
 
 
-def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None:
-    """Print the rows in one of FORMS, while they are read."""
+def print_batches(
+    rows: pa.RecordBatchReader, form: str, status: Status, *, has_header: bool = True
+) -> None:
+    """Print the rows in one of FORMS, while they are read. Only CSV can do without a header."""
     from raftlog.tables.files import write_csv
     from raftlog.tables.rows import json_rows
 
@@ -59,9 +61,10 @@ def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None
             yield batch
 
     if form == "csv" and not sys.stdout.isatty():
-        write_csv(sys.stdout.buffer, rows.schema, batches())
+        write_csv(sys.stdout.buffer, rows.schema, batches(), has_header=has_header)
     elif form == "csv":
-        _print_escaped_csv(rows.schema, [], has_header=True)
+        if has_header:
+            _print_escaped_csv(rows.schema, [], has_header=True)
         for batch in batches():
             _print_escaped_csv(rows.schema, [batch], has_header=False)
     elif form == "json":

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, TopicPartition
@@ -332,6 +332,23 @@ def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
 def commits_of(brokers: Brokers, name: str) -> dict[TopicPartition, Commit]:
     """Return all committed offsets of a group, with their metadata. Raises ClientError."""
     return _commits(_fetched(brokers, name))
+
+
+def stable_commits_of(brokers: Brokers, name: str) -> dict[TopicPartition, Commit]:
+    """Like `commits_of`, but wait for the offsets of transactions that have just ended."""
+    request = _all_offsets_of([name]) | {"require_stable": True}
+
+    def ask() -> dict[TopicPartition, Commit]:
+        answer = brokers.ask_coordinator(
+            name, ApiKey.OFFSET_FETCH, request, version_max=BY_NAME_VERSION_MAX
+        )
+        group: Fields = answer.groups[0] if answer.groups else answer
+        check(group.error_code, about=f"group {name}")
+        if any(item.error_code for _, item in partitions_in(group.topics)):
+            raise Unreachable(f"group {name}: a transaction with its offsets has not ended")
+        return _commits(group)
+
+    return brokers.retry(ask)
 
 
 def committed_metadata(brokers: Brokers, name: str) -> set[str]:

@@ -17,7 +17,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from .places import Places, simple_types
-from .shapes import Columns, Problems, Shape, list_shape, map_shape, struct_shape
+from .shapes import NO_SKIPS, Columns, Problems, Shape, Skips, list_shape, map_shape, struct_shape
 from .simple_values import INT64, instance_of, strict_parser
 from .types import JSON, MIXED, UNKNOWN, Type, stored, struct_of
 
@@ -87,9 +87,9 @@ class FastObjects:
     It parses each record alone, so none can affect another.
     """
 
-    def __init__(self, target: Type, declared: Places) -> None:
+    def __init__(self, target: Type, declared: Places, skips: Skips = NO_SKIPS) -> None:
         """Raises ValueError for names that the parser does not support."""
-        self._columns = Columns(json_shape(target), target, declared)
+        self._columns = Columns(json_shape(target), target, declared, skips)
         self._type = stored(target)
         self._checked = [CHECKED_BY_PARSER.get(field.type) for field in target]
         fields: Any = [
@@ -97,7 +97,9 @@ class FastObjects:
             for index, kind in enumerate(self._checked)
         ]
         names = {f"f{index}": field.name for index, field in enumerate(target)}
-        row = msgspec.defstruct("Row", fields, rename=names, forbid_unknown_fields=True, gc=False)
+        row = msgspec.defstruct(
+            "Row", fields, rename=names, forbid_unknown_fields=not skips.outer, gc=False
+        )
         self._decode = msgspec.json.Decoder(
             row, float_hook=lambda digits: Raw(digits.encode())
         ).decode

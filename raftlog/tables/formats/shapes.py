@@ -52,6 +52,16 @@ class UnfitValue(Mismatch):
         self.value: Any = problem.value if isinstance(problem, UnfitValue) else value
 
 
+class Skips(NamedTuple):
+    """Which fields without a column are left out. Otherwise their record does not fit."""
+
+    outer: bool = False  # The fields of a record itself.
+    inner: bool = False  # The fields of its objects.
+
+
+NO_SKIPS: Final = Skips()
+
+
 def same(value: Any) -> Any:
     return value
 
@@ -101,7 +111,7 @@ def single_of(value: Any) -> float:
     return found
 
 
-def converter(source: Shape, target: Type, declared: Places) -> Convert:
+def converter(source: Shape, target: Type, declared: Places, skips: Skips = NO_SKIPS) -> Convert:
     """Return the function that converts values of one type for a column of another type.
 
     The function raises Mismatch for a value that the conversion would change. At the `declared`
@@ -112,32 +122,34 @@ def converter(source: Shape, target: Type, declared: Places) -> Convert:
     if target == UNKNOWN:
         return _no_column
     if source.choose is not None:
-        return _branch_converter(source, target, declared)
+        return _branch_converter(source, target, declared, skips)
     if target == MIXED:
         return as_text
     if source.decimal is not None and is_number(target):
         return _decimal_converter(source.decimal, target)
     parse = source.parse
     if types.is_struct(source.type) and types.is_struct(target):
-        fields = _field_converters(source, target, declared)
-        unknown = _no_room if target.num_fields == NESTED_FIELDS_MAX else _no_column
+        fields = _field_converters(source, target, declared, skips)
+        unknown: Convert = _no_room if target.num_fields == NESTED_FIELDS_MAX else _no_column
+        if skips.inner:
+            unknown = _skipped
         return lambda value: {
             name: _inside(name, fields.get(name, unknown), each)
             for name, each in parse(value).items()
         }
     if types.is_list(source.type) and types.is_list(target):
         (item_shape,) = source.inner
-        item = converter(item_shape, target.value_type, within(declared, ITEM))
+        item = converter(item_shape, target.value_type, within(declared, ITEM), skips)
         return lambda value: [_inside(index, item, each) for index, each in enumerate(parse(value))]
     if types.is_map(source.type) and types.is_map(target):
         key_shape, item_shape = source.inner
         key = converter(key_shape, target.key_type, declared)
-        item = converter(item_shape, target.item_type, within(declared, ITEM))
+        item = converter(item_shape, target.item_type, within(declared, ITEM), skips)
         return lambda value: [
             (key(name), _inside(name, item, each)) for name, each in parse(value).items()
         ]
     if types.is_list(target):  # A later version has made the field repeated.
-        item = converter(source, target.value_type, within(declared, ITEM))
+        item = converter(source, target.value_type, within(declared, ITEM), skips)
         return lambda value: [item(value)]
     # The empty place means that this field itself is declared.
     if () in declared:
@@ -188,10 +200,10 @@ def _either(first: Convert, second: Convert, value: Any) -> Any:
         return second(value)
 
 
-def _branch_converter(union: Shape, target: Type, declared: Places) -> Convert:
+def _branch_converter(union: Shape, target: Type, declared: Places, skips: Skips) -> Convert:
     choose = union.choose
     assert choose is not None
-    branches = [converter(branch, target, declared) for branch in union.inner]
+    branches = [converter(branch, target, declared, skips) for branch in union.inner]
 
     def convert(value: Any) -> Any:
         index, inner = choose(value)
@@ -200,11 +212,13 @@ def _branch_converter(union: Shape, target: Type, declared: Places) -> Convert:
     return convert
 
 
-def _field_converters(source: Shape, target: Type, declared: Places) -> dict[str, Convert]:
+def _field_converters(
+    source: Shape, target: Type, declared: Places, skips: Skips
+) -> dict[str, Convert]:
     wanted = fields_of(target)
     shapes = zip(source.type.names, source.inner, strict=True)
     return {
-        name: converter(shape, wanted[name], within(declared, name))
+        name: converter(shape, wanted[name], within(declared, name), skips)
         for name, shape in shapes
         if name in wanted
     }
@@ -216,6 +230,10 @@ def _inside(place: str | int, convert: Convert, value: Any) -> Any:
         return None if value is None else convert(value)
     except Mismatch as problem:
         raise UnfitValue(problem, place, value) from None
+
+
+def _skipped(value: Any) -> None:
+    return None
 
 
 def _no_column(value: Any) -> None:
@@ -259,8 +277,11 @@ class Columns:
     A field that does not fit is null, and its row has a problem.
     """
 
-    def __init__(self, source: Shape, target: Type, declared: Places = frozenset()) -> None:
-        self._converters = _field_converters(source, target, declared)
+    def __init__(
+        self, source: Shape, target: Type, declared: Places = frozenset(), skips: Skips = NO_SKIPS
+    ) -> None:
+        self._converters = _field_converters(source, target, declared, skips)
+        self._skips = skips
         self._counters = {field.name: _cell_counter(field.type) for field in target}
         self._type = stored(target)
 
@@ -268,7 +289,7 @@ class Columns:
         """Return the converted rows, and the first problem of each row that does not fit."""
         problems: Problems = {}
         known = self._converters.keys()
-        for index, row in enumerate(rows):
+        for index, row in enumerate(() if self._skips.outer else rows):
             if row.keys() <= known:
                 continue
             for name, value in row.items():

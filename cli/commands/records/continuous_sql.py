@@ -1,0 +1,88 @@
+"""`raftlog sql --into` and `--follow`: a query that keeps running."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from raftlog.admin.connected import connect
+from raftlog.client.errors import InvalidArgument
+from raftlog.extras import needed_for
+from raftlog.jobs.work import OnReport, Task, Work, WorkReport
+from raftlog.tables.continuous.options import MEMORY_BYTES_DEFAULT, WINDOW_START, Options
+from raftlog.text.numbers import parse_size
+from raftlog.text.times import parse_duration
+
+from ...command import CommandSession
+from ...exits import EXIT_INTERRUPTED
+from ...terminal.output import print_error
+
+WINDOW_MS_MIN: Final = 10
+
+
+def parse_window(text: str | None) -> int | None:
+    try:
+        size_ms = None if text is None else parse_duration(text)
+    except ValueError as error:
+        raise InvalidArgument(f"--window: {error}") from None
+    if size_ms is not None and size_ms < WINDOW_MS_MIN:
+        raise InvalidArgument(f"--window must be at least {WINDOW_MS_MIN}ms")
+    return size_ms
+
+
+def parse_memory(text: str | None) -> int:
+    try:
+        return MEMORY_BYTES_DEFAULT if text is None else parse_size(text)
+    except ValueError as error:
+        raise InvalidArgument(f"--memory: {error}") from None
+
+
+def parse_key(texts: Sequence[str], *, has_windows: bool) -> tuple[str, ...]:
+    """The key of a window's row begins with its start anyway."""
+    names = dict.fromkeys(name.strip() for text in texts for name in text.split(","))
+    return tuple(name for name in names if not (has_windows and name == WINDOW_START))
+
+
+def continuous_task(session: CommandSession, options: Options, form: str) -> Task:
+    return Task(
+        session,
+        open=lambda: _opened(session, options, form),
+        check=lambda: _check(session, options),
+    )
+
+
+@contextmanager
+def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Work]:
+    with needed_for("raftlog sql", extra="tables"):
+        from raftlog.tables.client import TableClient
+        from raftlog.tables.continuous.steps import ContinuousQuery, Signals
+        from raftlog.tables.continuous.target import Target
+
+        from .follow_output import Screen
+
+    def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
+        signals = Signals(print_error)
+        if options.target is None:
+            query = ContinuousQuery(client, options, Screen(form), signals)
+            is_complete = query.run(is_stopped, _ignore)  # A progress bar would disturb the rows.
+        else:
+            target = Target(client, options, signals, print_error)
+            is_complete = ContinuousQuery(client, options, target, signals).run(is_stopped, report)
+        return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
+
+    with connect(TableClient, session) as client:
+        yield work
+
+
+def _ignore(report: WorkReport) -> None:
+    return None
+
+
+def _check(session: CommandSession, options: Options) -> list[str]:
+    with needed_for("raftlog sql", extra="tables"):
+        from raftlog.tables.client import TableClient
+        from raftlog.tables.continuous.checks import problems_of
+
+    with connect(TableClient, session) as client:
+        return problems_of(client, options)

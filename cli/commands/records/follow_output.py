@@ -1,0 +1,82 @@
+"""Shows the rows of `raftlog sql --follow`. It needs the packages of the extra `tables`."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+import pyarrow as pa
+from rich.text import Text
+
+from raftlog.client.progress import Status
+from raftlog.tables.continuous.output import BadRecord, Firsts, Output
+from raftlog.tables.continuous.position import Position
+from raftlog.tables.rows import texts_of
+from raftlog.tables.scan import Topic
+
+from ...terminal.output import LiveDisplay, table_text
+from .table_output import print_batches
+
+SPARE_LINES: Final = 3  # For the heading and the prompt.
+
+
+class Screen(Output):
+    """Prints the rows of each step. On a terminal, it redraws the newest windows instead."""
+
+    def __init__(self, form: str) -> None:
+        self._form = form
+        self._position: Position | None = None
+        self._parts: list[pa.Table] = []
+        self._has_printed = False
+        self._redraws = form == "table" and sys.stdout.isatty()
+        self._windows: dict[int, pa.Table] = {}  # Those that are shown, by their starts.
+        self._display = LiveDisplay(self._render, refresh_s=0)
+
+    def start(self, source: Topic, fingerprint: str) -> Position | None:
+        self._parts = []
+        return self._position
+
+    def add(self, rows: pa.Table) -> None:
+        self._parts.append(rows)
+
+    def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
+        if self._redraws:
+            self._windows[start_ms] = rows
+        else:
+            self._parts.append(rows)
+        return 0
+
+    def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
+        self._position = position
+        if parts := [part for part in self._parts if len(part)]:
+            rows = pa.concat_tables(parts).to_reader()
+            print_batches(rows, self._form, Status(), has_header=not self._has_printed)
+            sys.stdout.flush()
+            self._has_printed = True
+        self._parts = []
+        if self._windows:
+            self._display.draw()
+
+    def close(self) -> None:
+        self._display.close()
+
+    def _render(self) -> Text:
+        """Return the newest windows that fit the terminal, and forget the others."""
+        room = max(shutil.get_terminal_size().lines - SPARE_LINES, 1)
+        shown: dict[int, pa.Table] = {}
+        for start_ms in sorted(self._windows, reverse=True):
+            rows = self._windows[start_ms]
+            if shown and len(rows) > room:
+                break
+            shown[start_ms] = rows[:room]
+            room -= max(len(rows), 1)
+        self._windows = {start_ms: self._windows[start_ms] for start_ms in shown}
+        rows = pa.concat_tables(reversed(shown.values()))
+        cells = [
+            row
+            for part in rows.to_batches()
+            for row in zip(*map(texts_of, part.columns), strict=True)
+        ]
+        return Text(table_text(rows.schema.names, cells), no_wrap=True, overflow="ellipsis")

@@ -1,0 +1,23 @@
+"""SQL that keeps running. DuckDB does all the computing, and nothing here prints.
+
+**The target equals the ordinary query over the input up to the committed offsets.** With windows,
+that holds for the latest rows of each window. The only stored state is those offsets, and each step
+is one transaction. There is no watermark: a window with new records is computed again.
+
+Start with steps.py.
+
+options.py       what the user has asked for
+steps.py         reads new records, computes their rows, and commits; retries after errors
+query.py         runs the query over some records
+plans.py         PURE: refuses a query whose answer would depend on the size of a step
+source.py        chooses the types of the source once, and decodes its records
+windows.py       keeps the records of recent windows, and reads those of the others again
+window_index.py  finds the records of a window in a topic
+output.py        the interface of the target and of the terminal
+target.py        writes the rows into a topic, and decides where a start continues
+window_rows.py   finds the rows of a window that differ from those in the target
+set_aside.py     the topic of the records that the result lacks
+position.py      PURE: the offsets of the group, and their metadata
+transactions.py  commits records with offsets, and fences other instances
+checks.py        finds what would keep a query from working, for `raftlog jobs check`
+"""

@@ -1,0 +1,63 @@
+"""PURE: how far a query has come, as the committed offsets of its group.
+
+The metadata of partition 0 is `raftlog sql 1 ` and the JSON of `Facts`, where 1 is the version.
+That of the other partitions is `raftlog sql`. A reset of an offset drops this text, so it shows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftlog.admin.queries.groups import Commit
+from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
+from raftlog.jobs.work import PossibleLoss
+
+MARK: Final = "raftlog sql"
+PREFIX: Final = f"{MARK} 1 "
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    fingerprint: str  # Of the query and its options.
+    source_id: str
+    types: str  # The columns of the source: see source.py.
+    step: int = 0  # The number of the last step that has written rows.
+    writer: str = ""  # It is random, and tells an instance that another one has taken over.
+
+
+class Position(NamedTuple):
+    facts: Facts
+    offsets: Mapping[int, int]  # The next offset of each partition.
+    epochs: Mapping[int, int] = {}  # The leader epoch of the record before it, if that is known.
+
+    def with_facts(self, **changes: object) -> Position:
+        return self._replace(facts=msgspec.structs.replace(self.facts, **changes))
+
+    def commits(self, source: str) -> dict[TopicPartition, Commit]:
+        first = PREFIX + msgspec.json.encode(self.facts).decode()
+        return {
+            TopicPartition(source, number): Commit(
+                offset, MARK if number else first, self.epochs.get(number, NO_LEADER_EPOCH)
+            )
+            for number, offset in self.offsets.items()
+        }
+
+
+def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Position | None:
+    """Return None unless a query has made all commits of this topic. Raises PossibleLoss."""
+    own = {key.partition: commit for key, commit in commits.items() if key.topic == source}
+    if 0 not in own or not all(commit.metadata.startswith(MARK) for commit in own.values()):
+        return None
+    try:
+        facts = msgspec.json.decode(own[0].metadata.removeprefix(PREFIX), type=Facts)
+    except msgspec.DecodeError:
+        raise PossibleLoss(
+            "a newer release of raftlog has committed this query's offsets"
+        ) from None
+    return Position(
+        facts,
+        {number: commit.offset for number, commit in own.items()},
+        {number: each.leader_epoch for number, each in own.items() if each.leader_epoch >= 0},
+    )

@@ -1,0 +1,308 @@
+"""Runs one query again and again, each time over other records of its topic."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.jobs.work import PossibleLoss
+
+from .. import sql_text
+from ..columns import OFFSET, PARTITION, distinct
+from ..declared import Wanted, wanted_by_topic
+from ..duckdb_types import check_exportable, with_json
+from ..formats.shapes import Skips
+from ..sql import NO_COLUMN, OFFLINE
+from ..sql_csv import FileView, with_bignums_as_text
+from ..sql_scopes import Column, columns_of
+from ..sql_tables import (
+    converted_text,
+    register_views,
+    rewritten,
+    tables_in,
+    topics_among,
+    views_of_files,
+)
+from .options import WINDOW_START, Options
+from .output import Reasons
+from .plans import check_per_record
+
+# A record can cause these errors, such as with a text that is cast to a number.
+OF_RECORDS: Final = (
+    duckdb.ConversionException,
+    duckdb.InvalidInputException,
+    duckdb.OutOfRangeException,
+)
+CLOCKS: Final = frozenset(
+    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
+    | {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
+    | {"current_localtime", "current_localtimestamp"}
+)
+FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
+
+
+class Result(NamedTuple):
+    rows: pa.Table
+    used: pa.Table  # The records that the rows come from.
+    failures: Reasons  # The other records.
+
+
+class Query:
+    """A query of one topic and any files. Call `bind` before `run`, and `close` at the end.
+
+    The files are read here, once. All methods raise ClientError.
+    """
+
+    def __init__(
+        self,
+        options: Options,
+        topics: Sequence[str],
+        *,
+        warn: Callable[[str], None],
+        on_wait: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._options = options
+        self._warn = warn
+        self._on_wait = on_wait
+        self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
+        self._names = {token.name.lower() for token in self._tokens}
+        with ExitStack() as stack, _own_errors():
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-"))
+            # For the few records of a step, more threads only cost time.
+            config = {"temp_directory": folder, "threads": 1, **OFFLINE}
+            self._database = stack.enter_context(duckdb.connect(config=config))
+            self._database.execute(
+                "set enable_progress_bar = false; set explain_output = 'all'; "
+                f"set TimeZone = 'UTC'; set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
+            )
+            self._tables = tables_in(self._database, options.text, topics, is_confined=False)
+            self._check_functions()
+            self.topic = self._only_topic(topics)
+            self._views = self._read_files(topics, Path(folder))
+            views = {view.file: str(view) for view in self._views}
+            self._unbound = rewritten(self._database, options.text, self._tables, (), views)
+            declared = wanted_by_topic(options.types, read=[self.topic], topics=topics)[self.topic]
+            self.wanted = Wanted(
+                declared.declaration,
+                declared.option,
+                json_names=sql_text.names_used_as_json(self._tokens),
+                uses=self._tables.uses.of_table(self.topic),
+            )
+            self.close = stack.pop_all().close
+
+    @property
+    def fingerprint(self) -> str:
+        """A hash of all that decides the rows. Spaces and comments do not count."""
+        options = self._options
+        parts = [[each.text for each in self._tokens], options.window_ms, options.key]
+        return hashlib.sha256(json.dumps([*parts, options.types]).encode()).hexdigest()[:16]
+
+    def may_use(self, column: str) -> bool:
+        """False if the query surely does not need this column of the topic."""
+        return column.lower() in self._names or self._has_star or self._has_whole_rows
+
+    @property
+    def _has_star(self) -> bool:
+        return any(node.get("class") == "STAR" for node in self._tables.nodes)
+
+    @property
+    def _has_whole_rows(self) -> bool:
+        """True if the query takes columns without their names, as `to_json(clicks)` does."""
+        nodes = self._tables.nodes
+        tables = {
+            (node["alias"] or node["table_name"]).lower()
+            for node in nodes
+            if node.get("type") == "BASE_TABLE"
+        }
+        return any(
+            node.get("class") == "POSITIONAL_REFERENCE"
+            or node.get("ref_type") == "NATURAL"
+            or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in tables)
+            for node in nodes
+        )
+
+    def _check_functions(self) -> None:
+        for node in self._tables.nodes:
+            name = str(node.get("function_name") or node.get("column_names", [""])[0]).lower()
+            is_call = "function_name" in node or name.startswith(("current_", "localtime"))
+            if name in CLOCKS and is_call and self._options.target is not None:
+                raise InvalidArgument(
+                    f"the query uses {name}, so its answer would depend on when a step runs; "
+                    "use the records' _timestamp"
+                )
+            # It would read the file at each step, and its errors would look like those of records.
+            reader = node["function"]["function_name"] if "with_ordinality" in node else ""
+            if reader.lower().startswith("read_") or reader.lower().endswith("_scan"):
+                raise InvalidArgument(
+                    f"a continuous query can't use {reader}; name the file, as in join 'cities.csv'"
+                )
+
+    def _only_topic(self, topics: Sequence[str]) -> str:
+        found = topics_among(self._tables.names, topics)
+        ctes = {
+            entry["key"].lower()
+            for node in self._tables.nodes
+            for entry in node.get("cte_map", {}).get("map", ())
+        }
+        names = [name for name in found if name.lower() not in ctes] or found
+        if not names:
+            raise InvalidArgument(
+                "the query names no topic that exists and that you may see; "
+                "`raftlog topics list` shows the topics"
+            )
+        if len(names) > 1:
+            raise InvalidArgument(
+                f"a continuous query reads one topic, but this one reads {' and '.join(names)}. "
+                "It can join a local file. For joins of streams, see `raftlog docs continuous-sql`"
+            )
+        if names[0] == self._options.target:
+            raise InvalidArgument(f"the query would read its own rows from {names[0]}")
+        return names[0]
+
+    def _read_files(self, topics: Sequence[str], folder: Path) -> list[FileView]:
+        """Copy each file into a table, and return the views that stand for them."""
+        database = self._database
+        views = views_of_files(
+            database, self._options.text, self._tables, topics, folder, self._warn
+        )
+        files = {".".join(parts) for parts in self._tables.names} - {self.topic}
+        for number, file in enumerate(sorted(files - {view.file for view in views})):
+            if not FILE_MARKS.isdisjoint(file) and file.lower() != self.topic.lower():
+                query = f"from {sql_text.quoted_string(file)}"
+                alias = Path(file).name.strip(".").partition(".")[0]
+                names = database.sql(query).columns
+                views.append(FileView(file, f"raftlog_file_{number}", alias, names, {}, query))
+        for view in views:
+            database.execute(f"create table {view.schema}_rows as {view.query}")
+        return [view._replace(query=f"from {view.schema}_rows") for view in views]
+
+    def bind(self, columns: pa.Schema) -> Skips:
+        """Check the query with these columns of the topic, and set `schema` to those of its rows.
+
+        Return which later fields of the records the ordinary query would leave out, too.
+        """
+
+        def register() -> dict[str, list[Column]]:
+            self._database.register(self.topic, columns.empty_table())
+            of_topic = {self.topic.lower(): columns_of(columns.names, {})}
+            return register_views(self._database, self._views) | of_topic
+
+        usual_types = {view.file: view.usual_types for view in self._views}
+        with _own_errors():
+            self._text = converted_text(
+                self._database,
+                self._unbound,
+                usual_types,
+                register,
+                self._tables.uses,
+                may_bind=True,
+            )
+            result = with_bignums_as_text(self._database.sql(self._text))
+            check_exportable(result)
+            if self._options.window_ms is None:
+                plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
+                check_per_record(json.loads(plans["logical_plan"])[0], self.topic)
+            names = distinct(map(sql_text.as_written, result.columns))
+            kinds = map(with_json, result.to_arrow_table().schema.types, result.types)
+            self.schema = pa.schema(zip(names, kinds, strict=True))
+            self._check_names()
+            for view in self._views:
+                view.report(self._warn, is_saved=False)
+            shows_fields = self._has_whole_rows or self._shows_new_column(columns)
+        shows_objects = any(
+            "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
+        )
+        return Skips(outer=not shows_fields, inner=not (shows_fields or shows_objects))
+
+    def _shows_new_column(self, columns: pa.Schema) -> bool:
+        wider = columns.append(pa.field("raftlog_new", pa.string()))
+        self._database.register(self.topic, wider.empty_table())
+        try:
+            return len(self._database.sql(self._text).columns) > len(self.schema)
+        except duckdb.Error:
+            return True
+
+    def _check_names(self) -> None:
+        names = self.schema.names
+        has_windows = self._options.window_ms is not None
+        if has_windows and WINDOW_START in map(str.lower, names):
+            raise InvalidArgument(
+                f"each row gets a column {WINDOW_START}; leave out or rename yours"
+            )
+        for name in self._options.key:
+            if name not in names:
+                raise InvalidArgument(
+                    f"the result has no column {name!r} for --key; it has: {', '.join(names)}"
+                )
+
+    def run(self, records: pa.Table) -> Result:
+        """Return the rows for these records, without the records at which the query fails."""
+        try:
+            return Result(self._rows_of(records), records, {})
+        except OF_RECORDS:
+            failing = dict(self._failing(records, 0))
+        used = records.filter(~np.isin(np.arange(len(records)), list(failing)))
+        failures = {
+            (records[PARTITION][row].as_py(), records[OFFSET][row].as_py()): reason
+            for row, reason in failing.items()
+        }
+        try:
+            return Result(self._rows_of(used), used, failures)
+        except OF_RECORDS as error:
+            raise PossibleLoss(
+                f"the query fails, and no single record is the cause: {_reason_of(error)}"
+            ) from None
+
+    def _failing(self, records: pa.Table, start: int) -> Iterator[tuple[int, str]]:
+        """Yield the index of each record at which the query fails alone. An error names no row."""
+        self._on_wait()
+        try:
+            self._rows_of(records)
+        except OF_RECORDS as error:
+            half = len(records) // 2
+            if half:
+                yield from self._failing(records[:half], start)
+                yield from self._failing(records[half:], start + half)
+            else:
+                yield start, f"the query fails: {_reason_of(error)}"
+
+    def _rows_of(self, records: pa.Table) -> pa.Table:
+        if not len(records):  # A total would have a row.
+            return self.schema.empty_table()
+        try:
+            self._database.register(self.topic, records)
+            rows = with_bignums_as_text(self._database.sql(self._text)).to_arrow_table()
+        except OF_RECORDS:
+            raise
+        except duckdb.OutOfMemoryException:
+            raise PossibleLoss(
+                "the query needs more memory; raise --memory, or choose a shorter window"
+            ) from None
+        except duckdb.Error as error:
+            raise ClientError(f"the query fails: {_reason_of(error)}") from None
+        return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+@contextmanager
+def _own_errors() -> Iterator[None]:
+    try:
+        yield
+    except duckdb.Error as error:
+        reason = _reason_of(error)
+        if NO_COLUMN.match(reason):
+            reason += "\nIf no record has this field yet, declare it with --types."
+        raise InvalidArgument(reason) from None
+
+
+def _reason_of(error: Any) -> str:
+    return str(error).partition("\n\nLINE ")[0]

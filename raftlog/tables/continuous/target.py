@@ -1,0 +1,334 @@
+"""Writes the rows of a query into a topic, and decides where a start continues.
+
+Each record has the number of its step in the header STEP_HEADER, and the offsets have that of their
+last step. So it shows if a restore or a failover has left rows of later steps in the target.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
+from raftlog.admin.queries.groups import commits_of, stable_commits_of
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.topics import create_topics
+from raftlog.client.errors import (
+    AlreadyExists,
+    ClientError,
+    InvalidArgument,
+    NotFound,
+    Unreachable,
+)
+from raftlog.client.session import RETRY_PAUSE_S
+from raftlog.config.successors import NO_TIME_LIMIT, TIME_LIMITS
+from raftlog.ids import TopicPartition
+from raftlog.jobs.work import PossibleLoss
+from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.codec import header_of
+from raftlog.records.text.lines import Headers, Record
+from raftlog.text.shell import shell_command
+
+from ..client import TableClient
+from ..columns import (
+    HEADERS,
+    KEY,
+    OF_RECORD,
+    ORIGINAL_NAME,
+    TIMESTAMP,
+    TIMESTAMP_TYPE,
+    TOMBSTONE,
+    WHOLE_VALUE,
+)
+from ..formats.types import VALUE
+from ..scan import Scanner, Topic
+from ..typed_records import types_header, with_header_types
+from ..writing import Rows
+from . import set_aside
+from .options import WINDOW_START, Options, group_of
+from .output import BadRecord, Firsts, Output
+from .position import Position, position_in
+from .transactions import Transactions
+from .window_index import WindowIndex, by_window
+from .window_rows import WindowRows
+
+STEP_HEADER: Final = "raftlog.step"
+# These headers of the source describe its own encoding.
+OF_SOURCE: Final = ("raftlog.", header_of("key"), header_of("value"))
+TIME_TYPE: Final = "message.timestamp.type"
+SIZE_LIMIT: Final = "max.message.bytes"
+RETENTION: Final = "retention.ms"
+TAIL_OFFSETS_FIRST: Final = 16  # The search for a partition's last record begins with these.
+EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
+REFRESH_S: Final = 60.0  # The job notices this soon that its bad records were deleted.
+
+
+class TakenOver(ClientError):
+    """Another instance of the query has fenced this one."""
+
+
+class Target(Output):
+    def __init__(
+        self, client: TableClient, options: Options, events: Events, say: Callable[[str], None]
+    ) -> None:
+        assert options.target is not None
+        self._name = options.target
+        self._group = group_of(options.target)
+        self._client = client
+        self._options = options
+        self._events = events
+        self._say = say
+        self._writer = secrets.token_hex(8)
+        self._has_claimed = False
+        self._set_aside = set_aside.SetAside(client, options.target, events)
+        self._refresh_s = 0.0
+        self._opened = ExitStack()
+
+    def close(self) -> None:
+        self._opened.close()
+
+    # --- starting ---
+
+    def start(self, source: Topic, fingerprint: str) -> Position | None:
+        self.close()
+        self._source_configs = self._client.topic_configs(source.name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{source.name} is compacted, so a window could not be computed again from it"
+            )
+        # This is before fencing, so that a mistaken command does not disturb the running one.
+        stored = position_in(commits_of(self._client.brokers, self._group), source.name)
+        if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
+            raise TakenOver(
+                f"another instance has taken over writing {self._name}, so this one ends. "
+                "Nothing is lost"
+            )
+        return self._continued(stored, fingerprint, self._last_step())
+
+    def _continued(
+        self, stored: Position | None, fingerprint: str, last_step: int | None
+    ) -> Position | None:
+        """Return the position, or None to begin at the start of the source. Raises PossibleLoss."""
+        is_same = stored is not None and stored.facts.fingerprint == fingerprint
+        if last_step is None:  # The target is new, so it has nothing that could be wrong.
+            return stored if stored is not None and is_same and not stored.facts.step else None
+        delete = shell_command("raftlog", "topics", "delete", self._name)
+        anew = f"Choose another target, or give up its rows with `{delete}`"
+        if stored is not None and not is_same:
+            raise PossibleLoss(
+                f"{self._name} has the rows of another query, or of other --window, --key or "
+                f"--types. {anew}"
+            )
+        if stored is None and not self._options.accepts_loss:
+            again = "" if self._options.window_ms else ", which repeats rows"
+            raise PossibleLoss(
+                f"{self._name} has had records, but the group {self._group} has no offsets of this "
+                "query: they have expired or were reset, or another program has written those "
+                f"records. {anew}. If this query has written them, --accept-loss reads the source "
+                f"again from its start{again}"
+            )
+        return stored
+
+    def prepare(self, source: Topic, position: Position, *, is_text: bool) -> Position:
+        self._source = source.name
+        self._is_text = is_text
+        self._records: list[Record] = []
+        self._headers: Headers = []
+        configs = self._ensure_target(source)
+        self._transactions = Transactions(
+            self._client.session(),
+            self._group,
+            self._name,
+            batch_bytes_max=int(configs[SIZE_LIMIT]),
+            on_wait=self._events.polling,
+        )
+        self._opened.callback(self._transactions.close)
+
+        # Until it was fenced, the last instance may have committed more.
+        self._topic = self._settled()
+        stored = position_in(stable_commits_of(self._client.brokers, self._group), source.name)
+        last_step = self._last_step()
+        continued = self._continued(stored, position.facts.fingerprint, last_step)
+        if continued is not None and continued.facts.types != position.facts.types:
+            raise Unreachable(f"another instance has just begun to write {self._name}")
+        if continued is None and stored is not None and stored.facts.step and last_step is None:
+            self._say(f"{self._name} is new, so the query reads {source.name} from its start")
+        position = (continued or position).with_facts(writer=self._writer)
+        self._step = max(position.facts.step, last_step or 0)
+
+        scanner = Scanner(self._client.session(), self._topic, self._events)
+        self._opened.callback(scanner.close)
+        if size_ms := self._options.window_ms:
+            self._windows = WindowRows(WindowIndex(self._client, scanner, size_ms))
+        self.windows_ahead = ()
+        if continued is not None and self._step > continued.facts.step:
+            self._note_rows_ahead(scanner, continued.facts.step)
+        self._set_aside.refresh()
+        self.differences = self._set_aside.differences
+        return position
+
+    def _note_rows_ahead(self, scanner: Scanner, step: int) -> None:
+        """Windows can be computed again, but other rows would be written twice."""
+        problem = f"{self._name} has rows that are newer than the offsets, as after a restore"
+        if size_ms := self._options.window_ms:
+            self.windows_ahead = {
+                start_ms
+                for raw, _ in scanner.chunks(self._topic.offsets)
+                for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), size_ms)
+                if max(_steps_in(raw.take(rows)), default=0) > step
+            }
+            self._say(f"{problem}; computing their windows again")
+        elif self._options.accepts_loss:
+            self._say(f"{problem}; continuing, which may repeat them")
+        else:
+            raise PossibleLoss(
+                f"{problem} or a failover. --accept-loss continues, and may repeat them"
+            )
+
+    def _last_step(self) -> int | None:
+        """Return the step of the target's newest record, or None if it never had a record."""
+        try:
+            topic = self._client.find(self._name)
+        except NotFound:
+            return None
+        steps = [0] if any(each.start for each in topic.offsets.values()) else []
+        unread = dict(topic.offsets)
+        count = TAIL_OFFSETS_FIRST
+        with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
+            while tails := {number: each[-count:] for number, each in unread.items() if each}:
+                unread = {number: unread[number][:-count] for number in tails}
+                count *= TAIL_OFFSETS_FIRST
+                for raw, _ in scanner.chunks(tails):
+                    for number in pc.unique(raw["partition"]).to_pylist():
+                        unread.pop(number, None)
+                        steps.append(0)
+                    steps += _steps_in(raw)
+        return max(steps, default=None)
+
+    def _ensure_target(self, source: Topic) -> Mapping[str, str]:
+        """Create the target if it is missing, and return its configs."""
+        configs = {SIZE_LIMIT: self._source_configs[SIZE_LIMIT], TIME_TYPE: "CreateTime"}
+        if self._options.window_ms:  # The timestamps may be old, so retention would delete rows.
+            configs["cleanup.policy"] = "compact"
+        else:
+            configs[RETENTION] = self._source_configs[RETENTION]
+        if self._name not in self._client.topic_names():
+            self._create(self._name, len(source.offsets), configs)
+            # A source may have records from the future. Kafka before 3.6 refuses these configs.
+            limits = [Change(key, SET, NO_TIME_LIMIT) for key in TIME_LIMITS]
+            alter_configs(self._client.brokers, {Resource(TOPIC, self._name): limits})
+        found = self._client.topic_configs(self._name)
+        if self._options.window_ms and found.get(TIME_TYPE) == "LogAppendTime":
+            raise InvalidArgument(
+                f"{self._name} has {TIME_TYPE}=LogAppendTime, but rows need their window's time"
+            )
+        return found
+
+    def _create(self, name: str, partition_count: int, configs: Mapping[str, str]) -> None:
+        brokers = self._client.brokers
+        error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+        if error is not None and not isinstance(error, AlreadyExists):
+            raise InvalidArgument(f"can't create the topic {name}: {error}")
+        self._say(f"created the topic {name}")
+        deadline_s = time.monotonic() + brokers.timeout_s
+        while time.monotonic() < deadline_s:
+            with suppress(NotFound):
+                self._client.find(name)
+                return
+            time.sleep(RETRY_PAUSE_S)
+
+    def _settled(self) -> Topic:
+        """Return the target once all committed rows are readable. A commit returns before that."""
+        brokers = self._client.brokers
+        topic = self._client.find(self._name)
+        keys = [TopicPartition(self._name, number) for number in topic.offsets]
+        ends = bounds_of(brokers, keys, is_committed=False)
+        deadline_s = time.monotonic() + brokers.timeout_s
+        while any(topic.offsets[key.partition].stop < end for key, (_, end) in ends.items()):
+            if time.monotonic() >= deadline_s:
+                raise Unreachable(f"a transaction in {self._name} has not ended")
+            self._events.polling()
+            time.sleep(RETRY_PAUSE_S / 10)
+            topic = self._client.find(self._name)
+        return topic
+
+    # --- writing ---
+
+    def add(self, rows: pa.Table) -> None:
+        if TIMESTAMP in rows.schema.names and rows[TIMESTAMP].type == TIMESTAMP_TYPE:
+            times = pc.max_element_wise(rows[TIMESTAMP], EARLIEST_TIME, skip_nulls=False)
+            rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
+        self._records += self._records_of(
+            rows, self._options.key, (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
+        )
+
+    def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        return self._windows.recall(self._settled(), starts_ms)
+
+    def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
+        records = list(self._records_of(rows, (WINDOW_START, *self._options.key), ()))
+        self._records += self._windows.changes(start_ms, records, firsts)
+        return self._windows.size_bytes(start_ms)
+
+    def forget(self, start_ms: int) -> None:
+        self._windows.forget(start_ms)
+
+    def _records_of(
+        self, rows: pa.Table, key: Sequence[str], own: Collection[str]
+    ) -> Iterator[Record]:
+        """Yield the records for rows. Of the columns that every topic has, only `own` count."""
+        if not len(rows):
+            return
+        names = [name for name in rows.schema.names if name not in OF_RECORD]
+        is_whole = self._is_text and names == [VALUE]
+        rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
+        if not is_whole:
+            rows = with_header_types(rows)
+            self._headers = self._headers or [types_header(rows.schema)]
+        if VALUE in names:
+            marks = {WHOLE_VALUE: "true"} if is_whole else {ORIGINAL_NAME: VALUE}
+            field = rows.schema.field(VALUE).with_metadata(marks)
+            rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
+        key_column = key[0] if len(key) == 1 else key or None
+        for record in Rows(rows.to_reader(), key_column, warn=self._events.warn).records():
+            if record.headers:
+                kept = [each for each in record.headers if not each[0].startswith(OF_SOURCE)]
+                yield record._replace(headers=kept)
+            else:
+                yield record
+
+    def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
+        records = self._records
+        self._records = []
+        if bad or time.monotonic() >= self._refresh_s:
+            self._set_aside.refresh()
+            self._refresh_s = time.monotonic() + REFRESH_S
+        if bad and not self._set_aside.exists:
+            size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
+            self._create(self._set_aside.topic, 1, {SIZE_LIMIT: str(size_limit)})
+            self._set_aside.refresh()
+
+        self._step += bool(records)
+        headers = [*self._headers, (STEP_HEADER, b"%d" % self._step)]
+        self._transactions.send(self._name, records, headers)
+        self._transactions.send(self._set_aside.topic, set_aside.records_of(bad), [])
+        # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
+        if records and self._client.find(self._name).id != self._topic.id:
+            raise Unreachable(f"{self._name} was deleted")
+        self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
+        self._has_claimed = True
+        if bad:
+            self._set_aside.note_commit(bad)
+        self.differences = self._set_aside.differences
+
+
+def _steps_in(raw: pa.RecordBatch) -> list[int]:
+    headers = raw["headers"].flatten()
+    texts = pc.unique(headers.field("value").filter(pc.equal(headers.field("key"), STEP_HEADER)))
+    return [int(text[:18]) for text in texts.drop_null().to_pylist() if text.isdigit()]

@@ -1,0 +1,209 @@
+"""Finds the topics and files that a query names, and rewrites its text for them."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import duckdb
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.records.schemas.declared_types import Place
+
+from . import sql_text
+from .confinement import check_node
+from .sql_csv import FileView, csv_views
+from .sql_overflow import Operand
+from .sql_parquet import parquet_views
+from .sql_scopes import Column, Untraceable, columns_of
+from .sql_tracing import with_conversions
+from .sql_uses import ColumnUses, name_in_query
+from .usual_types import UsualType, fall_back
+
+
+class Tables(NamedTuple):
+    """The tables and files of a query.
+
+    Their names are split at the dots that are not in quotes. `starts` are their places in the text.
+    """
+
+    names: list[list[str]]
+    starts: set[int]
+    uses: ColumnUses
+    nodes: list[dict[str, Any]]  # All parts of the parsed query.
+
+
+def tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> Tables:
+    """Parse a query, and return the tables and files that it names. Raises InvalidArgument."""
+    found = Tables([], set(), ColumnUses(topics), [])
+
+    def note(node: dict[str, Any]) -> dict[str, Any]:
+        if is_confined:
+            check_node(node)
+        found.uses.add(node)
+        found.nodes.append(node)
+        if node.get("show_type") == "SHOW_SPECIAL":
+            raise InvalidArgument(
+                "only SHOW TABLES knows the topics, and only as a statement of its own"
+            )
+        if node.get("type") == "BASE_TABLE":
+            parts = (node["catalog_name"], node["schema_name"], node["table_name"])
+            found.names.append([part for part in parts if part])
+            found.starts.add(node.get("query_location", -1))
+        if (
+            node.get("type") == "TABLE_FUNCTION"
+            and str(node["function"].get("function_name")).lower() == "query_table"
+        ):
+            found.names.extend([name.strip('"')] for name in _words_in(node["function"]))
+        return node
+
+    try:
+        count = len(database.extract_statements(text))
+    except duckdb.ParserException:
+        for topic in topics:
+            if "-" in topic and re.search(
+                rf"(?i)(?:from|join|describe|summarize|,)\s*{re.escape(topic)}(?![\w.-])", text
+            ):
+                raise InvalidArgument(
+                    f"the name of the topic {topic} has a hyphen, so it needs double quotes: "
+                    f'"{topic}"'
+                ) from None
+        raise
+    try:
+        ((tree,),) = database.execute("select json_serialize_sql(?)", [text]).fetchall()
+        parsed = json.loads(tree, object_hook=note)  # The hook visits every node.
+    except RecursionError:
+        raise InvalidArgument("the query is nested too deeply") from None
+    if count != 1 or parsed["error"]:
+        raise InvalidArgument(
+            "the query must be one SELECT, DESCRIBE or SUMMARIZE; "
+            "a PIVOT must list its values with IN"
+        )
+    return found
+
+
+def _words_in(node: Any) -> Iterator[str]:
+    """Yield the strings and the names in a part of a parsed query."""
+    if isinstance(node, dict):
+        yield from node.get("column_names", ())
+        if node.get("kind") == "STRING":
+            yield node["text"]
+        node = list(node.values())
+    for inner in node if isinstance(node, list) else ():
+        yield from _words_in(inner)
+
+
+def views_of_files(
+    database: Any,
+    text: str,
+    tables: Tables,
+    topics: Sequence[str],
+    folder: Path,
+    warn: Callable[[str], None],
+) -> list[FileView]:
+    """Return a view for each local CSV file of the query, and for Parquet with mixed numbers.
+
+    Copies of the files are written to `folder`. Raises ClientError.
+    """
+    files = [".".join(parts) for parts in tables.names if not topics_among([parts], topics)]
+    tokens = sql_text.tokens_of(text)
+    words = {
+        token.name.lower()
+        for token in tokens
+        if not token.is_string and not token.text[0].isdecimal()
+    }
+    views = csv_views(database, files, words, tables.uses, folder, warn)
+    return [*views, *parquet_views(database, files)]
+
+
+def rewritten(
+    database: Any, text: str, tables: Tables, widened: Sequence[Operand], views: Mapping[str, str]
+) -> str:
+    """Return the query that DuckDB runs, and create the macros that it uses."""
+    tokens = sql_text.tokens_of(text)
+    edits = sql_text.header_edits(tokens)
+    if edits:
+        database.execute(sql_text.HEADER_MACRO).fetchall()
+    if widened:
+        database.execute(sql_text.CAST_MACROS).fetchall()
+    for operand in widened:
+        starts = tables.uses.starts_in_expressions(operand.name, operand.topic)
+        edits += sql_text.cast_edits(tokens, starts, operand.wider_type)
+    edits += sql_text.table_edits(tokens, tables.starts, views)
+    return sql_text.edited(text, edits)
+
+
+def topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> list[str]:
+    """Return the topics that these tables mean. Raises InvalidArgument."""
+    found: dict[str, str] = {}
+    for parts in tables:
+        table = ".".join(parts)
+        if len(parts) > 1 and table in topics:
+            raise InvalidArgument(
+                f'the name of the topic {table} has a dot, so it needs double quotes: "{table}"'
+            )
+        if table in topics:
+            matching = [table]
+        else:
+            matching = [topic for topic in topics if topic.lower() == table.lower()]
+        for topic in matching:
+            if found.setdefault(topic.lower(), topic) != topic:
+                raise InvalidArgument(
+                    f"SQL ignores case, so one query can't tell the topics {found[topic.lower()]} "
+                    f"and {topic} apart"
+                )
+    return list(found.values())
+
+
+def converted_text(
+    database: Any,
+    text: str,
+    by_table: Mapping[str, Mapping[Place, UsualType]],
+    register: Callable[[], dict[str, list[Column]]],
+    uses: ColumnUses,
+    *,
+    may_bind: bool,
+) -> str:
+    """Register the tables, and return the query with conversions to the usual types of columns.
+
+    `register` returns the columns of each table, by its name in lower case. Each round that fails
+    gives more fields one type in the whole query.
+    """
+    fields = []
+    for name, usual_types in by_table.items():
+        for place, usual in usual_types.items():
+            usual.is_compared = name_in_query(place) in uses.of_table(name).compared
+            fields.append(usual)
+
+    failures = []
+    while True:
+        for usual in fields:
+            usual.forget_uses()
+        columns = register()
+        try:
+            converted = with_conversions(database, text, columns, may_bind=may_bind)
+            if may_bind and fields:
+                database.sql(converted)
+        except RecursionError:
+            raise InvalidArgument("the query is nested too deeply") from None
+        except Untraceable as problem:
+            for usual in problem.sources:
+                usual.stop_tracing()
+        except (duckdb.BinderException, duckdb.ParserException) as error:
+            failures.append(error)
+            if not fall_back(fields):
+                raise failures[0] from None
+        else:
+            return converted
+
+
+def register_views(database: Any, views: Sequence[FileView]) -> dict[str, list[Column]]:
+    """Create the views, and return their columns by their names in lower case."""
+    columns = {}
+    for view in views:
+        view.create(database)
+        columns[f"{view.schema}.{view.alias}".lower()] = columns_of(view.names, view.usual_types)
+    return columns
