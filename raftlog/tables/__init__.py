@@ -21,6 +21,7 @@ unpacking.py       parses many record batches at once
 cursor.py          parses many byte strings at once, with numpy
 sampling.py        chooses the columns from the schemas and from a sample of the records
 declared.py        the types that the user has declared
+typed_records.py   writes and parses the header in which JSON records name their types
 misspellings.py    finds declared names that are probably misspelt
 origin.py          finds the schema of each key or value
 decoding.py        decodes keys or values into the columns

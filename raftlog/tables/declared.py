@@ -85,7 +85,7 @@ class Wanted:
 
     def resolve(self, find_registry: Callable[[], SchemaRegistry | None]) -> Declared:
         """Load the declared schema, and convert all types to Arrow. Raises ClientError."""
-        columns = {place: _arrow_type(kind) for place, kind in self.declaration.columns.items()}
+        columns = {place: arrow_type(kind) for place, kind in self.declaration.columns.items()}
         columns |= self.arrow_columns
         for place in columns:
             if place[0] in OF_RECORD and place[0] != KEY:
@@ -161,9 +161,9 @@ def _fields_of(schema: Schema) -> Type:
     return kind if types.is_struct(kind) else pa.struct({VALUE: kind})
 
 
-def _arrow_type(kind: ColumnType) -> Type:
+def arrow_type(kind: ColumnType) -> Type:
     if kind.item is not None:
-        item = _arrow_type(kind.item)
+        item = arrow_type(kind.item)
         return pa.list_(item) if kind.name == "list" else pa.map_(pa.string(), item)
     if kind.name == "decimal":
         return pa.decimal128(kind.precision, kind.scale)
@@ -196,7 +196,7 @@ def _type_in_python(kind: Any) -> Type:
     if isinstance(kind, pa.DataType):
         return _supported(kind)
     name = kind.__name__ if isinstance(kind, type) else str(kind)
-    return _arrow_type(parse_type(name))
+    return arrow_type(parse_type(name))
 
 
 def _supported(kind: Type) -> Type:

@@ -23,13 +23,14 @@ from raftlog.records.schemas.codec import SchemaId, Unconvertible
 from .cursor import Cursor, as_text
 from .formats.json_values import FastObjects, json_shape
 from .formats.misfits import explained
-from .formats.places import Places, with_simple_types
+from .formats.places import Places, simple_types, with_simple_types
 from .formats.shapes import Columns, Problems, UnfitValue, same, struct_shape
 from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
-from .origin import DECLARED, Origin
+from .origin import DECLARED, Origin, last_headers
 from .origin import kind_of as kind_of
 from .origin import shape_of as shape_of
 from .sql_times import YEARS_MAX, has_times, rows_beyond_sql
+from .typed_records import TYPES_HEADER, types_in, with_bytes
 
 SCHEMAS_KEPT_MAX: Final = 100
 
@@ -91,6 +92,7 @@ class Decoder:
         self._time_columns = [
             index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
         ]
+        self._has_bytes = any(each == pa.binary() for _, each in simple_types(kind))
         self._json = Columns(json_shape(kind), kind, declared)
         self._objects: FastPath | None = None
         with suppress(ValueError):
@@ -104,10 +106,13 @@ class Decoder:
         Raises ClientError if the registry does not answer.
         """
         reasons: Reasons = {}
+        # The header of the types matters here only because it says that bytes are base64.
+        headers = last_headers(raw, TYPES_HEADER) if self._has_bytes else []
+        headers = headers if any(headers) else []
         pieces = [
             piece
             for group in self._origin.groups(raw)
-            for piece in self._pieces(*group, reasons)
+            for piece in self._pieces(*group, headers, reasons)
             if len(piece.rows)
         ]
 
@@ -163,6 +168,7 @@ class Decoder:
         schema_id: SchemaId | None,
         rows: np.ndarray,
         payloads: pa.BinaryArray,
+        headers: Sequence[bytes | None],
         reasons: Reasons,
     ) -> Iterator[Piece]:
         """Yield the columns of records with one schema.
@@ -180,13 +186,15 @@ class Decoder:
         except Unconvertible as problem:
             reasons |= dict.fromkeys(rows.tolist(), str(problem))
             return
-        if plan.fast is not None:
+        if plan.fast is not None and not headers:
             with suppress(pa.ArrowInvalid):
                 is_read, columns, problems = plan.fast(payloads)
                 yield Piece(rows[is_read], columns, problems, plan.schema_fields)
                 payloads = payloads.filter(~is_read)
                 rows = rows[~is_read]
-        yield from self._one_by_one(schema_id, rows.tolist(), payloads.to_pylist(), reasons)
+        yield from self._one_by_one(
+            schema_id, rows.tolist(), payloads.to_pylist(), headers, reasons
+        )
 
     def _whole(self, rows: np.ndarray, payloads: pa.BinaryArray) -> Piece:
         """Decode records without a schema into a single column."""
@@ -209,6 +217,7 @@ class Decoder:
         schema_id: SchemaId | None,
         rows: Sequence[int],
         payloads: Sequence[bytes],
+        headers: Sequence[bytes | None],
         reasons: Reasons,
     ) -> Iterator[Piece]:
         schema = None if schema_id is None else self._origin.format(schema_id)
@@ -217,6 +226,8 @@ class Decoder:
             try:
                 if schema_id is None:
                     value = parsed(payload)
+                    if headers:
+                        value = with_bytes(value, types_in(headers[row]), self._kind)
                 else:
                     value = self._origin.value_of(schema_id, payload)
                 message = None

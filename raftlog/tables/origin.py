@@ -212,6 +212,20 @@ def has_header(raw: pa.RecordBatch, part: Part) -> np.ndarray:
     return found
 
 
+def last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:
+    """Return the last header with this name of each record. Equal ones are the same object."""
+    headers = raw["headers"]
+    pairs = headers.flatten()
+    is_named = pc.equal(pairs.field("key"), name)
+    if not is_named.true_count:
+        return [None] * len(raw)
+    values = pairs.field("value").filter(is_named).dictionary_encode(null_encoding="encode")
+    choices = [*values.dictionary.to_pylist(), None]
+    indexes = np.full(len(raw), -1)
+    indexes[pc.list_parent_indices(headers).filter(is_named).to_numpy()] = values.indices.to_numpy()
+    return [choices[index] for index in indexes.tolist()]
+
+
 def kind_of(schema: Format) -> str:
     """Return `Avro`, `Protobuf` or `JsonSchema`.
 

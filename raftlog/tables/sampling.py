@@ -1,6 +1,7 @@
 """Chooses the columns of a topic before it is read.
 
 The columns come from all versions of the topic's schemas, and from a sample of its records.
+The header `raftlog.types` counts like a JSON Schema: fields that it does not name are guessed.
 """
 
 from __future__ import annotations
@@ -47,10 +48,20 @@ from .formats.types import (
 )
 from .guessed import GuessedColumns
 from .misspellings import misspellings
-from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
+from .origin import (
+    DECLARED,
+    ID_BYTES,
+    Origin,
+    binary_format,
+    has_header,
+    kind_of,
+    last_headers,
+    shape_of,
+)
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .sql_uses import name_in_query
 from .table import Cut, LatestOffsets, within
+from .typed_records import TYPES_HEADER, types_in
 
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
@@ -116,6 +127,7 @@ class Survey:
         self._unknown_ids: set[SchemaId] = set()
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
         self._json = Guess()
+        self._named = NO_FIELDS  # The fields that the headers of the JSON objects name.
         self._times = Times()
         self._plain_numbers = Guess()  # The values that are only a number.
         self.record_count = 0
@@ -206,7 +218,7 @@ class Survey:
 
         if is_named or is_framed.true_count:
             self._ask_registry(is_named=is_named)
-        for schema_id, _, payloads in self._origin.groups(raw):
+        for schema_id, rows, payloads in self._origin.groups(raw):
             if schema_id == DECLARED:
                 continue
             if schema_id is not None:
@@ -219,6 +231,14 @@ class Survey:
                 self._plain_numbers.add(numbers)
                 self._objects += len(objects)
                 self._json.add(objects)
+                self._add_headers(raw, rows)
+
+    def _add_headers(self, raw: pa.RecordBatch, rows: Iterable[int]) -> None:
+        """Add the types that these records of plain JSON name in their headers."""
+        headers = last_headers(raw, TYPES_HEADER)
+        if any(headers):
+            distinct = dict.fromkeys(headers[row] for row in rows)
+            self._named = reduce(common_type, map(types_in, distinct), self._named)
 
     def of_part(self, raw: pa.RecordBatch) -> Survey:
         """Return the survey of some of these records, which are not text or bytes.
@@ -492,8 +512,9 @@ class Survey:
 
     def _add_objects(self, raw: pa.RecordBatch) -> None:
         """Add only the JSON objects, so that the sample still decides the format of the topic."""
-        for schema_id, _, payloads in self._origin.groups(raw):
+        for schema_id, rows, payloads in self._origin.groups(raw):
             if schema_id is None:
+                self._add_headers(raw, rows)
                 self._json.add([each for each in _decoded(parsed, payloads) if type(each) is dict])
             elif schema_id in self._schemas and kind_of(self._found[schema_id]) == "JsonSchema":
                 self._add_with_schema(schema_id, payloads)
@@ -539,6 +560,7 @@ class Survey:
                 is_compared
                 and self._json.has_numbers_in_strings(place)
                 and not covers(self._declared.places, place)
+                and type_at(self._named, place) == UNKNOWN
             ):
                 fix = option(declaration_of(place, pa.float64()))
                 warn(
@@ -683,9 +705,10 @@ class Survey:
             if (kind_of(schema) == "JsonSchema") == is_json
         ]
         kinds = (kind for schema_id in chosen for kind in self._types_of(schema_id))
-        return [
+        fields = [
             kind if self._origin.is_spread(kind) else pa.struct({VALUE: kind}) for kind in kinds
         ]
+        return [*fields, self._named] if is_json else fields
 
     def whole(self) -> Type | None:
         """Return the only field if the sample is text or bytes, and otherwise None.

@@ -105,13 +105,20 @@ def parse_declaration(texts: Iterable[str | os.PathLike[str]]) -> Declaration:
         elif text.startswith(SUBJECT) and text != SUBJECT:
             subjects.append(text.removeprefix(SUBJECT))
         else:
-            for entry in _ENTRY.findall(text) or [text]:
-                place, kind = _parse_column(entry)
-                if columns.setdefault(place, kind) != kind:
-                    raise InvalidArgument(f"two types are declared for {text_of_place(place)}")
+            columns = parse_columns(text, columns)
     if len(files) + len(subjects) > 1:
         raise InvalidArgument("the types can come from only one schema file or subject")
     return Declaration(columns, next(iter(files), None), next(iter(subjects), None))
+
+
+def parse_columns(text: str, earlier: Mapping[Place, ColumnType] = {}) -> dict[Place, ColumnType]:
+    """Parse a list of COLUMN=TYPE, and append it to the `earlier` ones. Raises InvalidArgument."""
+    columns = dict(earlier)
+    for entry in _ENTRY.findall(text) or [text]:
+        place, kind = _parse_column(entry)
+        if columns.setdefault(place, kind) != kind:
+            raise InvalidArgument(f"two types are declared for {text_of_place(place)}")
+    return columns
 
 
 def without_topic(texts: Iterable[str], topic: str) -> list[str]:

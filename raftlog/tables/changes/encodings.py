@@ -23,6 +23,7 @@ from raftlog.records.formats.values import NUMBER as NUMBER_TEXT
 from raftlog.registry.formats.avro_types import AvroType
 from raftlog.text import exact_json
 
+from ..formats.types import Type
 from .kinds import (
     BIGINT,
     DOUBLE,
@@ -33,6 +34,7 @@ from .kinds import (
     TIME,
     TIMESTAMP,
     TIMESTAMPTZ,
+    declared_kind,
     item_of,
     known,
     parts_of,
@@ -152,6 +154,7 @@ SIMPLE: Final = {
     "float": "real",
     "double": DOUBLE,
 }
+AS_JSON: Final = Encoding(JSONB, lambda value: exact_json.dumps(value).decode())
 CONNECT: Final = "org.apache.kafka.connect.data."
 DEBEZIUM: Final = "io.debezium."
 # By the name of a Connect schema, or by Avro's logical type.
@@ -214,7 +217,13 @@ def encoding_of(schema: Mapping[str, Any]) -> Encoding:
             return Encoding(f"{kind}[]", convert and partial(each_item, convert))
     if schema["type"] in SIMPLE:
         return Encoding(SIMPLE[schema["type"]])
-    return Encoding(JSONB, lambda value: exact_json.dumps(value).decode())
+    return AS_JSON
+
+
+def encoding_of_type(column_type: Type) -> Encoding:
+    """Return the encoding of a field of the header `raftlog.types`. Structs and maps are JSON."""
+    kind = declared_kind(column_type)
+    return AS_JSON if item_of(kind) == JSONB else Encoding(kind)
 
 
 def connect_schema(avro: AvroType, depth: int = 0) -> dict[str, Any]:
@@ -270,7 +279,7 @@ def declared_conversion(kind: str, *, is_envelope: bool) -> Convert | None:
         return partial(_declared_moment_of, sizes[0] if sizes else 6)
     if not is_envelope:
         return {
-            JSONB: lambda value: exact_json.dumps(value).decode(),
+            JSONB: AS_JSON.convert,
             "bytea": _base64_of,
         }.get(base)
     if base == NUMERIC and sizes:

@@ -1,7 +1,8 @@
 """Turns records into changes.
 
 The kinds of a row come from the first of these that it has: the user's declaration, the header of
-`raftlog capture`, an Avro schema or an embedded one of Kafka Connect, and else the values.
+`raftlog capture`, an Avro schema, the header `raftlog.types`, an embedded schema of Kafka Connect,
+and else the values.
 """
 
 from __future__ import annotations
@@ -28,10 +29,11 @@ from raftlog.records.schemas.registry import SchemaRegistry
 from raftlog.text import exact_json
 
 from ..client import NO_REGISTRY, TableClient
-from ..formats.types import VALUE
-from ..origin import kind_of
+from ..formats.types import NO_FIELDS, VALUE
+from ..origin import kind_of, last_headers
 from ..scan import Topic
 from ..table import NO_TIME, TIMES_MS
+from ..typed_records import TYPES_HEADER, types_in
 from .change import DELETE, PLAIN, TOMBSTONE, TRUNCATE, Change, Form, Horizon
 from .encodings import (
     GUESSED,
@@ -42,6 +44,7 @@ from .encodings import (
     connect_schema,
     declared_conversion,
     encoding_of,
+    encoding_of_type,
     list_in_text,
     text_of,
 )
@@ -113,12 +116,13 @@ class ChangeParser:
         numbers = [raw[name].to_numpy().tolist() for name in ("partition", "offset")]
         times_ms = raw["timestamp_ms"].to_numpy().tolist()
         changes = list(map(Change, *numbers, times_ms, self._keys(raw)))
-        for change, value, header, schema_header, literals in zip(
+        for change, value, header, schema_header, literals, types_header in zip(
             changes,
             raw["value"].to_pylist(),
-            _last_headers(raw, COLUMNS_HEADER),
-            _last_headers(raw, header_of("value")),
-            _last_headers(raw, LITERALS_HEADER),
+            last_headers(raw, COLUMNS_HEADER),
+            last_headers(raw, header_of("value")),
+            last_headers(raw, LITERALS_HEADER),
+            last_headers(raw, TYPES_HEADER),
             strict=True,
         ):
             self._literals = literals
@@ -126,7 +130,10 @@ class ChangeParser:
                 if value is None:
                     change.op = TOMBSTONE
                 elif schema_header is None and value[:1] > b"\1":  # It has no magic byte.
-                    self._read_json(change, value, header)
+                    if types_header is None or header is not None:
+                        self._read_json(change, value, header)
+                    else:
+                        self._read_typed(change, value, types_header)
                 else:
                     self._read_framed(change, value, header, schema_header)
             except Unconvertible as problem:
@@ -150,9 +157,9 @@ class ChangeParser:
             return None
         if _is_time_out_of_range(raw).any() or _text_keys(raw) is None:
             return None
-        if set(_last_headers(raw, header_of("value"))) != {None}:
+        if set(last_headers(raw, header_of("value"))) != {None}:
             return None
-        header, *others = set(_last_headers(raw, COLUMNS_HEADER))
+        header, *others = set(last_headers(raw, COLUMNS_HEADER))
         if header is None or others:
             return None
         try:
@@ -167,7 +174,7 @@ class ChangeParser:
         texts = _text_keys(raw)
         if texts is not None:
             return list(texts.to_pylist())
-        headers = _last_headers(raw, header_of("key"))
+        headers = last_headers(raw, header_of("key"))
         return [
             None if key is None else self._key(key, header)
             for key, header in zip(raw["key"].to_pylist(), headers, strict=True)
@@ -280,6 +287,18 @@ class ChangeParser:
         else:
             self._read_plain(change, data, schema)
 
+    def _read_typed(self, change: Change, data: bytes, types_header: bytes) -> None:
+        """Read a row whose header names its types. It is no envelope, whatever its fields are."""
+        row = None
+        if types_in(types_header) is not NO_FIELDS:
+            with suppress(ValueError):
+                row = ANY_JSON.decode(data)
+        if type(row) is not dict:
+            self._read_json(change, data, None)
+            return
+        plan = self._plan(None, None, False, (*row,), (*map(type, row.values()),), types_header)
+        _take_row(change, row, plan)
+
     def _read_plain(self, change: Change, data: bytes, schema: bytes | None) -> None:
         try:
             row = ANY_JSON.decode(data)
@@ -333,6 +352,7 @@ class ChangeParser:
         is_envelope: bool,
         names: tuple[str, ...],
         classes: tuple[type, ...],
+        types_header: bytes | None = None,
     ) -> Plan:
         """Return the plan for rows with these fields. `classes` are those of untyped values."""
         if header is not None:
@@ -343,6 +363,9 @@ class ChangeParser:
             encodings = _guessed_encodings(names, classes)
         guessed = set(encodings) if classes else set(names) - set(encodings)
         encodings |= {name: Encoding(TEXT) for name in guessed - set(encodings)}
+        named = {field.name: encoding_of_type(field.type) for field in types_in(types_header)}
+        encodings = named | {name: each for name, each in encodings.items() if name not in named}
+        guessed -= named.keys()
 
         kinds = {name: each.kind for name, each in encodings.items()}
         conversions = [(name, each.convert) for name, each in encodings.items() if each.convert]
@@ -371,7 +394,7 @@ def are_events(raw: pa.RecordBatch, changes: Sequence[Change]) -> list[bool]:
     """Tell for each record whether it is a database's change event, with or without an error."""
     return [
         header is not None or change.op not in (PLAIN, TOMBSTONE)
-        for change, header in zip(changes, _last_headers(raw, COLUMNS_HEADER), strict=True)
+        for change, header in zip(changes, last_headers(raw, COLUMNS_HEADER), strict=True)
     ]
 
 
@@ -450,26 +473,12 @@ def _is_time_out_of_range(raw: pa.RecordBatch) -> np.ndarray:
 def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:
     """Return the keys as strings, or None if one may need decoding or escaping."""
     is_special = pc.match_substring_regex(raw["key"], r'\x00|^\x01|^\\x|"payload"')
-    if is_special.true_count or any(_last_headers(raw, header_of("key"))):
+    if is_special.true_count or any(last_headers(raw, header_of("key"))):
         return None
     try:
         return raw["key"].cast(pa.string())
     except pa.ArrowInvalid:
         return None
-
-
-def _last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:
-    """Return the last header with this name of each record. Equal ones are the same object."""
-    headers = raw["headers"]
-    pairs = headers.flatten()
-    is_named = pc.equal(pairs.field("key"), name)
-    if not is_named.true_count:
-        return [None] * len(raw)
-    values = pairs.field("value").filter(is_named).dictionary_encode(null_encoding="encode")
-    choices = [*values.dictionary.to_pylist(), None]
-    indexes = np.full(len(raw), -1)
-    indexes[pc.list_parent_indices(headers).filter(is_named).to_numpy()] = values.indices.to_numpy()
-    return [choices[index] for index in indexes.tolist()]
 
 
 def obstacle(change: Change, *, partition_count: int) -> str | None:

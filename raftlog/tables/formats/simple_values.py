@@ -63,7 +63,7 @@ def strict_parser(kind: Type) -> Convert | None:
     parsers = {
         pa.float64(): exact_double,
         pa.string(): utf_8_of,
-        pa.binary(): utf_8_of,
+        pa.binary(): lambda value: value if type(value) is bytes else utf_8_of(value),
         pa.date32(): _date_of,
     }
     return parsers.get(kind)
