@@ -50,8 +50,10 @@ def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Positi
     own = {key.partition: commit for key, commit in commits.items() if key.topic == source}
     if 0 not in own or not all(commit.metadata.startswith(MARK) for commit in own.values()):
         return None
+    # confluent-kafka ends the metadata with a zero byte.
+    text = own[0].metadata.removeprefix(PREFIX).rstrip("\0")
     try:
-        facts = msgspec.json.decode(own[0].metadata.removeprefix(PREFIX), type=Facts)
+        facts = msgspec.json.decode(text, type=Facts)
     except msgspec.DecodeError:
         raise PossibleLoss(
             "a newer release of raftlog has committed this query's offsets"

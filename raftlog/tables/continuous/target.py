@@ -40,7 +40,6 @@ from ..columns import (
     HEADERS,
     KEY,
     OF_RECORD,
-    ORIGINAL_NAME,
     TIMESTAMP,
     TIMESTAMP_TYPE,
     TOMBSTONE,
@@ -262,7 +261,9 @@ class Target(Output):
 
     def add(self, rows: pa.Table) -> None:
         if TIMESTAMP in rows.schema.names and rows[TIMESTAMP].type == TIMESTAMP_TYPE:
-            times = pc.max_element_wise(rows[TIMESTAMP], EARLIEST_TIME, skip_nulls=False)
+            times = pc.if_else(
+                pc.less(rows[TIMESTAMP], EARLIEST_TIME), EARLIEST_TIME, rows[TIMESTAMP]
+            )
             rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
         self._records += self._records_of(
             rows, self._options.key, (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
@@ -286,14 +287,15 @@ class Target(Output):
         if not len(rows):
             return
         names = [name for name in rows.schema.names if name not in OF_RECORD]
-        is_whole = self._is_text and names == [VALUE]
+        is_whole = (
+            self._is_text and names == [VALUE] and rows[VALUE].type in (pa.string(), pa.binary())
+        )
         rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
         if not is_whole:
             rows = with_header_types(rows)
             self._headers = self._headers or [types_header(rows.schema)]
-        if VALUE in names:
-            marks = {WHOLE_VALUE: "true"} if is_whole else {ORIGINAL_NAME: VALUE}
-            field = rows.schema.field(VALUE).with_metadata(marks)
+        else:
+            field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
             rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
         key_column = key[0] if len(key) == 1 else key or None
         for record in Rows(rows.to_reader(), key_column, warn=self._events.warn).records():
