@@ -27,6 +27,11 @@ SCHEMAS = {
     "JSON": '{"type":"object"}',
     "PROTOBUF": 'syntax = "proto3"; message M { int32 n = 1; }',
 }
+# The guides have these. They work with README's installation, too.
+WITH_SCHEMA = (
+    """echo '{"type":"record","name":"Payment","fields":[]}' > payment.avsc""",
+    "echo '{}' | raftlog produce payments --registry local --schema payment.avsc",
+)
 
 pytestmark = pytest.mark.long
 
@@ -78,7 +83,8 @@ def test_the_tour(tree: Path) -> None:
     )
     assert clone.startswith("git clone ")  # The fixture `tree` stands for the clone.
     assert activate == "source .venv/bin/activate"
-    assert len(tour) >= 6
+    assert len(tour) >= 5
+    tour += [(each, "") for each in WITH_SCHEMA]
     first, *_, console, registry = free_ports(12)
     ports = [
         "--base-port",
