@@ -20,4 +20,6 @@ link is delayed_link.py.
 queues.py measures `raftlog.work` beside NATS JetStream.
 
 postgres.py measures `raftlog capture` and its sinks, with postgres_setup.py and postgres_copies.py.
+
+continuous.py measures `raftlog sql --into` beside continuous_quix.py, with continuous_setup.py.
 """
