@@ -9,12 +9,14 @@ Start with steps.py.
 options.py       what the user has asked for
 steps.py         reads new records, computes their rows, and commits; retries after errors
 query.py         runs the query over some records
+syntax.py        PURE: finds the clocks, file functions and unnamed columns of a query
 plans.py         PURE: refuses a query whose answer would depend on the size of a step
 source.py        chooses the types of the source once, and decodes its records
 windows.py       keeps the records of recent windows, and reads those of the others again
 window_index.py  finds the records of a window in a topic
 output.py        the interface of the target and of the terminal
 target.py        writes the rows into a topic, and decides where a start continues
+step_header.py   finds the steps that have written the rows of the target
 window_rows.py   finds the rows of a window that differ from those in the target
 set_aside.py     the topic of the records that the result lacks
 position.py      PURE: the offsets of the group, and their metadata

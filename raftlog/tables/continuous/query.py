@@ -33,6 +33,7 @@ from ..sql_tables import (
     topics_among,
     views_of_files,
 )
+from . import syntax
 from .options import WINDOW_START, Options
 from .output import Reasons
 from .plans import check_per_record
@@ -42,11 +43,6 @@ OF_RECORDS: Final = (
     duckdb.ConversionException,
     duckdb.InvalidInputException,
     duckdb.OutOfRangeException,
-)
-CLOCKS: Final = frozenset(
-    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
-    | {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
-    | {"current_localtime", "current_localtimestamp"}
 )
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
@@ -86,7 +82,9 @@ class Query:
                 f"set TimeZone = 'UTC'; set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
-            self._check_functions()
+            if options.target is not None:
+                syntax.refuse_clock(self._tables.nodes)
+            syntax.refuse_file_functions(self._tables.nodes)
             self.topic = self._only_topic(topics)
             self._views = self._read_files(topics, Path(folder))
             views = {view.file: str(view) for view in self._views}
@@ -109,43 +107,9 @@ class Query:
 
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
-        return column.lower() in self._names or self._has_star or self._has_whole_rows
-
-    @property
-    def _has_star(self) -> bool:
-        return any(node.get("class") == "STAR" for node in self._tables.nodes)
-
-    @property
-    def _has_whole_rows(self) -> bool:
-        """True if the query takes columns without their names, as `to_json(clicks)` does."""
         nodes = self._tables.nodes
-        tables = {
-            (node["alias"] or node["table_name"]).lower()
-            for node in nodes
-            if node.get("type") == "BASE_TABLE"
-        }
-        return any(
-            node.get("class") == "POSITIONAL_REFERENCE"
-            or node.get("ref_type") == "NATURAL"
-            or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in tables)
-            for node in nodes
-        )
-
-    def _check_functions(self) -> None:
-        for node in self._tables.nodes:
-            name = str(node.get("function_name") or node.get("column_names", [""])[0]).lower()
-            is_call = "function_name" in node or name.startswith(("current_", "localtime"))
-            if name in CLOCKS and is_call and self._options.target is not None:
-                raise InvalidArgument(
-                    f"the query uses {name}, so its answer would depend on when a step runs; "
-                    "use the records' _timestamp"
-                )
-            # It would read the file at each step, and its errors would look like those of records.
-            reader = node["function"]["function_name"] if "with_ordinality" in node else ""
-            if reader.lower().startswith("read_") or reader.lower().endswith("_scan"):
-                raise InvalidArgument(
-                    f"a continuous query can't use {reader}; name the file, as in join 'cities.csv'"
-                )
+        is_named = column.lower() in self._names
+        return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -218,7 +182,8 @@ class Query:
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            shows_fields = self._has_whole_rows or self._shows_new_column(columns)
+            has_whole_rows = syntax.uses_unnamed_columns(self._tables.nodes)
+            shows_fields = has_whole_rows or self._shows_new_column(columns)
         shows_objects = any(
             "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
         )

@@ -1,15 +1,11 @@
-"""Writes the rows of a query into a topic, and decides where a start continues.
-
-Each record has the number of its step in the header STEP_HEADER, and the offsets have that of their
-last step. So it shows if a restore or a failover has left rows of later steps in the target.
-"""
+"""Writes the rows of a query into a topic, and decides where a start continues."""
 
 from __future__ import annotations
 
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from typing import Final
 
 import pyarrow as pa
@@ -53,17 +49,16 @@ from . import set_aside
 from .options import WINDOW_START, Options, group_of
 from .output import BadRecord, Firsts, Output
 from .position import Position, position_in
+from .step_header import STEP_HEADER, last_step_in, windows_after
 from .transactions import Transactions
-from .window_index import WindowIndex, by_window
+from .window_index import WindowIndex
 from .window_rows import WindowRows
 
-STEP_HEADER: Final = "raftlog.step"
 # These headers of the source describe its own encoding.
 OF_SOURCE: Final = ("raftlog.", header_of("key"), header_of("value"))
 TIME_TYPE: Final = "message.timestamp.type"
 SIZE_LIMIT: Final = "max.message.bytes"
 RETENTION: Final = "retention.ms"
-TAIL_OFFSETS_FIRST: Final = 16  # The search for a partition's last record begins with these.
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
 REFRESH_S: Final = 60.0  # The job notices this soon that its bad records were deleted.
 
@@ -176,12 +171,7 @@ class Target(Output):
         """Windows can be computed again, but other rows would be written twice."""
         problem = f"{self._name} has rows that are newer than the offsets, as after a restore"
         if size_ms := self._options.window_ms:
-            self.windows_ahead = {
-                start_ms
-                for raw, _ in scanner.chunks(self._topic.offsets)
-                for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), size_ms)
-                if max(_steps_in(raw.take(rows)), default=0) > step
-            }
+            self.windows_ahead = windows_after(step, scanner, self._topic, size_ms)
             self._say(f"{problem}; computing their windows again")
         elif self._options.accepts_loss:
             self._say(f"{problem}; continuing, which may repeat them")
@@ -191,24 +181,7 @@ class Target(Output):
             )
 
     def _last_step(self) -> int | None:
-        """Return the step of the target's newest record, or None if it never had a record."""
-        try:
-            topic = self._client.find(self._name)
-        except NotFound:
-            return None
-        steps = [0] if any(each.start for each in topic.offsets.values()) else []
-        unread = dict(topic.offsets)
-        count = TAIL_OFFSETS_FIRST
-        with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
-            while tails := {number: each[-count:] for number, each in unread.items() if each}:
-                unread = {number: unread[number][:-count] for number in tails}
-                count *= TAIL_OFFSETS_FIRST
-                for raw, _ in scanner.chunks(tails):
-                    for number in pc.unique(raw["partition"]).to_pylist():
-                        unread.pop(number, None)
-                        steps.append(0)
-                    steps += _steps_in(raw)
-        return max(steps, default=None)
+        return last_step_in(self._client, self._name, self._events)
 
     def _ensure_target(self, source: Topic) -> Mapping[str, str]:
         """Create the target if it is missing, and return its configs."""
@@ -328,9 +301,3 @@ class Target(Output):
         if bad:
             self._set_aside.note_commit(bad)
         self.differences = self._set_aside.differences
-
-
-def _steps_in(raw: pa.RecordBatch) -> list[int]:
-    headers = raw["headers"].flatten()
-    texts = pc.unique(headers.field("value").filter(pc.equal(headers.field("key"), STEP_HEADER)))
-    return [int(text[:18]) for text in texts.drop_null().to_pylist() if text.isdigit()]

@@ -1,0 +1,73 @@
+"""PURE: what the syntax tree of a query tells. The nodes are those of `json_serialize_sql`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from raftlog.client.errors import InvalidArgument
+
+Nodes: TypeAlias = Sequence[Mapping[str, Any]]
+
+CLOCK_FUNCTIONS: Final = frozenset(
+    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
+    | {"current_localtime", "current_localtimestamp"}
+)
+# These need no parentheses, so the parser takes them for columns.
+CLOCK_KEYWORDS: Final = frozenset(
+    {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
+)
+
+
+def has_star(nodes: Nodes) -> bool:
+    return any(node.get("class") == "STAR" for node in nodes)
+
+
+def uses_unnamed_columns(nodes: Nodes) -> bool:
+    """True if the query takes columns without a star or a name, as `to_json(clicks)` does."""
+    tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]
+    aliases = {(table["alias"] or table["table_name"]).lower() for table in tables}
+    if any(table.get("column_name_alias") for table in tables):  # from clicks c(a, b)
+        return True
+    return any(
+        node.get("class") == "POSITIONAL_REFERENCE"
+        or node.get("ref_type") == "NATURAL"
+        or node.get("type") == "PIVOT"  # It groups by all other columns.
+        or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in aliases)
+        for node in nodes
+    )
+
+
+def refuse_clock(nodes: Nodes) -> None:
+    """Raise InvalidArgument if the query uses the current time."""
+    for node in nodes:
+        if name := _clock_in(node):
+            raise InvalidArgument(
+                f"the query uses {name}, so its answer would depend on when a step runs; "
+                "use the records' _timestamp"
+            )
+
+
+def _clock_in(node: Mapping[str, Any]) -> str | None:
+    if node.get("class") == "COLUMN_REF":
+        name = str(node["column_names"][0]).lower()
+        return name if name in CLOCK_KEYWORDS else None
+    name = str(node.get("function_name")).lower()
+    if name == "age" and len(node["arguments"]) == 1:
+        return "age with one argument"  # It counts up to today.
+    return name if name in CLOCK_FUNCTIONS | CLOCK_KEYWORDS else None
+
+
+def refuse_file_functions(nodes: Nodes) -> None:
+    """Raise InvalidArgument if the query has a function such as `read_csv`.
+
+    It would read the file at each step, and its errors would look like those of records.
+    """
+    for node in nodes:
+        if node.get("type") != "TABLE_FUNCTION" or "function" not in node:
+            continue
+        name = node["function"]["function_name"]
+        if name.lower().startswith("read_") or name.lower().endswith("_scan"):
+            raise InvalidArgument(
+                f"a continuous query can't use {name}; name the file, as in join 'cities.csv'"
+            )
