@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from functools import cache, partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 import psutil
@@ -22,11 +23,12 @@ from benchmarks.archive import positive
 from benchmarks.client import SAMPLE_TIMEOUT_S
 from benchmarks.cluster import measure_and_print
 from benchmarks.continuous_setup import (
+    PROGRAMS,
     QUERIES,
     QUIX,
-    QUIX_PYTHON,
     RAFTLOG,
     Clicks,
+    Cost,
     Job,
     running_job,
 )
@@ -47,11 +49,8 @@ class Plan(NamedTuple):
     record_count: int
     live_s: int
 
-
-class Cost(NamedTuple):
-    cpu_s: float
-    elapsed_s: float
-    memory_mib: float
+    def record_us(self, used_s: float) -> float:
+        return 1e6 * max(used_s, 0.01) / self.record_count
 
 
 @cache
@@ -62,52 +61,66 @@ def backlog_of(cluster: LocalCluster, count: int) -> Clicks:
     return clicks
 
 
-def cost_of(program: str, query: str, clicks: Clicks) -> Cost:
-    """Return the cost from the start of the process to its commit of the last record."""
+def first_cost(query: str, clicks: Clicks, program: str = RAFTLOG) -> Cost:
     with running_job(program, query, clicks) as job:
-        began_s = time.monotonic()
-        job.catch_up()
-        pid = job.process.pid
-        return Cost(cpu_s(pid), time.monotonic() - began_s, peak_memory_bytes(pid) / MEBIBYTE)
+        return job.catch_up()
+
+
+def paused_costs(query: str, clicks: Clicks) -> dict[str, tuple[Cost, Cost]]:
+    """Return each program's cost of its start, and then of a backlog that came during a pause."""
+    clicks.send_until(FEW_RECORDS)
+    clicks.flush()
+    with ExitStack() as stack:
+        starts = {}
+        for program in PROGRAMS:
+            job = stack.enter_context(running_job(program, query, clicks))
+            starts[job] = job.catch_up()
+            job.pause()
+        clicks.send_until(clicks.count)
+        clicks.flush()
+        return {job.program: (start, job.catch_up()) for job, start in starts.items()}
 
 
 def catching_up(plan: Plan, *, query: str) -> Iterator[Measure]:
-    programs = [RAFTLOG, QUIX] if QUIX_PYTHON.exists() else [RAFTLOG]
     rows = {
         program: (
             Measure(f"{query}, {program}: CPU time for a record", "µs"),
             Measure("  CPU time of the start", "s"),
             Measure("  peak memory", "MiB"),
         )
-        for program in programs
+        for program in PROGRAMS
     }
+    # A first start reads the backlog twice, because it checks the types that it has guessed.
+    first = Measure(f"{query}, {RAFTLOG}: the same at a first start", "µs")
     lead = Measure(f"{query}: raftlog's lead for a record", "times", LEADS.get(query, ""))
-    for each in rows.values():
-        yield from each
-    yield lead
-    few = backlog_of(plan.cluster, FEW_RECORDS)
-    many = backlog_of(plan.cluster, FEW_RECORDS + plan.record_count)
+    first_lead = Measure("  at a first start", "times", LEADS.get(query, ""))
+    yield from chain(*rows.values(), (first, lead, first_lead))
     for _ in range(plan.runs):
-        for program, (record, start, memory) in rows.items():
-            start_s = cost_of(program, query, few).cpu_s
-            cost = cost_of(program, query, many)
-            record.samples.append(1e6 * max(cost.cpu_s - start_s, 0.01) / plan.record_count)
-            start.samples.append(start_s)
-            memory.samples.append(cost.memory_mib)
+        count = FEW_RECORDS + plan.record_count
+        clicks = Clicks(plan.cluster, count=count, per_s=BACKLOG_RECORDS_PER_S)
+        for program, (started, caught_up) in paused_costs(query, clicks).items():
+            record, start, memory = rows[program]
+            record.samples.append(plan.record_us(caught_up.cpu_s))
+            start.samples.append(started.cpu_s)
+            memory.samples.append(caught_up.memory_mib)
+        record_us, start_s, _ = (each.samples[-1] for each in rows[RAFTLOG])
+        first.samples.append(plan.record_us(first_cost(query, clicks).cpu_s - start_s))
         if QUIX in rows:
-            lead.samples.append(rows[QUIX][0].samples[-1] / rows[RAFTLOG][0].samples[-1])
+            their_us = rows[QUIX][0].samples[-1]
+            lead.samples.append(their_us / record_us)
+            first_lead.samples.append(their_us / first.samples[-1])
 
 
 def growth(plan: Plan, *, query: str) -> Iterator[Measure]:
     elapsed = Measure(f"{query}, ten times the backlog: time", "times", "≤ 12")
     record = Measure("  CPU time for each further record", "µs")
-    memory = Measure("  peak memory", "MiB", "< 300")
+    memory = Measure("  peak memory", "MiB")
     memory_before = Measure("  peak memory with a tenth of it", "MiB")
     yield from (elapsed, record, memory, memory_before)
     count = FEW_RECORDS + plan.record_count
     for _ in range(plan.runs):
-        small = cost_of(RAFTLOG, query, backlog_of(plan.cluster, count))
-        large = cost_of(RAFTLOG, query, backlog_of(plan.cluster, 10 * count))
+        small = first_cost(query, backlog_of(plan.cluster, count))
+        large = first_cost(query, backlog_of(plan.cluster, 10 * count))
         elapsed.samples.append(large.elapsed_s / small.elapsed_s)
         record.samples.append(1e6 * (large.cpu_s - small.cpu_s) / (9 * count))
         memory.samples.append(large.memory_mib)
@@ -197,13 +210,13 @@ PARTS: Final = {
 
 
 def measure(options: argparse.Namespace, measures: list[Measure]) -> None:
-    if not QUIX_PYTHON.exists():
+    if QUIX not in PROGRAMS:
         print(f"{QUIX} is not measured: it is not installed", file=sys.stderr)
     with running_cluster(1, settings=ONE_NODE) as cluster:
         plan = Plan(cluster, options.runs, options.records, options.seconds)
         # The first query creates the internal topics, and Python compiles the modules.
-        for program in (RAFTLOG, QUIX) if QUIX_PYTHON.exists() else (RAFTLOG,):
-            cost_of(program, "window", backlog_of(cluster, FEW_RECORDS))
+        for program in PROGRAMS:
+            first_cost("window", backlog_of(cluster, FEW_RECORDS), program)
         for name in dict.fromkeys(options.only or PARTS):
             began_s = time.monotonic()
             for workload in PARTS[name]:

@@ -11,13 +11,15 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import duckdb
-from clusters.local_cluster import LocalCluster
+import psutil
+from clusters.local_cluster import LocalCluster, cpu_s, peak_memory_bytes
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, TopicPartition
 
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
+from benchmarks.measures import MEBIBYTE
 from raftlog.admin.queries.groups import commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -28,6 +30,7 @@ from raftlog.tables.continuous.options import group_of
 RAFTLOG: Final = "raftlog"
 QUIX: Final = "Quix Streams"
 QUIX_PYTHON: Final = Path(sys.prefix) / "streams" / "bin" / "python"
+PROGRAMS: Final = (RAFTLOG, QUIX) if QUIX_PYTHON.exists() else (RAFTLOG,)
 QUERIES: Final = {
     "filter": "select id, page from {} where ms > 900",
     "window": "select page, count(*) n, median(ms) m from {} group by page",
@@ -105,6 +108,12 @@ class Clicks:
         return {(start_ms, page): ids for start_ms, page, ids in rows}
 
 
+class Cost(NamedTuple):
+    cpu_s: float
+    elapsed_s: float
+    memory_mib: float  # The peak since the start of the process.
+
+
 @dataclass(frozen=True)
 class Job:
     """A running program that writes the rows of a query into `target`. Raises ClientError."""
@@ -116,14 +125,22 @@ class Job:
     process: subprocess.Popen[bytes]
     log: Path
 
-    def catch_up(self) -> None:
-        """Wait until it has committed the offsets of all clicks that were sent."""
-        deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
+    def pause(self) -> None:
+        psutil.Process(self.process.pid).suspend()
+
+    def catch_up(self) -> Cost:
+        """Let it run until it has committed the offsets of all clicks that were sent."""
+        pid = self.process.pid
+        used_s = cpu_s(pid)
+        began_s = time.monotonic()
+        deadline_s = began_s + CATCH_UP_TIMEOUT_S
+        psutil.Process(pid).resume()
         with Brokers(Session(self.clicks.cluster.bootstrap_servers)) as brokers:
             while True:
                 commits = commits_of(brokers, group_of(self.target))
                 if sum(each.offset for each in commits.values()) >= self.clicks.sent_count:
-                    return
+                    memory_mib = peak_memory_bytes(pid) / MEBIBYTE
+                    return Cost(cpu_s(pid) - used_s, time.monotonic() - began_s, memory_mib)
                 if self.process.poll() is not None or time.monotonic() > deadline_s:
                     output = self.log.read_text(encoding="utf-8")[-1000:]
                     raise ClientError(f"{self.program} did not catch up. Its output ends: {output}")
