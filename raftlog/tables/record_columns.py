@@ -96,6 +96,8 @@ def _warn_of_unit(numbers: pa.Array, warn: Callable[[str], None]) -> None:
 
 
 def _all_headers(column: pa.Array) -> list[Headers]:
+    if column.null_count == len(column):
+        return [[]] * len(column)
     rows = column.to_pylist()
     # A struct has a field for each header of any row, so null means that this row lacks the header.
     if types.is_struct(column.type):

@@ -145,7 +145,8 @@ class Scanner:
                     ends[part.partition] = part.offset + 1
                     rows += 1
                     size_bytes += len(part.key or b"") + len(part.value or b"")
-                if rows >= rows_max or size_bytes >= bytes_max:
+                # A few rows too many would cut the chunk in two, and each chunk has a fixed cost.
+                if rows >= rows_max - rows_max // 8 or size_bytes >= bytes_max:
                     yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
                     parts = []
                     ends = {}

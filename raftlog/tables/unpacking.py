@@ -170,6 +170,10 @@ def _headers(cursor: Cursor) -> pa.ListArray:
 
     Raises IndexError, RaftlogError.
     """
+    if (cursor.ends - cursor.at == 1).all() and not cursor.data[cursor.at].any():
+        cursor.at += 1  # No record has headers. This case saves an eighth of the time of `unpack`.
+        starts = np.zeros(len(cursor) + 1, np.int32)
+        return pa.ListArray.from_arrays(starts, pa.array([], HEADERS_TYPE.value_type), HEADERS_TYPE)
     rests = cursor.take(cursor.ends - cursor.at).dictionary_encode()
     found = []
     for rest in rests.dictionary.to_pylist():

@@ -213,7 +213,7 @@ class Rows:
                 f"column {TIMESTAMP}: librdkafka can't send the timestamp {parts.time_ms}"
             )
         headers = [*parts.headers, *self.headers]
-        if any("\0" in name for name, _ in self.headers):
+        if self.headers and any("\0" in name for name, _ in self.headers):
             raise ClientError("librdkafka can't send a header with a zero byte in its name")
 
         as_bytes: tuple[str, ...] = ()
