@@ -86,6 +86,12 @@ def tokens_of(text: str) -> list[Token]:
     return found
 
 
+def without_ending(text: str) -> str:
+    """Return a query without its final semicolons and comments, so that a clause can follow."""
+    last = [token for token in tokens_of(text) if token.text != ";"][-1]
+    return text.encode()[: last.end].decode()
+
+
 def split_statements(text: str) -> tuple[list[str], str]:
     """Return the statements that end with a semicolon, and the rest.
 

@@ -67,3 +67,9 @@ def check_per_record(plan: Mapping[str, Any], topic: str) -> None:
 
     if not reads_topic(plan):
         raise InvalidArgument(f"the result does not come from the records of {topic}")
+
+
+def may_reorder(plan: Mapping[str, Any]) -> bool:
+    """True if the plan has a join or a union. DuckDB may then go through the file's rows first."""
+    children = plan["children"]
+    return (len(children) > 1 and plan["name"] != "CTE") or any(map(may_reorder, children))

@@ -6,7 +6,7 @@ import hashlib
 import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -36,7 +36,7 @@ from ..sql_tables import (
 from . import syntax
 from .options import WINDOW_START, Options
 from .output import Reasons
-from .plans import check_per_record
+from .plans import check_per_record, may_reorder
 
 # A record can cause these errors, such as with a text that is cast to a number.
 OF_RECORDS: Final = (
@@ -49,8 +49,17 @@ FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of t
 
 class Result(NamedTuple):
     rows: pa.Table
-    used: pa.Table  # The records that the rows come from.
-    failures: Reasons  # The other records.
+    failures: Reasons  # The records that were left out, because the query fails at them.
+
+
+class Earlier(NamedTuple):
+    """The first records of a window, which earlier steps have computed already."""
+
+    record_count: int
+    failures: Reasons
+
+
+NO_EARLIER: Final = Earlier(0, {})
 
 
 class Query:
@@ -173,11 +182,16 @@ class Query:
             )
             result = with_bignums_as_text(self._database.sql(self._text))
             check_exportable(result)
+            self._order_by = ""
             if self._options.window_ms is None:
                 plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
-                check_per_record(json.loads(plans["logical_plan"])[0], self.topic)
+                plan = json.loads(plans["logical_plan"])[0]
+                check_per_record(plan, self.topic)
+                if may_reorder(plan):
+                    self._keep_order()
             names = distinct(map(sql_text.as_written, result.columns))
-            kinds = map(with_json, result.to_arrow_table().schema.types, result.types)
+            # The limit keeps it from running. Without records, `1 // count(*)` would fail.
+            kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
             self.schema = pa.schema(zip(names, kinds, strict=True))
             self._check_names()
             for view in self._views:
@@ -188,6 +202,20 @@ class Query:
             "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
         )
         return Skips(outer=not shows_fields, inner=not (shows_fields or shows_objects))
+
+    def _keep_order(self) -> None:
+        """Sort the rows like their records, so that the last row of a key is its newest."""
+        order_by = f" order by {OFFSET}"
+        self._text = sql_text.without_ending(self._text)
+        try:
+            self._database.sql(self._text + order_by)
+        except duckdb.BinderException:
+            self._warn(
+                "the rows may be written in another order than their records; "
+                f"select {OFFSET} in each subquery and each part of a union to keep it"
+            )
+        else:
+            self._order_by = order_by
 
     def _shows_new_column(self, columns: pa.Schema) -> bool:
         wider = columns.append(pa.field("raftlog_new", pa.string()))
@@ -210,43 +238,44 @@ class Query:
                     f"the result has no column {name!r} for --key; it has: {', '.join(names)}"
                 )
 
-    def run(self, records: pa.Table) -> Result:
+    def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""
+        # Always try all records first. A divisor that was 0 in the last step may be more by now.
+        with suppress(*OF_RECORDS):
+            return Result(self._rows_of(records), {})
+        # An aggregate can fail for a good record alone, so suspect the earlier ones last.
+        failures = earlier.failures | dict(self._failing(records[earlier.record_count :]))
+        with suppress(*OF_RECORDS):
+            return Result(self._rows_of(_without(records, failures)), failures)
+        failures |= self._failing(_without(records, failures))
         try:
-            return Result(self._rows_of(records), records, {})
-        except OF_RECORDS:
-            failing = dict(self._failing(records, 0))
-        used = records.filter(~np.isin(np.arange(len(records)), list(failing)))
-        failures = {
-            (records[PARTITION][row].as_py(), records[OFFSET][row].as_py()): reason
-            for row, reason in failing.items()
-        }
-        try:
-            return Result(self._rows_of(used), used, failures)
+            return Result(self._rows_of(_without(records, failures)), failures)
         except OF_RECORDS as error:
             raise PossibleLoss(
                 f"the query fails, and no single record is the cause: {_reason_of(error)}"
             ) from None
 
-    def _failing(self, records: pa.Table, start: int) -> Iterator[tuple[int, str]]:
-        """Yield the index of each record at which the query fails alone. An error names no row."""
+    def _failing(self, records: pa.Table) -> Iterator[tuple[tuple[int, int], str]]:
+        """Yield each record at which the query fails alone. It bisects: an error names no row."""
         self._on_wait()
         try:
             self._rows_of(records)
         except OF_RECORDS as error:
             half = len(records) // 2
             if half:
-                yield from self._failing(records[:half], start)
-                yield from self._failing(records[half:], start + half)
+                yield from self._failing(records[:half])
+                yield from self._failing(records[half:])
             else:
-                yield start, f"the query fails: {_reason_of(error)}"
+                place = records[PARTITION][0].as_py(), records[OFFSET][0].as_py()
+                yield place, f"the query fails: {_reason_of(error)}"
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
         if not len(records):  # A total would have a row.
             return self.schema.empty_table()
         try:
             self._database.register(self.topic, records)
-            rows = with_bignums_as_text(self._database.sql(self._text)).to_arrow_table()
+            result = self._database.sql(self._text + self._order_by)
+            rows = with_bignums_as_text(result).to_arrow_table()
         except OF_RECORDS:
             raise
         except duckdb.OutOfMemoryException:
@@ -256,6 +285,15 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def _without(records: pa.Table, failures: Reasons) -> pa.Table:
+    partitions = records[PARTITION].to_numpy()
+    offsets = records[OFFSET].to_numpy()
+    is_kept = np.ones(len(records), bool)
+    for row in np.flatnonzero(np.isin(offsets, [offset for _, offset in failures])):
+        is_kept[row] = (int(partitions[row]), int(offsets[row])) not in failures
+    return records.filter(is_kept)
 
 
 @contextmanager

@@ -251,11 +251,15 @@ class ContinuousQuery:
     # --- steps ---
 
     def _follow(self, failures: Failures) -> None:
-        commit_s = 0.0  # The first commit tells a fenced instance that it was replaced.
+        topic = self._client.find(self._query.topic)
+        self._goal = self._goal or topic.offsets
+        # The first commit tells a fenced instance that it was replaced. It takes no records, so
+        # that it comes before that instance starts again and fences this one.
+        self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
+        commit_s = time.monotonic() + IDLE_COMMIT_S
         while True:
             began_s = time.monotonic()
             topic = self._client.find(self._query.topic)
-            self._goal = self._goal or topic.offsets
             unread = self._unread(topic)
             self._lag = count_of(unread)
             if self._lag or began_s >= commit_s:
@@ -342,7 +346,7 @@ class ContinuousQuery:
         if self._windows is not None:
             reasons |= self._windows.add(records, times_ms)
             return 0
-        rows, _, failures = self._query.run(records)
+        rows, failures = self._query.run(records)
         reasons |= failures
         self._output.add(rows)
         return len(rows)

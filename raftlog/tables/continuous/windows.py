@@ -22,7 +22,7 @@ from ..columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from ..scan import Offsets, Scanner, Topic
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
-from .query import Query
+from .query import Earlier, Query
 from .source import Source
 from .window_index import WindowIndex, by_window
 
@@ -38,6 +38,7 @@ HEAD_OFFSETS: Final = 100  # These first offsets of a partition tell the age of 
 class _Window:
     parts: list[pa.Table] = field(default_factory=list)
     firsts: dict[int, int] = field(default_factory=dict)
+    failures: Reasons = field(default_factory=dict)  # Of the last computation.
     size_bytes: int = WINDOW_BYTES_MIN
     output_bytes: int = 0
 
@@ -168,20 +169,21 @@ class Windows:
 
     def _compute(self, start_ms: int, window: _Window) -> Reasons:
         self._on_wait()
+        earlier = Earlier(sum(map(len, window.parts)), window.failures)
         for records in self._new.pop(start_ms):
             self._extend(start_ms, window, records)
         records = pa.concat_tables(window.parts or [self._source.schema.empty_table()])
         if records.column(0).num_chunks > PARTS_MAX:
             records = records.combine_chunks()
-        rows, used, failures = self._query.run(records)
-        window.parts = [used]
+        window.parts = [records]
+        rows, window.failures = self._query.run(records, earlier)
 
         start = pa.scalar(start_ms * 1000, TIMESTAMP_TYPE)
         rows = rows.add_column(0, WINDOW_START, pa.repeat(start, len(rows)))
         window.output_bytes = self._output.replace(start_ms, rows, window.firsts)
         self._cached[start_ms] = window
         self._cached_bytes += window.size_bytes + window.output_bytes
-        return failures
+        return window.failures
 
     def _uncache(self, start_ms: int) -> _Window:
         window = self._cached.pop(start_ms)

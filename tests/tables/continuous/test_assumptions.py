@@ -1,0 +1,156 @@
+"""What a continuous query may not assume of DuckDB, and of Kafka's transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+from raftlog import Record
+from raftlog.admin.queries.groups import commits_of
+from raftlog.client.errors import InvalidArgument, Unreachable
+from raftlog.tables.client import TableClient
+from raftlog.tables.continuous.options import Options
+from raftlog.tables.continuous.query import Earlier, Query
+from raftlog.tables.continuous.transactions import Transactions
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.tables.test_read import read
+
+Bind = Callable[..., tuple[Query, pa.Table]]
+TopicWith = Callable[..., str]
+IDS = list(range(10))
+CLICKS = pa.table(
+    {
+        "id": IDS,
+        "page": [f"p{number % 3}" for number in IDS],
+        "ms": [0, 0, 0, 7, 7, 7, 7, 7, 7, 7],
+        "_partition": [0] * len(IDS),
+        "_offset": IDS,
+    }
+)
+RATIO = "select page, count(*) // count(*) filter (ms > 0) r from clicks group by page"
+
+
+@pytest.fixture
+def warnings() -> list[str]:
+    return []
+
+
+@pytest.fixture
+def bind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, warnings: list[str]) -> Iterator[Bind]:
+    """Return a query, and the columns of CLICKS that it asks for."""
+    monkeypatch.chdir(tmp_path)
+    # With more rows than a step has records, DuckDB goes through the file.
+    Path("pages.csv").write_text("page,team\n" + "".join(f"p{n},t{n}\n" for n in range(500)))
+
+    def bound(text: str, **options: Any) -> tuple[Query, pa.Table]:
+        query = Query(Options(text=text, target="out", **options), ["clicks"], warn=warnings.append)
+        stack.enter_context(closing(query))
+        clicks = CLICKS.append_column("_timestamp", pa.array(IDS, pa.timestamp("us", "UTC")))
+        names = [name for name in clicks.schema.names if query.may_use(name) or name[0] == "_"]
+        query.bind(clicks.select(names).schema)
+        return query, clicks.select(names)
+
+    with ExitStack() as stack:
+        yield bound
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select c.*, p.team from clicks c left join 'pages.csv' p using (page)",
+        "select id, team from 'pages.csv' join clicks using (page); -- enriched",
+        "select id from clicks where page in (select page from 'pages.csv')",
+        "with a as (select * from clicks) select id from a join 'pages.csv' using (page)",
+        "select id, _offset from clicks where id > 4 "
+        "union all select id, _offset from clicks where id <= 4",
+    ],
+)
+def test_rows_keep_the_order_of_their_records(bind: Bind, text: str) -> None:
+    query, clicks = bind(text)
+    assert query.run(clicks).rows["id"].to_pylist() == IDS
+
+
+def test_a_query_that_hides_the_order_gets_a_warning(bind: Bind, warnings: list[str]) -> None:
+    bind("select id from (select id, page from clicks) join 'pages.csv' using (page)")
+    assert any("select _offset in each subquery" in text for text in warnings)
+
+
+def test_columns_that_are_renamed_by_position_are_the_right_ones(bind: Bind) -> None:
+    query, clicks = bind("select b from clicks c(a, b)")
+    assert query.run(clicks).rows["b"] == CLICKS["page"]
+
+
+def test_a_pivot_groups_by_the_columns_that_it_does_not_name(bind: Bind) -> None:
+    text = "select p0 from clicks pivot (count(*) for page in ('p0'))"
+    assert bind(text, window_ms=1000)[0].may_use("ms")
+
+
+def test_age_needs_two_times(bind: Bind) -> None:
+    bind("select age(_timestamp, timestamptz '2026-01-01') from clicks")
+    with pytest.raises(InvalidArgument, match="age with one argument"):
+        bind("select age(_timestamp) from clicks")
+
+
+def test_a_total_may_divide_by_the_count(bind: Bind) -> None:
+    query, clicks = bind("select 100 // count(*) r from clicks", window_ms=1000)
+    assert query.run(clicks).rows["r"].to_pylist() == [10]
+
+
+def test_a_new_record_that_fails_takes_no_earlier_one_with_it(bind: Bind) -> None:
+    query, clicks = bind(RATIO, window_ms=1000)
+    records = pa.concat_tables([clicks.take([0, 1, 3, 4]), clicks.take([2])])
+    rows, failures = query.run(records, Earlier(4, {}))
+    assert list(failures) == [(0, 2)]
+    assert rows["r"].to_pylist() == [2, 2]
+
+
+def test_a_window_that_has_failed_for_a_moment_becomes_whole(
+    topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.tables.continuous.steps.STEP_OFFSETS_MAX", 1)
+    topic = topic_with(*(Record({"page": "a", "ms": ms}, timestamp_ms=10**12) for ms in (0, 7)))
+    options = ("--into", f"{topic}_out", "--window", "1m", "--key", "page", "--until-end")
+    run_here("sql", RATIO.replace("clicks", topic), *options, status=1)
+    assert read(f"{topic}_out")["r"].to_pylist() == [2]
+
+
+def test_an_instance_claims_the_target_before_its_first_records(
+    topic_with: TopicWith, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise two instances with long steps would fence each other for ever."""
+    topic = topic_with('{"id": 1}')
+    seen = []
+    run = Query.run
+
+    def watched(query: Query, records: pa.Table) -> Any:
+        with TableClient(cluster.bootstrap_servers) as client:
+            seen.extend(commits_of(client.brokers, f"sql-{topic}_out").values())
+        return run(query, records)
+
+    monkeypatch.setattr(Query, "run", watched)
+    run_here("sql", f"select id from {topic}", "--into", f"{topic}_out", "--until-end")
+    assert [commit.offset for commit in seen] == [0]
+
+
+def test_bad_records_count_although_the_answer_to_their_commit_was_lost(
+    topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    topic = topic_with('{"id": "1"}', '{"id": "x"}')
+    commit = Transactions.commit
+    errors = [Unreachable("no answer")]
+
+    def unanswered(transactions: Transactions, commits: Mapping[Any, Any]) -> None:
+        commit(transactions, commits)
+        if errors and any(each.offset for each in commits.values()):
+            raise errors.pop()
+
+    monkeypatch.setattr(Transactions, "commit", unanswered)
+    arguments = (f"select id::int id from {topic}", "--into", f"{topic}_out", "--until-end")
+    assert "lacks 1 record" in " ".join(run_here("sql", *arguments, status=1)[1].split())
+    assert not errors
