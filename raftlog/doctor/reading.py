@@ -28,6 +28,7 @@ from raftlog.ids import (
     MIRROR_MARK,
     MIRROR_SOURCE_CONFIG,
     SINK_MARK,
+    SQL_MARK,
     TopicPartition,
 )
 from raftlog.jobs.identity import mirror_configs
@@ -101,10 +102,10 @@ def _visible_positions(brokers: Brokers, groups: Sequence[str]) -> dict[_GroupPa
 
 
 def _of_consumers(brokers: Brokers, readings: Sequence[Reading]) -> list[Reading]:
-    """Leave out the offsets that a sink or a mirror has committed. Raises ClientError.
+    """Leave out the offsets that a sink, a mirror or a query has committed. Raises ClientError.
 
     A reset would not help there. A sink reads its position from its table, a mirror overwrites the
-    offset, and both report a loss themselves.
+    offset, a query stores its types with it, and all of them report a loss themselves.
     """
     listed = {group.name: group for group in list_groups(brokers)} if readings else {}
     is_mirror = cache(lambda topic: bool(mirror_configs(brokers, topic).get(MIRROR_SOURCE_CONFIG)))
@@ -115,6 +116,7 @@ def _of_consumers(brokers: Brokers, readings: Sequence[Reading]) -> list[Reading
                 (group, key)
                 for key, commit in commits_of(brokers, group).items()
                 if commit.metadata in (SINK_MARK, MIRROR_MARK)
+                or commit.metadata.startswith(SQL_MARK)
                 or (is_copy(commit, listed.get(group)) and is_mirror(key.topic))
             }
     return [one for one in readings if (one.group, one.partition) not in of_jobs]
@@ -133,7 +135,7 @@ def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) ->
     ends = {one.partition: one.end for one in growing}
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
-    # The groups of sinks and mirrors never have members, and lag between two commits.
+    # The groups of these jobs never have members, and lag between two commits.
     backlogs: Counter[str] = Counter()
     for one in _of_consumers(brokers, [one for one in growing if one.group in late]):
         backlogs[one.group] += one.lag

@@ -206,6 +206,17 @@ def table_edits(
     return edits
 
 
+def with_first_column(text: str, column: str) -> str:
+    """Return the query with another column in each SELECT that is not in parentheses."""
+    edits = []
+    depth = 0
+    for token in tokens_of(text):
+        depth += (token.text == "(") - (token.text == ")")
+        if not depth and token.text.lower() == "select":
+            edits.append(Edit(token.end, token.end, f" {quoted_name(column)}, "))
+    return edited(text, edits)
+
+
 def edited(text: str, edits: Iterable[Edit]) -> str:
     data = bytearray(text.encode())
     # Apply the last edit first, so that the positions of the others stay valid.

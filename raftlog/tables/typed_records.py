@@ -7,7 +7,7 @@ there, `binary` means base64. The name of the header is its version: another for
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
@@ -22,8 +22,9 @@ from .columns import OF_RECORD, ORIGINAL_NAME
 from .declared import arrow_type
 from .formats.misfits import declaration_of
 from .formats.places import parts_of, type_at, with_type_at
-from .formats.types import NO_FIELDS, VALUE, Type
+from .formats.types import JSON, NO_FIELDS, VALUE, Type
 from .rows import LISTS, is_one_of
+from .sql_uses import name_in_query
 
 TYPES_HEADER: Final = "raftlog.types"
 HEADERS_KEPT_MAX: Final = 100
@@ -55,12 +56,17 @@ def _nameable(kind: Type) -> Type:
     return pa.timestamp(kind.unit, "UTC") if types.is_timestamp(kind) else kind
 
 
-def types_header(schema: pa.Schema) -> tuple[str, bytes]:
-    """Return the header for rows of `with_header_types`. Raises InvalidArgument."""
+def types_header(schema: pa.Schema, untyped: Collection[str] = ()) -> tuple[str, bytes]:
+    """Return the header for rows of `with_header_types`. Raises InvalidArgument.
+
+    It leaves out the JSON fields whose names, in lower case, are in `untyped`.
+    """
     fields = [field for field in schema if field.name not in OF_RECORD]
-    text = ",".join(each for field in fields for each in _declarations((field.name,), field.type))
+    text = ",".join(
+        each for field in fields for each in _declarations((field.name,), field.type, untyped)
+    )
     header = text.encode()
-    if fields and types_in(header) == NO_FIELDS:
+    if text and types_in(header) == NO_FIELDS:
         raise InvalidArgument(
             f"the header {TYPES_HEADER} can't name these columns; "
             f"rename them, or cast deeply nested ones to JSON: {text}"
@@ -68,16 +74,16 @@ def types_header(schema: pa.Schema) -> tuple[str, bytes]:
     return TYPES_HEADER, header
 
 
-def _declarations(place: Place, kind: Type) -> Iterator[str]:
+def _declarations(place: Place, kind: Type, untyped: Collection[str]) -> Iterator[str]:
     """Yield the declarations of a field. Outer places come first."""
     if types.is_decimal(kind):
         yield f"{text_of_place(place)}=decimal({kind.precision},{kind.scale})"
     elif types.is_map(kind):  # Without this, its items would be those of a list.
         yield f"{text_of_place(place)}=map<json>"
-    elif not parts_of(kind):
+    elif not parts_of(kind) and not (kind == JSON and name_in_query(place) in untyped):
         yield declaration_of(place, kind)
     for step, part in parts_of(kind).items():
-        yield from _declarations((*place, step), part)
+        yield from _declarations((*place, step), part, untyped)
 
 
 @lru_cache(HEADERS_KEPT_MAX)

@@ -41,10 +41,13 @@ class Output:
         """Drop what is not committed. Return where to continue, or None for a first start."""
         raise NotImplementedError
 
-    def prepare(self, source: Topic, position: Position, *, is_text: bool) -> Position:
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
         """Get ready for rows, and return the position to work with. Nothing was changed before.
 
         With `is_text`, the records of the source have a column `value` instead of fields.
+        `untyped` names the fields that are JSON only because their type is not known.
         """
         return position
 

@@ -12,17 +12,17 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftlog.admin.queries.groups import Commit
-from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, SQL_MARK, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 
-MARK: Final = "raftlog sql"
-PREFIX: Final = f"{MARK} 1 "
+PREFIX: Final = f"{SQL_MARK} 1 "
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: str  # Of the query and its options.
     source_id: str
     types: str  # The columns of the source: see source.py.
+    run: str = ""  # It is random, and new whenever the source is read from its start.
     step: int = 0  # The number of the last step that has written rows.
     writer: str = ""  # It is random, and tells an instance that another one has taken over.
 
@@ -39,7 +39,7 @@ class Position(NamedTuple):
         first = PREFIX + msgspec.json.encode(self.facts).decode()
         return {
             TopicPartition(source, number): Commit(
-                offset, MARK if number else first, self.epochs.get(number, NO_LEADER_EPOCH)
+                offset, SQL_MARK if number else first, self.epochs.get(number, NO_LEADER_EPOCH)
             )
             for number, offset in self.offsets.items()
         }
@@ -48,7 +48,7 @@ class Position(NamedTuple):
 def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Position | None:
     """Return None unless a query has made all commits of this topic. Raises PossibleLoss."""
     own = {key.partition: commit for key, commit in commits.items() if key.topic == source}
-    if 0 not in own or not all(commit.metadata.startswith(MARK) for commit in own.values()):
+    if 0 not in own or not all(commit.metadata.startswith(SQL_MARK) for commit in own.values()):
         return None
     # confluent-kafka ends the metadata with a zero byte.
     text = own[0].metadata.removeprefix(PREFIX).rstrip("\0")

@@ -6,7 +6,7 @@ import hashlib
 import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
 
 from .. import sql_text
-from ..columns import OFFSET, PARTITION, distinct
+from ..columns import OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
 from ..formats.shapes import Skips
@@ -109,7 +109,17 @@ class Query:
 
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
-        return column.lower() in self._names or self._has_star or self._has_whole_rows
+        is_passed_on = column == TIMESTAMP and self._keeps_times
+        return is_passed_on or self.names(column) or self._has_star or self._has_whole_rows
+
+    def names(self, field: str) -> bool:
+        """True if the text of the query has this name."""
+        return field.lower() in self._names
+
+    @property
+    def _keeps_times(self) -> bool:
+        """True if each row becomes a record with the timestamp of the one that it comes from."""
+        return self._options.target is not None and self._options.window_ms is None
 
     @property
     def _has_star(self) -> bool:
@@ -219,6 +229,8 @@ class Query:
             for view in self._views:
                 view.report(self._warn, is_saved=False)
             shows_fields = self._has_whole_rows or self._shows_new_column(columns)
+            if self._keeps_times and TIMESTAMP not in self.schema.names:
+                self._select_timestamp(columns)
         shows_objects = any(
             "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
         )
@@ -231,6 +243,23 @@ class Query:
             return len(self._database.sql(self._text).columns) > len(self.schema)
         except duckdb.Error:
             return True
+
+    def _select_timestamp(self, columns: pa.Schema) -> None:
+        """Add the records' timestamps to the result.
+
+        With the time of writing, a query that follows would put a whole backlog into one window.
+        """
+        text = sql_text.with_first_column(self._text, TIMESTAMP)
+        self._database.register(self.topic, columns.empty_table())
+        with suppress(duckdb.Error):
+            if len(self._database.sql(text).columns) > len(self.schema):
+                self._text = text
+                self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                return
+        self._warn(
+            "the rows get the time at which they are written; "
+            f"select {TIMESTAMP} in each subquery to keep the time of their records"
+        )
 
     def _check_names(self) -> None:
         names = self.schema.names

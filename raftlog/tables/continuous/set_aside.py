@@ -1,6 +1,7 @@
 """The topic of the records that the result lacks. While it has any, the job is not healthy.
 
 Each has the key, value and headers of the original, and its reason in the header REASON_HEADER.
+The topic outlives a deleted target, so RUN_HEADER tells which records the present one lacks.
 """
 
 from __future__ import annotations
@@ -17,11 +18,13 @@ from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
 from ..client import TableClient
+from ..origin import last_headers
 from ..scan import Scanner
 from .options import errors_topic_of
 from .output import BadRecord
 
 REASON_HEADER: Final = "raftlog.error"
+RUN_HEADER: Final = "raftlog.run"
 
 
 class SetAside:
@@ -33,6 +36,7 @@ class SetAside:
         self._client = client
         self._target = target
         self._events = events
+        self._run = b""
         self._count = 0
         self._last_reason = ""
         self._counted: object = None  # The topic's id and first offsets at the last count.
@@ -47,6 +51,12 @@ class SetAside:
             "ends this state"
         )
         return [Difference(self._target, reason)]
+
+    def begin(self, run: str) -> None:
+        """Count the records of this run of the query."""
+        self._run = run.encode()
+        self._counted = None
+        self.refresh()
 
     def refresh(self) -> None:
         """Count again if the user or retention has deleted records."""
@@ -63,10 +73,11 @@ class SetAside:
         count = 0
         with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
             for raw, _ in scanner.chunks(topic.offsets):
-                count += len(raw)
-                for header in raw["headers"][-1:].flatten().to_pylist():
-                    if header["key"] == REASON_HEADER:
-                        self._last_reason = (header["value"] or b"").decode(errors="replace")
+                runs = last_headers(raw, RUN_HEADER)
+                for run, reason in zip(runs, last_headers(raw, REASON_HEADER), strict=True):
+                    if run == self._run:
+                        count += 1
+                        self._last_reason = (reason or b"").decode(errors="replace")
         self._count = count
         self._counted = state
 
@@ -74,16 +85,19 @@ class SetAside:
         self._count += len(bad)
         self._last_reason = bad[-1].reason
 
-
-def records_of(bad: Sequence[BadRecord]) -> list[Record]:
-    return [
-        Record(
-            key,
-            value,
-            [*headers, (REASON_HEADER, reason.encode(errors="replace"))],
-            ANY_PARTITION,
-            NOW,
-            b"",
-        )
-        for key, value, headers, reason in bad
-    ]
+    def records_of(self, bad: Sequence[BadRecord]) -> list[Record]:
+        return [
+            Record(
+                key,
+                value,
+                [
+                    *headers,
+                    (REASON_HEADER, reason.encode(errors="replace")),
+                    (RUN_HEADER, self._run),
+                ],
+                ANY_PARTITION,
+                NOW,
+                b"",
+            )
+            for key, value, headers, reason in bad
+        ]

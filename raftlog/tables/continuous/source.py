@@ -20,17 +20,19 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
+from raftlog.records.schemas.declared_types import text_of_place
 
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION, distinct
 from ..decoding import Decoder
 from ..formats.misfits import declaration_of
-from ..formats.places import simple_types
+from ..formats.places import simple_types, type_at, with_type_at
 from ..formats.shapes import NO_SKIPS, Skips
-from ..formats.types import VALUE, Type
+from ..formats.types import JSON, UNKNOWN, VALUE, Type
 from ..origin import Origin, binary_format
 from ..sampling import sample_of
 from ..scan import Scanner, Topic, count_of
+from ..sql_uses import name_in_query
 from ..table import Cut, TopicTable
 from .options import Options
 from .output import Reasons
@@ -76,6 +78,8 @@ def choose_types(
 
     kind = values.decoder(option=query.wanted.option, is_for_sql=True, warn=warn).usual_kind
     forms = {"value": Form(values.whole() is not None, values.has_schemas)}
+    if not forms["value"].is_whole:
+        kind = _with_unknown_resolved(kind, declared.of_values().over(values.fields()), query, warn)
     names = distinct(kind.names, reserved=OF_RECORD)
     fields = [
         field
@@ -87,6 +91,26 @@ def choose_types(
     forms["key"] = Form(not keys.has_schemas, keys.has_schemas)
     schema = pa.schema([(KEY, key), *fields], {"forms": msgspec.json.encode(forms)})
     return base64.b64encode(zlib.compress(schema.serialize(), 9)).decode()
+
+
+def _with_unknown_resolved(
+    kind: Type, seen: Type, query: Query, warn: Callable[[str], None]
+) -> Type:
+    """Choose the types of the fields that have had only nulls, which `kind` has as strings.
+
+    The query needs a type for those that it names. The others become JSON, which holds any value.
+    """
+    for place, each in simple_types(seen):
+        if each != UNKNOWN or type_at(kind, place) != pa.string():
+            continue
+        if query.names(name_in_query(place)):
+            warn(
+                f"{text_of_place(place)} has had no value yet, so it is taken as a string; "
+                "declare any other type with --types"
+            )
+        else:
+            kind = with_type_at(kind, place, JSON)
+    return kind
 
 
 class Source:
@@ -108,6 +132,9 @@ class Source:
         self._declared = query.wanted.resolve(self._find_registry).of_values()
         self._option = query.wanted.option
         self.is_text = self._forms["value"].is_whole
+        as_json = (name_in_query(at) for at, each in simple_types(self._kind) if each == JSON)
+        # The query only passes these fields on, so the target's readers must guess their types.
+        self.untyped = frozenset(name for name in as_json if not query.names(name))
         self.new_field: str | None = None  # A field that the result lacks, because it came later.
 
         # A bad key does not matter to a query that never looks at keys.

@@ -5,6 +5,7 @@ After any error, all that is in memory is dropped, and the query starts again fr
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -170,7 +171,9 @@ class ContinuousQuery:
         source = self._source = Source(client, topic, query, options, position.facts.types)
         if stored is None and options.target and not (options.types or source.is_text):
             signals.warn(f"the types of {topic.name} are now fixed: {source.declaration or 'none'}")
-        position = self._output.prepare(topic, position, is_text=source.is_text)
+        position = self._output.prepare(
+            topic, position, is_text=source.is_text, untyped=source.untyped
+        )
         self._position = self._in_same_log(position, client.find(query.topic))
         self._windows = None
         if options.window_ms is not None:
@@ -194,7 +197,10 @@ class ContinuousQuery:
             types = choose_types(self._client, self._scanner, topic, self._query, options, warn)
             if types is not None:
                 facts = Facts(
-                    fingerprint=self._query.fingerprint, source_id=str(topic.id), types=types
+                    fingerprint=self._query.fingerprint,
+                    source_id=str(topic.id),
+                    types=types,
+                    run=secrets.token_hex(4),
                 )
                 topic = self._client.find(topic.name)  # Retention may have gone on meanwhile.
                 return Position(

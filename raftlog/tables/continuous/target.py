@@ -63,6 +63,8 @@ OF_SOURCE: Final = ("raftlog.", header_of("key"), header_of("value"))
 TIME_TYPE: Final = "message.timestamp.type"
 SIZE_LIMIT: Final = "max.message.bytes"
 RETENTION: Final = "retention.ms"
+# A sink that pauses for longer may miss tombstones. Kafka's default does not cover a weekend.
+TOMBSTONES_MS: Final = 7 * 24 * 3600 * 1000
 TAIL_OFFSETS_FIRST: Final = 16  # The search for a partition's last record begins with these.
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
 REFRESH_S: Final = 60.0  # The job notices this soon that its bad records were deleted.
@@ -99,7 +101,10 @@ class Target(Output):
         self._source_configs = self._client.topic_configs(source.name)
         if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
             raise InvalidArgument(
-                f"{source.name} is compacted, so a window could not be computed again from it"
+                f"{source.name} is compacted, so a window could not be computed again from it. "
+                "If it has events, copy them into another topic with a query without --window, "
+                "and read that. If it has the rows of windows, add them up with an ordinary "
+                "query and --latest"
             )
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
@@ -134,9 +139,12 @@ class Target(Output):
             )
         return stored
 
-    def prepare(self, source: Topic, position: Position, *, is_text: bool) -> Position:
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
         self._source = source.name
         self._is_text = is_text
+        self._untyped = untyped
         self._records: list[Record] = []
         self._headers: Headers = []
         configs = self._ensure_target(source)
@@ -168,7 +176,7 @@ class Target(Output):
         self.windows_ahead = ()
         if continued is not None and self._step > continued.facts.step:
             self._note_rows_ahead(scanner, continued.facts.step)
-        self._set_aside.refresh()
+        self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position
 
@@ -215,8 +223,11 @@ class Target(Output):
         configs = {SIZE_LIMIT: self._source_configs[SIZE_LIMIT], TIME_TYPE: "CreateTime"}
         if self._options.window_ms:  # The timestamps may be old, so retention would delete rows.
             configs["cleanup.policy"] = "compact"
-        else:
+            configs["delete.retention.ms"] = str(TOMBSTONES_MS)
+        elif "delete" in self._source_configs["cleanup.policy"]:
             configs[RETENTION] = self._source_configs[RETENTION]
+        else:  # A source that is only compacted keeps records of any age, and so must the target.
+            configs[RETENTION] = "-1"
         if self._name not in self._client.topic_names():
             self._create(self._name, len(source.offsets), configs)
             # A source may have records from the future. Kafka before 3.6 refuses these configs.
@@ -293,7 +304,7 @@ class Target(Output):
         rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
         if not is_whole:
             rows = with_header_types(rows)
-            self._headers = self._headers or [types_header(rows.schema)]
+            self._headers = self._headers or [types_header(rows.schema, self._untyped)]
         else:
             field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
             rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
@@ -319,7 +330,7 @@ class Target(Output):
         self._step += bool(records)
         headers = [*self._headers, (STEP_HEADER, b"%d" % self._step)]
         self._transactions.send(self._name, records, headers)
-        self._transactions.send(self._set_aside.topic, set_aside.records_of(bad), [])
+        self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
         # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
         if records and self._client.find(self._name).id != self._topic.id:
             raise Unreachable(f"{self._name} was deleted")

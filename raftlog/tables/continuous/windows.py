@@ -160,7 +160,7 @@ class Windows:
             raise PossibleLoss(
                 f"the records of the window {iso_time(start_ms)} need more than "
                 f"{size_text(self._bytes_max)} of memory. Raise --memory to continue. Or compute "
-                "shorter windows, and add those up in a second query"
+                "shorter windows, and add those up with an ordinary query and --latest"
             )
         numbers, rows = np.unique(records[PARTITION].to_numpy(), return_index=True)
         firsts = dict(zip(numbers.tolist(), records[OFFSET].take(rows).to_pylist(), strict=True))
