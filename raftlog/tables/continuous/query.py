@@ -33,6 +33,7 @@ from ..sql_tables import (
     topics_among,
     views_of_files,
 )
+from . import syntax
 from .options import WINDOW_START, Options
 from .output import Reasons
 from .plans import check_per_record
@@ -42,11 +43,6 @@ OF_RECORDS: Final = (
     duckdb.ConversionException,
     duckdb.InvalidInputException,
     duckdb.OutOfRangeException,
-)
-CLOCKS: Final = frozenset(
-    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
-    | {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
-    | {"current_localtime", "current_localtimestamp"}
 )
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
@@ -86,7 +82,9 @@ class Query:
                 f"set TimeZone = 'UTC'; set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
-            self._check_functions()
+            if options.target is not None:
+                syntax.refuse_clock(self._tables.nodes)
+            syntax.refuse_file_functions(self._tables.nodes)
             self.topic = self._only_topic(topics)
             self._views = self._read_files(topics, Path(folder))
             views = {view.file: str(view) for view in self._views}
@@ -109,8 +107,9 @@ class Query:
 
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
-        is_passed_on = column == TIMESTAMP and self._keeps_times
-        return is_passed_on or self.names(column) or self._has_star or self._has_whole_rows
+        nodes = self._tables.nodes
+        is_named = self.names(column) or (column == TIMESTAMP and self._keeps_times)
+        return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
 
     def names(self, field: str) -> bool:
         """True if the text of the query has this name."""
@@ -120,42 +119,6 @@ class Query:
     def _keeps_times(self) -> bool:
         """True if each row becomes a record with the timestamp of the one that it comes from."""
         return self._options.target is not None and self._options.window_ms is None
-
-    @property
-    def _has_star(self) -> bool:
-        return any(node.get("class") == "STAR" for node in self._tables.nodes)
-
-    @property
-    def _has_whole_rows(self) -> bool:
-        """True if the query takes columns without their names, as `to_json(clicks)` does."""
-        nodes = self._tables.nodes
-        tables = {
-            (node["alias"] or node["table_name"]).lower()
-            for node in nodes
-            if node.get("type") == "BASE_TABLE"
-        }
-        return any(
-            node.get("class") == "POSITIONAL_REFERENCE"
-            or node.get("ref_type") == "NATURAL"
-            or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in tables)
-            for node in nodes
-        )
-
-    def _check_functions(self) -> None:
-        for node in self._tables.nodes:
-            name = str(node.get("function_name") or node.get("column_names", [""])[0]).lower()
-            is_call = "function_name" in node or name.startswith(("current_", "localtime"))
-            if name in CLOCKS and is_call and self._options.target is not None:
-                raise InvalidArgument(
-                    f"the query uses {name}, so its answer would depend on when a step runs; "
-                    "use the records' _timestamp"
-                )
-            # It would read the file at each step, and its errors would look like those of records.
-            reader = node["function"]["function_name"] if "with_ordinality" in node else ""
-            if reader.lower().startswith("read_") or reader.lower().endswith("_scan"):
-                raise InvalidArgument(
-                    f"a continuous query can't use {reader}; name the file, as in join 'cities.csv'"
-                )
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -203,7 +166,7 @@ class Query:
         """
 
         def register() -> dict[str, list[Column]]:
-            self._database.register(self.topic, columns.empty_table())
+            self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, {})}
             return register_views(self._database, self._views) | of_topic
 
@@ -228,7 +191,8 @@ class Query:
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            shows_fields = self._has_whole_rows or self._shows_new_column(columns)
+            has_whole_rows = syntax.uses_unnamed_columns(self._tables.nodes)
+            shows_fields = has_whole_rows or self._shows_new_column(columns)
             if self._keeps_times and TIMESTAMP not in self.schema.names:
                 self._select_timestamp(columns)
         shows_objects = any(
@@ -238,7 +202,7 @@ class Query:
 
     def _shows_new_column(self, columns: pa.Schema) -> bool:
         wider = columns.append(pa.field("raftlog_new", pa.string()))
-        self._database.register(self.topic, wider.empty_table())
+        self._database.register(self.topic, empty_table(wider))
         try:
             return len(self._database.sql(self._text).columns) > len(self.schema)
         except duckdb.Error:
@@ -250,7 +214,7 @@ class Query:
         With the time of writing, a query that follows would put a whole backlog into one window.
         """
         text = sql_text.with_first_column(self._text, TIMESTAMP)
-        self._database.register(self.topic, columns.empty_table())
+        self._database.register(self.topic, empty_table(columns))
         with suppress(duckdb.Error):
             if len(self._database.sql(text).columns) > len(self.schema):
                 self._text = text
@@ -307,7 +271,7 @@ class Query:
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
         if not len(records):  # A total would have a row.
-            return self.schema.empty_table()
+            return empty_table(self.schema)
         try:
             self._database.register(self.topic, records)
             rows = with_bignums_as_text(self._database.sql(self._text)).to_arrow_table()
@@ -320,6 +284,11 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """`Schema.empty_table` fails if a struct or a list has JSON."""
+    return pa.Table.from_batches([], schema)
 
 
 @contextmanager

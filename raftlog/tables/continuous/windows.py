@@ -22,7 +22,7 @@ from ..columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from ..scan import Offsets, Scanner, Topic
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
-from .query import Query
+from .query import Query, empty_table
 from .source import Source
 from .window_index import WindowIndex, by_window
 
@@ -170,7 +170,7 @@ class Windows:
         self._on_wait()
         for records in self._new.pop(start_ms):
             self._extend(start_ms, window, records)
-        records = pa.concat_tables(window.parts or [self._source.schema.empty_table()])
+        records = pa.concat_tables(window.parts or [empty_table(self._source.schema)])
         if records.column(0).num_chunks > PARTS_MAX:
             records = records.combine_chunks()
         rows, used, failures = self._query.run(records)
