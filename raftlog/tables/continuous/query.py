@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
 
 from .. import sql_text
-from ..columns import OFFSET, PARTITION, distinct
+from ..columns import OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
 from ..formats.shapes import Skips
@@ -97,7 +97,8 @@ class Query:
             self.topic = self._only_topic(topics)
             self._views = self._read_files(topics, Path(folder))
             views = {view.file: str(view) for view in self._views}
-            self._unbound = rewritten(self._database, options.text, self._tables, (), views)
+            text = rewritten(self._database, options.text, self._tables, (), views)
+            self._unbound = sql_text.without_ending(text)
             declared = wanted_by_topic(options.types, read=[self.topic], topics=topics)[self.topic]
             self.wanted = Wanted(
                 declared.declaration,
@@ -117,8 +118,17 @@ class Query:
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes
-        is_named = column.lower() in self._names
+        is_named = self.names(column) or (column == TIMESTAMP and self._keeps_times)
         return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
+
+    def names(self, field: str) -> bool:
+        """True if the text of the query has this name."""
+        return field.lower() in self._names
+
+    @property
+    def _keeps_times(self) -> bool:
+        """True if each row becomes a record with the timestamp of the one that it comes from."""
+        return self._options.target is not None and self._options.window_ms is None
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -166,7 +176,7 @@ class Query:
         """
 
         def register() -> dict[str, list[Column]]:
-            self._database.register(self.topic, columns.empty_table())
+            self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, {})}
             return register_views(self._database, self._views) | of_topic
 
@@ -198,6 +208,8 @@ class Query:
                 view.report(self._warn, is_saved=False)
             has_whole_rows = syntax.uses_unnamed_columns(self._tables.nodes)
             shows_fields = has_whole_rows or self._shows_new_column(columns)
+            if self._keeps_times and TIMESTAMP not in self.schema.names:
+                self._select_timestamp(columns)
         shows_objects = any(
             "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
         )
@@ -206,7 +218,6 @@ class Query:
     def _keep_order(self) -> None:
         """Sort the rows like their records, so that the last row of a key is its newest."""
         order_by = f" order by {OFFSET}"
-        self._text = sql_text.without_ending(self._text)
         try:
             self._database.sql(self._text + order_by)
         except duckdb.BinderException:
@@ -219,11 +230,28 @@ class Query:
 
     def _shows_new_column(self, columns: pa.Schema) -> bool:
         wider = columns.append(pa.field("raftlog_new", pa.string()))
-        self._database.register(self.topic, wider.empty_table())
+        self._database.register(self.topic, empty_table(wider))
         try:
             return len(self._database.sql(self._text).columns) > len(self.schema)
         except duckdb.Error:
             return True
+
+    def _select_timestamp(self, columns: pa.Schema) -> None:
+        """Add the records' timestamps to the result.
+
+        With the time of writing, a query that follows would put a whole backlog into one window.
+        """
+        text = sql_text.with_first_column(self._text, TIMESTAMP)
+        self._database.register(self.topic, empty_table(columns))
+        with suppress(duckdb.Error):
+            if len(self._database.sql(text).columns) > len(self.schema):
+                self._text = text
+                self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                return
+        self._warn(
+            "the rows get the time at which they are written; "
+            f"select {TIMESTAMP} in each subquery to keep the time of their records"
+        )
 
     def _check_names(self) -> None:
         names = self.schema.names
@@ -271,7 +299,7 @@ class Query:
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
         if not len(records):  # A total would have a row.
-            return self.schema.empty_table()
+            return empty_table(self.schema)
         try:
             self._database.register(self.topic, records)
             result = self._database.sql(self._text + self._order_by)
@@ -294,6 +322,11 @@ def _without(records: pa.Table, failures: Reasons) -> pa.Table:
     for row in np.flatnonzero(np.isin(offsets, [offset for _, offset in failures])):
         is_kept[row] = (int(partitions[row]), int(offsets[row])) not in failures
     return records.filter(is_kept)
+
+
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """`Schema.empty_table` fails if a struct or a list has JSON."""
+    return pa.Table.from_batches([], schema)
 
 
 @contextmanager

@@ -22,7 +22,7 @@ from ..columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from ..scan import Offsets, Scanner, Topic
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
-from .query import Earlier, Query
+from .query import Earlier, Query, empty_table
 from .source import Source
 from .window_index import WindowIndex, by_window
 
@@ -161,7 +161,7 @@ class Windows:
             raise PossibleLoss(
                 f"the records of the window {iso_time(start_ms)} need more than "
                 f"{size_text(self._bytes_max)} of memory. Raise --memory to continue. Or compute "
-                "shorter windows, and add those up in a second query"
+                "shorter windows, and add those up with an ordinary query and --latest"
             )
         numbers, rows = np.unique(records[PARTITION].to_numpy(), return_index=True)
         firsts = dict(zip(numbers.tolist(), records[OFFSET].take(rows).to_pylist(), strict=True))
@@ -172,7 +172,7 @@ class Windows:
         earlier = Earlier(sum(map(len, window.parts)), window.failures)
         for records in self._new.pop(start_ms):
             self._extend(start_ms, window, records)
-        records = pa.concat_tables(window.parts or [self._source.schema.empty_table()])
+        records = pa.concat_tables(window.parts or [empty_table(self._source.schema)])
         if records.column(0).num_chunks > PARTS_MAX:
             records = records.combine_chunks()
         window.parts = [records]
