@@ -3,15 +3,16 @@
 A new sample at each start could change the answer for the same records. So the types are stored
 with the offsets: as an Arrow schema in the IPC format, compressed with zlib, in base64. It has
 `_key`, and the fields that the query uses. Its metadata has the `Form` of keys and of values.
+No type ever changes, but a later field is added if the result shows it.
 """
 
 from __future__ import annotations
 
 import base64
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -20,15 +21,15 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
-from raftlog.records.schemas.declared_types import text_of_place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION, distinct
 from ..decoding import Decoder
 from ..formats.misfits import declaration_of
-from ..formats.places import simple_types, type_at, with_type_at
+from ..formats.places import parts_of, simple_types, type_at, with_type_at
 from ..formats.shapes import NO_SKIPS, Skips
-from ..formats.types import JSON, UNKNOWN, VALUE, Type
+from ..formats.types import JSON, UNKNOWN, VALUE, Type, finished
 from ..origin import Origin, binary_format
 from ..sampling import sample_of
 from ..scan import Scanner, Topic, count_of
@@ -37,6 +38,9 @@ from ..table import Cut, TopicTable
 from .options import Options
 from .output import Reasons
 from .query import Query
+
+# Later fields join the types up to this size. Kafka takes 4,096 bytes of metadata with an offset.
+TYPES_BYTES_MAX: Final = 3600
 
 
 class Form(NamedTuple):
@@ -89,7 +93,11 @@ def choose_types(
     # Without keys in the sample, later ones are most likely text.
     key = pa.string() if keys.is_empty and not keys.fields() else keys.decoder().usual_kind[0].type
     forms["key"] = Form(not keys.has_schemas, keys.has_schemas)
-    schema = pa.schema([(KEY, key), *fields], {"forms": msgspec.json.encode(forms)})
+    return _stored(pa.field(KEY, key), fields, forms)
+
+
+def _stored(key: pa.Field, fields: Iterable[pa.Field], forms: Mapping[str, Form]) -> str:
+    schema = pa.schema([key, *fields], {"forms": msgspec.json.encode(forms)})
     return base64.b64encode(zlib.compress(schema.serialize(), 9)).decode()
 
 
@@ -113,6 +121,16 @@ def _with_unknown_resolved(
     return kind
 
 
+def _new_places(known: Type, found: Type, place: Place = ()) -> Iterator[Place]:
+    """Yield the outermost places of the fields that the known objects lack."""
+    own = parts_of(known)
+    for step, part in parts_of(found).items():
+        if step in own:
+            yield from _new_places(own[step], part, (*place, step))
+        elif pa.types.is_struct(known) and pa.types.is_struct(found):
+            yield (*place, step)
+
+
 class Source:
     """Decodes the records of a topic into the columns that a query uses, and binds the query.
 
@@ -126,6 +144,8 @@ class Source:
         key, *fields = stored
         self._client = client
         self._topic = topic
+        self._query = query
+        self._key = key
         self._kind = pa.struct(fields)
         self._forms = msgspec.json.decode(stored.metadata[b"forms"], type=dict[str, Form])
         self._find_registry = cache(partial(client.registry, options.registry))
@@ -147,7 +167,7 @@ class Source:
             if query.may_use(name) or name in (PARTITION, OFFSET)
         ]
         self.schema = pa.schema(map(self._lenient.schema.field, self._names))
-        skips = query.bind(self.schema)
+        skips = self._skips = query.bind(self.schema)
         self._strict = self._lenient if all(skips) else self._table(skips)
         self.chunk_limits = self._strict.rows_max, self._strict.part_bytes
 
@@ -155,6 +175,25 @@ class Source:
     def declaration(self) -> str:
         """The types as a value of --types."""
         return ",".join(declaration_of(*each) for each in simple_types(self._kind))
+
+    def wider_types(self, raw: pa.RecordBatch) -> str | None:
+        """Return the types with the new fields of these records, or None if none can join them.
+
+        A field without a schema joins as JSON, because a few values do not tell its type. One that
+        the query names does not join: that name has meant something else so far.
+        """
+        _, values = self._client.surveys(self._topic, self._find_registry, is_named=False)
+        values.declare(self._declared)
+        values.is_structured = True
+        values.add(raw.filter(self._lenient.decoded(raw)[ERROR].is_null()))
+        kind = self._kind
+        for place in _new_places(self._kind, values.fields()):
+            is_shown = len(place) > 1 or not self._skips.outer
+            if is_shown and not self._query.names(name_in_query(place)):
+                of_schema = finished(type_at(values.declared(), place), unknown=JSON)
+                kind = with_type_at(kind, place, of_schema)
+        types = _stored(self._key, kind, self._forms)
+        return types if kind != self._kind and len(types) <= TYPES_BYTES_MAX else None
 
     def _table(self, skips: Skips) -> TopicTable:
         values = self._decoder("value", self._kind, skips)

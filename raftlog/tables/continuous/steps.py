@@ -9,12 +9,13 @@ import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import NotAuthorized, Refused, Unreachable
+from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
 from raftlog.ids import NO_UUID
 from raftlog.jobs.work import Difference, OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
@@ -44,6 +45,10 @@ WARNING_S: Final = 60.0  # Bad records are printed at most this often.
 
 class Stopped(Exception):
     """The caller has asked the query to stop."""
+
+
+class Widened(Exception):
+    """Records have new fields, so the query starts again with them."""
 
 
 class Signals(Events):
@@ -77,6 +82,8 @@ class ContinuousQuery:
         self._output = output
         self._signals = signals
         self._source: Source | None = None
+        self._wider_types: str | None = None  # They have new fields, and are not committed yet.
+        self._may_widen = self._options.target is not None
         self._has_begun = False
         self._goal: Offsets | None = None  # With `until_end`, it stops at the end of these.
         self._read_count = 0
@@ -119,6 +126,8 @@ class ContinuousQuery:
                     if self._start(stack):
                         self._follow(failures)
                     return
+            except Widened:
+                continue
             except NotAuthorized:
                 raise
             except (Unreachable, Refused, Failing, PossiblyStale) as error:
@@ -134,8 +143,8 @@ class ContinuousQuery:
         differences = list(self._output.differences)
         if self._source is not None and self._source.new_field and self._options.target:
             reason = (
-                "its types are fixed, so it lacks a field that came later "
-                f"({self._source.new_field}). A new target would have it"
+                "it lacks a later field that can't be added to its types "
+                f"({self._source.new_field}). Select the columns by name, for a new target"
             )
             differences.append(Difference(self._options.target, reason))
         return WorkReport(
@@ -168,12 +177,13 @@ class ContinuousQuery:
             return False
 
         topic = client.find(query.topic)
-        source = self._source = Source(client, topic, query, options, position.facts.types)
+        source = self._source = self._open_source(topic, position.facts.types)
         if stored is None and options.target and not (options.types or source.is_text):
             signals.warn(f"the types of {topic.name} are now fixed: {source.declaration or 'none'}")
         position = self._output.prepare(
             topic, position, is_text=source.is_text, untyped=source.untyped
         )
+        position = position.with_facts(types=self._wider_types or position.facts.types)
         self._position = self._in_same_log(position, client.find(query.topic))
         self._windows = None
         if options.window_ms is not None:
@@ -188,6 +198,16 @@ class ContinuousQuery:
                 on_wait=signals.polling,
             )
         return True
+
+    def _open_source(self, topic: Topic, types: str) -> Source:
+        source_with = partial(Source, self._client, topic, self._query, self._options)
+        if self._wider_types is not None:
+            try:
+                return source_with(self._wider_types)
+            except InvalidArgument:  # The query does not work with the new fields.
+                self._wider_types = None
+                self._may_widen = False
+        return source_with(types)
 
     def _first_position(self, topic: Topic) -> Position | None:
         """Choose the types. Wait for the first record, unless the query ends at the end."""
@@ -334,6 +354,7 @@ class ContinuousQuery:
         bad = _bad_records(topic.name, batches, reasons)
         self._output.commit(position, bad)
         self._position = position
+        self._wider_types = None
         self._read_count += sum(map(len, batches))
         if bad and time.monotonic() >= self._warning_s:
             self._warning_s = time.monotonic() + WARNING_S
@@ -344,6 +365,11 @@ class ContinuousQuery:
         """Decode records and pass them on. Add to the reasons, and return the count of rows."""
         assert self._source is not None
         records, times_ms, misfits = self._source.decode(raw)
+        if self._source.new_field and self._may_widen:
+            self._wider_types = self._source.wider_types(raw)
+            if self._wider_types is not None:
+                raise Widened
+            self._may_widen = False
         reasons |= misfits
         if self._windows is not None:
             reasons |= self._windows.add(records, times_ms)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import secrets
 import time
 from collections.abc import Callable
 from typing import Any
@@ -131,3 +132,40 @@ def test_doctor_does_not_take_a_query_for_a_consumer(admin: Admin, topic_with: T
     admin.produce(source, [event(id=2), Record(value=b'{"id": 3}')])
     output, messages = run_here("doctor")
     assert f"sql-{source}_out" not in output + messages
+
+
+@pytest.mark.parametrize("options", [(), ("--window", "1m", "--key", "id")])
+def test_later_fields_reach_the_end_of_a_chain(
+    admin: Admin, topic_with: TopicWith, options: tuple[str, ...]
+):
+    source = topic_with(event(id=1, user={"name": "ann"}))
+
+    def run_chain() -> None:
+        catch_up(f"select * from {source}", f"{source}_a")
+        catch_up(f"select * from {source}_a", f"{source}_b", *options)
+
+    run_chain()
+    admin.produce(source, [event(id=2, user={"name": "bo", "age": 30}, price=10)])
+    run_chain()
+    admin.produce(source, [event(id=3, price=9.5, city="Oslo")])
+    run_chain()
+    latest = ("--latest", f"{source}_b") if options else ()
+    assert rows_of(f"select id, user.age, price, city from {source}_b order by id", *latest) == [
+        (1, None, None, None),
+        (2, 30, 10.0, None),
+        (3, None, 9.5, "Oslo"),
+    ]
+
+
+@pytest.mark.parametrize(
+    "later", [{"twice": "x"}, {secrets.token_hex(16): 1 for _ in range(200)}], ids=["name", "many"]
+)
+def test_fields_that_cannot_be_added_are_reported(
+    cluster: Cluster, admin: Admin, topic_with: TopicWith, later: dict[str, object]
+):
+    source = topic_with(event(id=1))
+    query = f"select *, 2 * id as twice from {source}"
+    catch_up(query, f"{source}_out")
+    admin.produce(source, [event(0, id=2, **later)])
+    assert "lacks a later field" in catch_up(query, f"{source}_out", status=1)
+    assert values_in(cluster, f"{source}_out") == [{"id": 1, "twice": 2}, {"id": 2, "twice": 4}]
