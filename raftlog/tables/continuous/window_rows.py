@@ -43,7 +43,7 @@ class WindowRows:
     def recall(self, target: Topic, starts_ms: Collection[int]) -> dict[int, Firsts]:
         found = {start_ms: _Written() for start_ms in starts_ms}
         self._index.cover(target, min(starts_ms))
-        for start_ms, raw in self._index.records(target, found):
+        for start_ms, raw in self._index.records(found):
             window = found[start_ms]
             for key, value in zip(raw["key"].to_pylist(), raw["value"].to_pylist(), strict=True):
                 if value is None:

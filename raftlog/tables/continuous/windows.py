@@ -115,7 +115,7 @@ class Windows:
                 else:
                     windows[start_ms] = _Window(firsts=dict(firsts))
             self._warn_of_oldest(topic, windows.keys() - known.keys())
-            for start_ms, raw in self._index.records(before, windows):
+            for start_ms, raw in self._index.records(windows):
                 records, _, _ = self._source.decode(raw)
                 self._extend(start_ms, windows[start_ms], records)
             for start_ms in list(windows):
