@@ -22,7 +22,7 @@ from .columns import OF_RECORD, ORIGINAL_NAME
 from .declared import arrow_type
 from .formats.misfits import declaration_of
 from .formats.places import parts_of, type_at, with_type_at
-from .formats.types import NO_FIELDS, VALUE, Type
+from .formats.types import NO_FIELDS, UNKNOWN, VALUE, Type
 from .rows import LISTS, is_one_of
 
 TYPES_HEADER: Final = "raftlog.types"
@@ -87,10 +87,10 @@ def types_in(header: bytes | None) -> Type:
         columns = parse_columns((header or b"").decode())
     except (InvalidArgument, UnicodeError):
         return NO_FIELDS
-    fields = NO_FIELDS
+    fields: dict[str, Type] = {}
     for place, kind in columns.items():
-        fields = with_type_at(fields, place, arrow_type(kind))
-    return fields if types.is_struct(fields) else NO_FIELDS
+        fields[place[0]] = with_type_at(fields.get(place[0], UNKNOWN), place[1:], arrow_type(kind))
+    return pa.struct(fields) if fields and ITEM not in fields else NO_FIELDS
 
 
 def with_bytes(value: Any, named: Type, column: Type) -> Any:
