@@ -16,12 +16,15 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
+from raftlog.records.schemas.declared_types import ITEM
 
 from .. import sql_text
-from ..columns import OFFSET, PARTITION, distinct
+from ..columns import OF_RECORD, OFFSET, PARTITION, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
+from ..formats.places import parts_of, simple_types, with_type_at
 from ..formats.shapes import Skips
+from ..formats.types import Type
 from ..sql import NO_COLUMN, OFFLINE
 from ..sql_csv import FileView, with_bignums_as_text
 from ..sql_scopes import Column, columns_of
@@ -33,21 +36,21 @@ from ..sql_tables import (
     topics_among,
     views_of_files,
 )
-from .options import WINDOW_START, Options
+from .options import WINDOW_START, Options, errors_topic_of
 from .output import Reasons
 from .plans import check_per_record
 
-# A record can cause these errors, such as with a text that is cast to a number.
-OF_RECORDS: Final = (
-    duckdb.ConversionException,
-    duckdb.InvalidInputException,
-    duckdb.OutOfRangeException,
-)
+# Once the query is bound, only a record causes these errors, as with an unknown time zone or a
+# text that is cast to a number. The others are those of the machine.
+OF_RECORDS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
 CLOCKS: Final = frozenset(
     {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
     | {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
     | {"current_localtime", "current_localtimestamp"}
 )
+# The answer of these functions does not change if an object gets another field.
+IGNORING_FIELDS: Final = frozenset({"unnest", "struct_extract", "len", "length", "array_length"})
+NEW_FIELD: Final = pa.field("raftlog_new", pa.string())
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
 
@@ -165,7 +168,8 @@ class Query:
                 f"a continuous query reads one topic, but this one reads {' and '.join(names)}. "
                 "It can join a local file. For joins of streams, see `raftlog docs continuous-sql`"
             )
-        if names[0] == self._options.target:
+        target = self._options.target
+        if target is not None and names[0] in (target, errors_topic_of(target)):
             raise InvalidArgument(f"the query would read its own rows from {names[0]}")
         return names[0]
 
@@ -218,19 +222,42 @@ class Query:
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            shows_fields = self._has_whole_rows or self._shows_new_column(columns)
-        shows_objects = any(
-            "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
-        )
+            shows_fields = self._has_whole_rows or self._differs(columns, columns.append(NEW_FIELD))
+            deeper = pa.schema(
+                each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
+                for each in columns
+            )
+            shows_objects = self._has_whole_objects(columns) or self._differs(columns, deeper)
         return Skips(outer=not shows_fields, inner=not (shows_fields or shows_objects))
 
-    def _shows_new_column(self, columns: pa.Schema) -> bool:
-        wider = columns.append(pa.field("raftlog_new", pa.string()))
-        self._database.register(self.topic, wider.empty_table())
+    def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
+        """True if the result would have other types if the topic had the wider columns."""
+
+        def types_with(schema: pa.Schema) -> list[str]:
+            self._database.register(self.topic, schema.empty_table())
+            return list(map(str, self._database.sql(self._text).types))
+
         try:
-            return len(self._database.sql(self._text).columns) > len(self.schema)
+            return columns != wider and types_with(columns) != types_with(wider)
         except duckdb.Error:
             return True
+
+    def _has_whole_objects(self, columns: pa.Schema) -> bool:
+        """True if the query computes with all fields of an object, as `to_json(user)` does."""
+        places = (place for place, _ in simple_types(pa.struct(columns)))
+        objects = {
+            name.lower()
+            for *outer, last in places
+            for index, name in enumerate(outer)
+            if outer[0] not in OF_RECORD and {*outer[index + 1 :], last} != {ITEM}
+        }
+        operands = []
+        for node in self._tables.nodes:
+            if node.get("class") in ("CAST", "COMPARISON"):
+                operands += [node.get(side) or {} for side in ("child", "left", "right")]
+            elif node.get("function_name", "").lower() not in IGNORING_FIELDS:
+                operands += [each["expression"] for each in node.get("arguments") or ()]
+        return any(each.get("column_names", [""])[-1].lower() in objects for each in operands)
 
     def _check_names(self) -> None:
         names = self.schema.names
@@ -291,6 +318,14 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def _with_new_field(kind: Type) -> Type:
+    """Return the type with a further field in each of its objects."""
+    parts = {step: _with_new_field(part) for step, part in parts_of(kind).items()}
+    if pa.types.is_struct(kind):
+        return pa.struct([*parts.items(), NEW_FIELD])
+    return with_type_at(kind, (ITEM,), parts[ITEM]) if parts else kind
 
 
 @contextmanager

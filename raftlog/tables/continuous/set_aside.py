@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
-from raftlog.client.errors import NotAuthorized, NotFound
+from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.jobs.work import Difference
 from raftlog.records.reading.reader import Events
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
@@ -17,6 +17,7 @@ from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
 from ..client import TableClient
+from ..origin import last_headers
 from ..scan import Scanner
 from .options import errors_topic_of
 from .output import BadRecord
@@ -64,9 +65,13 @@ class SetAside:
         with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
             for raw, _ in scanner.chunks(topic.offsets):
                 count += len(raw)
-                for header in raw["headers"][-1:].flatten().to_pylist():
-                    if header["key"] == REASON_HEADER:
-                        self._last_reason = (header["value"] or b"").decode(errors="replace")
+                for reason in last_headers(raw, REASON_HEADER):
+                    if reason is None:  # The advice to delete the topic would lose them.
+                        raise InvalidArgument(
+                            f"{self.topic} has records of another program, but the query would set "
+                            "its bad records aside there; choose another target"
+                        )
+                    self._last_reason = reason.decode(errors="replace")
         self._count = count
         self._counted = state
 

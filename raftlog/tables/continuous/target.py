@@ -85,6 +85,8 @@ class Target(Output):
         self._say = say
         self._writer = secrets.token_hex(8)
         self._has_claimed = False
+        # False if retention or compaction may have removed the rows of the `_last_step`.
+        self._is_tail_intact = False
         self._set_aside = set_aside.SetAside(client, options.target, events)
         self._refresh_s = 0.0
         self._opened = ExitStack()
@@ -96,11 +98,7 @@ class Target(Output):
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         self.close()
-        self._source_configs = self._client.topic_configs(source.name)
-        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
-            raise InvalidArgument(
-                f"{source.name} is compacted, so a window could not be computed again from it"
-            )
+        self._check_source(source.name)
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
         if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
@@ -109,6 +107,13 @@ class Target(Output):
                 "Nothing is lost"
             )
         return self._continued(stored, fingerprint, self._last_step())
+
+    def _check_source(self, name: str) -> None:
+        self._source_configs = self._client.topic_configs(name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{name} is compacted, so a window could not be computed again from it"
+            )
 
     def _continued(
         self, stored: Position | None, fingerprint: str, last_step: int | None
@@ -168,9 +173,19 @@ class Target(Output):
         self.windows_ahead = ()
         if continued is not None and self._step > continued.facts.step:
             self._note_rows_ahead(scanner, continued.facts.step)
+        elif continued is not None and (last_step or 0) < self._step and self._is_tail_intact:
+            self._note_lost_rows()
         self._set_aside.refresh()
         self.differences = self._set_aside.differences
         return position
+
+    def _note_lost_rows(self) -> None:
+        problem = f"{self._name} has lost its newest rows, as in an unclean election or a power cut"
+        if not self._options.accepts_loss:
+            raise PossibleLoss(
+                f"{problem}. Choose another target, or continue without them with --accept-loss"
+            )
+        self._say(f"{problem}; continuing after this loss")
 
     def _note_rows_ahead(self, scanner: Scanner, step: int) -> None:
         """Windows can be computed again, but other rows would be written twice."""
@@ -198,6 +213,8 @@ class Target(Output):
             return None
         steps = [0] if any(each.start for each in topic.offsets.values()) else []
         unread = dict(topic.offsets)
+        without_records = set(topic.offsets)
+        is_compacted = False
         count = TAIL_OFFSETS_FIRST
         with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
             while tails := {number: each[-count:] for number, each in unread.items() if each}:
@@ -206,8 +223,12 @@ class Target(Output):
                 for raw, _ in scanner.chunks(tails):
                     for number in pc.unique(raw["partition"]).to_pylist():
                         unread.pop(number, None)
+                        without_records.discard(number)
                         steps.append(0)
                     steps += _steps_in(raw)
+                is_compacted |= scanner.is_compacted(tails)
+        is_emptied = any(topic.offsets[number].start for number in without_records)
+        self._is_tail_intact = not (is_compacted or is_emptied)
         return max(steps, default=None)
 
     def _ensure_target(self, source: Topic) -> Mapping[str, str]:
@@ -270,6 +291,7 @@ class Target(Output):
         )
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        self._check_source(self._source)  # Its configs may have changed since the start.
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
