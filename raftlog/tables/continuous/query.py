@@ -36,6 +36,7 @@ from ..sql_tables import (
     topics_among,
     views_of_files,
 )
+from . import syntax
 from .options import WINDOW_START, Options, errors_topic_of
 from .output import Reasons
 from .plans import check_per_record
@@ -43,13 +44,6 @@ from .plans import check_per_record
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
 # text that is cast to a number. The others are those of the machine.
 OF_RECORDS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
-CLOCKS: Final = frozenset(
-    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
-    | {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
-    | {"current_localtime", "current_localtimestamp"}
-)
-# The answer of these functions does not change if an object gets another field.
-IGNORING_FIELDS: Final = frozenset({"unnest", "struct_extract", "len", "length", "array_length"})
 NEW_FIELD: Final = pa.field("raftlog_new", pa.string())
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
@@ -89,7 +83,9 @@ class Query:
                 f"set TimeZone = 'UTC'; set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
-            self._check_functions()
+            if options.target is not None:
+                syntax.refuse_clock(self._tables.nodes)
+            syntax.refuse_file_functions(self._tables.nodes)
             self.topic = self._only_topic(topics)
             self._views = self._read_files(topics, Path(folder))
             views = {view.file: str(view) for view in self._views}
@@ -112,43 +108,9 @@ class Query:
 
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
-        return column.lower() in self._names or self._has_star or self._has_whole_rows
-
-    @property
-    def _has_star(self) -> bool:
-        return any(node.get("class") == "STAR" for node in self._tables.nodes)
-
-    @property
-    def _has_whole_rows(self) -> bool:
-        """True if the query takes columns without their names, as `to_json(clicks)` does."""
         nodes = self._tables.nodes
-        tables = {
-            (node["alias"] or node["table_name"]).lower()
-            for node in nodes
-            if node.get("type") == "BASE_TABLE"
-        }
-        return any(
-            node.get("class") == "POSITIONAL_REFERENCE"
-            or node.get("ref_type") == "NATURAL"
-            or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in tables)
-            for node in nodes
-        )
-
-    def _check_functions(self) -> None:
-        for node in self._tables.nodes:
-            name = str(node.get("function_name") or node.get("column_names", [""])[0]).lower()
-            is_call = "function_name" in node or name.startswith(("current_", "localtime"))
-            if name in CLOCKS and is_call and self._options.target is not None:
-                raise InvalidArgument(
-                    f"the query uses {name}, so its answer would depend on when a step runs; "
-                    "use the records' _timestamp"
-                )
-            # It would read the file at each step, and its errors would look like those of records.
-            reader = node["function"]["function_name"] if "with_ordinality" in node else ""
-            if reader.lower().startswith("read_") or reader.lower().endswith("_scan"):
-                raise InvalidArgument(
-                    f"a continuous query can't use {reader}; name the file, as in join 'cities.csv'"
-                )
+        is_named = column.lower() in self._names
+        return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -222,13 +184,18 @@ class Query:
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            shows_fields = self._has_whole_rows or self._differs(columns, columns.append(NEW_FIELD))
-            deeper = pa.schema(
-                each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
-                for each in columns
-            )
-            shows_objects = self._has_whole_objects(columns) or self._differs(columns, deeper)
-        return Skips(outer=not shows_fields, inner=not (shows_fields or shows_objects))
+            return self._skips(columns)
+
+    def _skips(self, columns: pa.Schema) -> Skips:
+        nodes = self._tables.nodes
+        if syntax.uses_unnamed_columns(nodes) or self._differs(columns, columns.append(NEW_FIELD)):
+            return Skips(outer=False, inner=False)
+        deeper = pa.schema(
+            each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
+            for each in columns
+        )
+        uses_objects = not syntax.whole_operands(nodes).isdisjoint(_names_of_objects(columns))
+        return Skips(outer=True, inner=not (uses_objects or self._differs(columns, deeper)))
 
     def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
         """True if the result would have other types if the topic had the wider columns."""
@@ -241,23 +208,6 @@ class Query:
             return columns != wider and types_with(columns) != types_with(wider)
         except duckdb.Error:
             return True
-
-    def _has_whole_objects(self, columns: pa.Schema) -> bool:
-        """True if the query computes with all fields of an object, as `to_json(user)` does."""
-        places = (place for place, _ in simple_types(pa.struct(columns)))
-        objects = {
-            name.lower()
-            for *outer, last in places
-            for index, name in enumerate(outer)
-            if outer[0] not in OF_RECORD and {*outer[index + 1 :], last} != {ITEM}
-        }
-        operands = []
-        for node in self._tables.nodes:
-            if node.get("class") in ("CAST", "COMPARISON"):
-                operands += [node.get(side) or {} for side in ("child", "left", "right")]
-            elif node.get("function_name", "").lower() not in IGNORING_FIELDS:
-                operands += [each["expression"] for each in node.get("arguments") or ()]
-        return any(each.get("column_names", [""])[-1].lower() in objects for each in operands)
 
     def _check_names(self) -> None:
         names = self.schema.names
@@ -318,6 +268,16 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def _names_of_objects(columns: pa.Schema) -> set[str]:
+    """Return the fields at any depth that are objects or have some, in lower case."""
+    return {
+        name.lower()
+        for place, _ in simple_types(pa.struct(columns))
+        for index, name in enumerate(place)
+        if place[0] not in OF_RECORD and any(step != ITEM for step in place[index + 1 :])
+    }
 
 
 def _with_new_field(kind: Type) -> Type:
