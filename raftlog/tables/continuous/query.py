@@ -6,7 +6,7 @@ import hashlib
 import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -19,7 +19,7 @@ from raftlog.jobs.work import PossibleLoss
 from raftlog.records.schemas.declared_types import ITEM
 
 from .. import sql_text
-from ..columns import OF_RECORD, OFFSET, PARTITION, distinct
+from ..columns import OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
 from ..formats.places import parts_of, simple_types, with_type_at
@@ -109,8 +109,17 @@ class Query:
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes
-        is_named = column.lower() in self._names
+        is_named = self.names(column) or (column == TIMESTAMP and self._keeps_times)
         return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
+
+    def names(self, field: str) -> bool:
+        """True if the text of the query has this name."""
+        return field.lower() in self._names
+
+    @property
+    def _keeps_times(self) -> bool:
+        """True if each row becomes a record with the timestamp of the one that it comes from."""
+        return self._options.target is not None and self._options.window_ms is None
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -159,7 +168,7 @@ class Query:
         """
 
         def register() -> dict[str, list[Column]]:
-            self._database.register(self.topic, columns.empty_table())
+            self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, {})}
             return register_views(self._database, self._views) | of_topic
 
@@ -184,7 +193,10 @@ class Query:
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            return self._skips(columns)
+            skips = self._skips(columns)
+            if self._keeps_times and TIMESTAMP not in self.schema.names:
+                self._select_timestamp(columns)
+        return skips
 
     def _skips(self, columns: pa.Schema) -> Skips:
         nodes = self._tables.nodes
@@ -201,13 +213,30 @@ class Query:
         """True if the result would have other types if the topic had the wider columns."""
 
         def types_with(schema: pa.Schema) -> list[str]:
-            self._database.register(self.topic, schema.empty_table())
+            self._database.register(self.topic, empty_table(schema))
             return list(map(str, self._database.sql(self._text).types))
 
         try:
             return columns != wider and types_with(columns) != types_with(wider)
         except duckdb.Error:
             return True
+
+    def _select_timestamp(self, columns: pa.Schema) -> None:
+        """Add the records' timestamps to the result.
+
+        With the time of writing, a query that follows would put a whole backlog into one window.
+        """
+        text = sql_text.with_first_column(self._text, TIMESTAMP)
+        self._database.register(self.topic, empty_table(columns))
+        with suppress(duckdb.Error):
+            if len(self._database.sql(text).columns) > len(self.schema):
+                self._text = text
+                self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                return
+        self._warn(
+            "the rows get the time at which they are written; "
+            f"select {TIMESTAMP} in each subquery to keep the time of their records"
+        )
 
     def _check_names(self) -> None:
         names = self.schema.names
@@ -255,7 +284,7 @@ class Query:
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
         if not len(records):  # A total would have a row.
-            return self.schema.empty_table()
+            return empty_table(self.schema)
         try:
             self._database.register(self.topic, records)
             rows = with_bignums_as_text(self._database.sql(self._text)).to_arrow_table()
@@ -268,6 +297,11 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """`Schema.empty_table` fails if a struct or a list has JSON."""
+    return pa.Table.from_batches([], schema)
 
 
 def _names_of_objects(columns: pa.Schema) -> set[str]:
