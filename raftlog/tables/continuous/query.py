@@ -16,12 +16,15 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
+from raftlog.records.schemas.declared_types import ITEM
 
 from .. import sql_text
-from ..columns import OFFSET, PARTITION, TIMESTAMP, distinct
+from ..columns import OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
+from ..formats.places import parts_of, simple_types, with_type_at
 from ..formats.shapes import Skips
+from ..formats.types import Type
 from ..sql import NO_COLUMN, OFFLINE
 from ..sql_csv import FileView, with_bignums_as_text
 from ..sql_scopes import Column, columns_of
@@ -34,16 +37,14 @@ from ..sql_tables import (
     views_of_files,
 )
 from . import syntax
-from .options import WINDOW_START, Options
+from .options import WINDOW_START, Options, errors_topic_of
 from .output import Reasons
 from .plans import check_per_record, may_reorder
 
-# A record can cause these errors, such as with a text that is cast to a number.
-OF_RECORDS: Final = (
-    duckdb.ConversionException,
-    duckdb.InvalidInputException,
-    duckdb.OutOfRangeException,
-)
+# Once the query is bound, only a record causes these errors, as with an unknown time zone or a
+# text that is cast to a number. The others are those of the machine.
+OF_RECORDS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
+NEW_FIELD: Final = pa.field("raftlog_new", pa.string())
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
 
@@ -148,7 +149,8 @@ class Query:
                 f"a continuous query reads one topic, but this one reads {' and '.join(names)}. "
                 "It can join a local file. For joins of streams, see `raftlog docs continuous-sql`"
             )
-        if names[0] == self._options.target:
+        target = self._options.target
+        if target is not None and names[0] in (target, errors_topic_of(target)):
             raise InvalidArgument(f"the query would read its own rows from {names[0]}")
         return names[0]
 
@@ -206,14 +208,10 @@ class Query:
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            has_whole_rows = syntax.uses_unnamed_columns(self._tables.nodes)
-            shows_fields = has_whole_rows or self._shows_new_column(columns)
+            skips = self._skips(columns)
             if self._keeps_times and TIMESTAMP not in self.schema.names:
                 self._select_timestamp(columns)
-        shows_objects = any(
-            "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
-        )
-        return Skips(outer=not shows_fields, inner=not (shows_fields or shows_objects))
+        return skips
 
     def _keep_order(self) -> None:
         """Sort the rows like their records, so that the last row of a key is its newest."""
@@ -228,11 +226,26 @@ class Query:
         else:
             self._order_by = order_by
 
-    def _shows_new_column(self, columns: pa.Schema) -> bool:
-        wider = columns.append(pa.field("raftlog_new", pa.string()))
-        self._database.register(self.topic, empty_table(wider))
+    def _skips(self, columns: pa.Schema) -> Skips:
+        nodes = self._tables.nodes
+        if syntax.uses_unnamed_columns(nodes) or self._differs(columns, columns.append(NEW_FIELD)):
+            return Skips(outer=False, inner=False)
+        deeper = pa.schema(
+            each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
+            for each in columns
+        )
+        uses_objects = not syntax.whole_operands(nodes).isdisjoint(_names_of_objects(columns))
+        return Skips(outer=True, inner=not (uses_objects or self._differs(columns, deeper)))
+
+    def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
+        """True if the result would have other types if the topic had the wider columns."""
+
+        def types_with(schema: pa.Schema) -> list[str]:
+            self._database.register(self.topic, empty_table(schema))
+            return list(map(str, self._database.sql(self._text).types))
+
         try:
-            return len(self._database.sql(self._text).columns) > len(self.schema)
+            return columns != wider and types_with(columns) != types_with(wider)
         except duckdb.Error:
             return True
 
@@ -327,6 +340,24 @@ def _without(records: pa.Table, failures: Reasons) -> pa.Table:
 def empty_table(schema: pa.Schema) -> pa.Table:
     """`Schema.empty_table` fails if a struct or a list has JSON."""
     return pa.Table.from_batches([], schema)
+
+
+def _names_of_objects(columns: pa.Schema) -> set[str]:
+    """Return the fields at any depth that are objects or have some, in lower case."""
+    return {
+        name.lower()
+        for place, _ in simple_types(pa.struct(columns))
+        for index, name in enumerate(place)
+        if place[0] not in OF_RECORD and any(step != ITEM for step in place[index + 1 :])
+    }
+
+
+def _with_new_field(kind: Type) -> Type:
+    """Return the type with a further field in each of its objects."""
+    parts = {step: _with_new_field(part) for step, part in parts_of(kind).items()}
+    if pa.types.is_struct(kind):
+        return pa.struct([*parts.items(), NEW_FIELD])
+    return with_type_at(kind, (ITEM,), parts[ITEM]) if parts else kind
 
 
 @contextmanager

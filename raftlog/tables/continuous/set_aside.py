@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
-from raftlog.client.errors import NotAuthorized, NotFound
+from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.jobs.work import Difference
 from raftlog.records.reading.reader import Events
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
@@ -75,9 +75,14 @@ class SetAside:
             for raw, _ in scanner.chunks(topic.offsets):
                 runs = last_headers(raw, RUN_HEADER)
                 for run, reason in zip(runs, last_headers(raw, REASON_HEADER), strict=True):
+                    if reason is None:  # The advice to delete the topic would lose them.
+                        raise InvalidArgument(
+                            f"{self.topic} has records of another program, but the query would set "
+                            "its bad records aside there; choose another target"
+                        )
                     if run == self._run:
                         count += 1
-                        self._last_reason = (reason or b"").decode(errors="replace")
+                        self._last_reason = reason.decode(errors="replace")
         self._count = count
         self._counted = state
 

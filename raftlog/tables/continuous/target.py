@@ -49,7 +49,7 @@ from . import set_aside
 from .options import WINDOW_START, Options, group_of
 from .output import BadRecord, Firsts, Output
 from .position import Position, position_in
-from .step_header import STEP_HEADER, last_step_in, windows_after
+from .step_header import STEP_HEADER, Tail, tail_of, windows_after
 from .transactions import Transactions
 from .window_index import WindowIndex
 from .window_rows import WindowRows
@@ -93,14 +93,7 @@ class Target(Output):
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         self.close()
-        self._source_configs = self._client.topic_configs(source.name)
-        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
-            raise InvalidArgument(
-                f"{source.name} is compacted, so a window could not be computed again from it. "
-                "If it has events, copy them into another topic with a query without --window, "
-                "and read that. If it has the rows of windows, add them up with an ordinary "
-                "query and --latest"
-            )
+        self._check_source(source.name)
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
         if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
@@ -108,7 +101,17 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
-        return self._continued(stored, fingerprint, self._last_step())
+        return self._continued(stored, fingerprint, self._tail().step)
+
+    def _check_source(self, name: str) -> None:
+        self._source_configs = self._client.topic_configs(name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{name} is compacted, so a window could not be computed again from it. "
+                "If it has events, copy them into another topic with a query without --window, "
+                "and read that. If it has the rows of windows, add them up with an ordinary "
+                "query and --latest"
+            )
 
     def _continued(
         self, stored: Position | None, fingerprint: str, last_step: int | None
@@ -155,7 +158,7 @@ class Target(Output):
         # Until it was fenced, the last instance may have committed more.
         self._topic = self._settled()
         stored = position_in(stable_commits_of(self._client.brokers, self._group), source.name)
-        last_step = self._last_step()
+        last_step, is_intact = self._tail()
         continued = self._continued(stored, position.facts.fingerprint, last_step)
         if continued is not None and continued.facts.types != position.facts.types:
             raise Unreachable(f"another instance has just begun to write {self._name}")
@@ -171,9 +174,19 @@ class Target(Output):
         self.windows_ahead = ()
         if continued is not None and self._step > continued.facts.step:
             self._note_rows_ahead(scanner, continued.facts.step)
+        elif continued is not None and (last_step or 0) < self._step and is_intact:
+            self._note_lost_rows()
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position
+
+    def _note_lost_rows(self) -> None:
+        problem = f"{self._name} has lost its newest rows, as in an unclean election or a power cut"
+        if not self._options.accepts_loss:
+            raise PossibleLoss(
+                f"{problem}. Choose another target, or continue without them with --accept-loss"
+            )
+        self._say(f"{problem}; continuing after this loss")
 
     def _note_rows_ahead(self, scanner: Scanner, step: int) -> None:
         """Windows can be computed again, but other rows would be written twice."""
@@ -188,8 +201,8 @@ class Target(Output):
                 f"{problem} or a failover. --accept-loss continues, and may repeat them"
             )
 
-    def _last_step(self) -> int | None:
-        return last_step_in(self._client, self._name, self._events)
+    def _tail(self) -> Tail:
+        return tail_of(self._client, self._name, self._events)
 
     def _ensure_target(self, source: Topic) -> Mapping[str, str]:
         """Create the target if it is missing, and return its configs."""
@@ -254,6 +267,7 @@ class Target(Output):
         )
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        self._check_source(self._source)  # Its configs may have changed since the start.
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
