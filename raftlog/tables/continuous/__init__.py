@@ -4,6 +4,12 @@
 that holds for the latest rows of each window. The only stored state is those offsets, and each step
 is one transaction. There is no watermark: a window with new records is computed again.
 
+The *source* is the topic that the query reads, and the *target* the one that it writes. A *step*
+takes some new records. The *position* is the committed offsets with their metadata.
+
+Each start fences all earlier producers, waits until their commits are readable, and only then reads
+the position and the target's rows. So memory holds nothing that the two topics do not have.
+
 Start with steps.py.
 
 options.py       what the user has asked for

@@ -56,7 +56,7 @@ class Output:
         raise NotImplementedError
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
-        """Get ready to replace these windows. Return the `Firsts` of those that have rows."""
+        """Read the stored rows of these windows. Return the `Firsts` of those that have rows."""
         return {}
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:

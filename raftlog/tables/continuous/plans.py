@@ -11,11 +11,13 @@ from typing import Any, Final, NoReturn
 
 from raftlog.client.errors import InvalidArgument
 
+# These are DuckDB's names of operators. Any other operator above the topic is refused.
 TOPIC_SCAN: Final = "ARROW_SCAN"  # Only the topic is an Arrow table.
 PER_ROW: Final = ("PROJECTION", "FILTER", "UNNEST")
 JOINS: Final = ("COMPARISON_JOIN", "ANY_JOIN", "CROSS_PRODUCT")
 # These join each row of their left side with whatever the right side has for it.
 LOOKUPS: Final = ("DEPENDENT_JOIN", "ASOF_JOIN")
+# With these types of joins, each row of the result comes from one row of the left side.
 KEEPING_LEFT: Final = ("INNER", "LEFT", "SEMI", "ANTI", "MARK", "SINGLE")
 NAMES: Final = {
     "AGGREGATE": "an aggregate or GROUP BY",
@@ -38,6 +40,7 @@ def check_per_record(plan: Mapping[str, Any], topic: str) -> None:
         )
 
     def reads_topic(node: Mapping[str, Any]) -> bool:
+        """Check the plan below this node, and return True if the topic is in it."""
         name = node["name"]
         facts = node.get("extra_info", {})
         if name == "CTE":

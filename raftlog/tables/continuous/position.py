@@ -19,6 +19,8 @@ PREFIX: Final = f"{SQL_MARK} 1 "
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """The metadata of the offsets. It is committed with them, so the two always agree."""
+
     fingerprint: str  # Of the query and its options.
     source_id: str
     types: str  # The columns of the source: see source.py.

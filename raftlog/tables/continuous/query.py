@@ -43,8 +43,8 @@ from .plans import check_per_record, may_reorder
 
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
 # text that is cast to a number. The others are those of the machine.
-OF_RECORDS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
-NEW_FIELD: Final = pa.field("raftlog_new", pa.string())
+RECORD_ERRORS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
+NEW_FIELD: Final = pa.field("raftlog_new", pa.string())  # It tests what a later field would change.
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
 
@@ -282,16 +282,16 @@ class Query:
     def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""
         # Always try all records first. A divisor that was 0 in the last step may be more by now.
-        with suppress(*OF_RECORDS):
+        with suppress(*RECORD_ERRORS):
             return Result(self._rows_of(records), {})
         # An aggregate can fail for a good record alone, so suspect the earlier ones last.
         failures = earlier.failures | dict(self._failing(records[earlier.record_count :]))
-        with suppress(*OF_RECORDS):
+        with suppress(*RECORD_ERRORS):
             return Result(self._rows_of(_without(records, failures)), failures)
         failures |= self._failing(_without(records, failures))
         try:
             return Result(self._rows_of(_without(records, failures)), failures)
-        except OF_RECORDS as error:
+        except RECORD_ERRORS as error:
             raise PossibleLoss(
                 f"the query fails, and no single record is the cause: {_reason_of(error)}"
             ) from None
@@ -301,7 +301,7 @@ class Query:
         self._on_wait()
         try:
             self._rows_of(records)
-        except OF_RECORDS as error:
+        except RECORD_ERRORS as error:
             half = len(records) // 2
             if half:
                 yield from self._failing(records[:half])
@@ -317,7 +317,7 @@ class Query:
             self._database.register(self.topic, records)
             result = self._database.sql(self._text + self._order_by)
             rows = with_bignums_as_text(result).to_arrow_table()
-        except OF_RECORDS:
+        except RECORD_ERRORS:
             raise
         except duckdb.OutOfMemoryException:
             raise PossibleLoss(

@@ -5,6 +5,7 @@ After any error, all that is in memory is dropped, and the query starts again fr
 
 from __future__ import annotations
 
+import math
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -245,7 +246,9 @@ class ContinuousQuery:
                     "records. Choose another target, or delete it"
                 )
             position = self._cut_back(position._replace(epochs={}), shared)
+        # After an unclean election, other records may have the offsets that were read (KIP-320).
         position = self._cut_back(position, self._epoch_ends(position.epochs))
+        # Later, a partition that ends too early is more likely the answer of a stale broker.
         if self._options.accepts_loss and not self._has_begun:
             ends = {number: each.stop for number, each in topic.offsets.items()}
             position = self._cut_back(position, ends)
@@ -327,6 +330,7 @@ class ContinuousQuery:
         return unread
 
     def _step(self, topic: Topic, wanted: Offsets) -> None:
+        """Read from the start of these offsets until the step is full, compute, and commit."""
         assert self._source is not None
         read = {number: range(each.start, each.start) for number, each in wanted.items()}
         epochs = dict(self._position.epochs)
@@ -395,7 +399,8 @@ def _next_step(unread: Offsets) -> Offsets:
     """Take the same share of each partition, so that all of them are in about the same window."""
     total = max(count_of(unread), STEP_OFFSETS_MAX)
     return {
-        number: each[: -(-len(each) * STEP_OFFSETS_MAX // total)] for number, each in unread.items()
+        number: each[: math.ceil(len(each) * STEP_OFFSETS_MAX / total)]
+        for number, each in unread.items()
     }
 
 

@@ -55,7 +55,7 @@ from .window_index import WindowIndex
 from .window_rows import WindowRows
 
 # These headers of the source describe its own encoding.
-OF_SOURCE: Final = ("raftlog.", header_of("key"), header_of("value"))
+ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
 TIME_TYPE: Final = "message.timestamp.type"
 SIZE_LIMIT: Final = "max.message.bytes"
 RETENTION: Final = "retention.ms"
@@ -118,7 +118,8 @@ class Target(Output):
     ) -> Position | None:
         """Return the position, or None to begin at the start of the source. Raises PossibleLoss."""
         is_same = stored is not None and stored.facts.fingerprint == fingerprint
-        if last_step is None:  # The target is new, so it has nothing that could be wrong.
+        if last_step is None:
+            # The target is empty. If the query has written rows, they were deleted with the topic.
             return stored if stored is not None and is_same and not stored.facts.step else None
         delete = shell_command("raftlog", "topics", "delete", self._name)
         anew = f"Choose another target, or give up its rows with `{delete}`"
@@ -281,7 +282,11 @@ class Target(Output):
     def _records_of(
         self, rows: pa.Table, key: Sequence[str], own: Collection[str]
     ) -> Iterator[Record]:
-        """Yield the records for rows. Of the columns that every topic has, only `own` count."""
+        """Yield the records for rows.
+
+        `own` names the columns such as `_key` that become parts of a record. The others that every
+        topic has are left out.
+        """
         if not len(rows):
             return
         names = [name for name in rows.schema.names if name not in OF_RECORD]
@@ -298,7 +303,7 @@ class Target(Output):
         key_column = key[0] if len(key) == 1 else key or None
         for record in Rows(rows.to_reader(), key_column, warn=self._events.warn).records():
             if record.headers:
-                kept = [each for each in record.headers if not each[0].startswith(OF_SOURCE)]
+                kept = [each for each in record.headers if not each[0].startswith(ENCODING_HEADERS)]
                 yield record._replace(headers=kept)
             else:
                 yield record
@@ -314,7 +319,8 @@ class Target(Output):
             self._create(self._set_aside.topic, 1, {SIZE_LIMIT: str(size_limit)})
             self._set_aside.refresh()
 
-        self._step += bool(records)
+        if records:
+            self._step += 1
         headers = [*self._headers, (STEP_HEADER, b"%d" % self._step)]
         self._transactions.send(self._name, records, headers)
         self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
