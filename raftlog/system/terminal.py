@@ -6,6 +6,7 @@ import codecs
 import errno
 import io
 import os
+import select
 import stat
 import sys
 from typing import Final
@@ -110,6 +111,19 @@ def is_reader_gone(error: BaseException | None) -> bool:
     ):
         return stat.S_ISFIFO(os.fstat(_OUTPUTS["stdout"]).st_mode)
     return isinstance(error, BrokenPipeError)
+
+
+def check_reader() -> None:
+    """Raise BrokenPipeError if the output is a pipe whose reader has ended, without writing.
+
+    Windows tells that only at the next write.
+    """
+    output = _OUTPUTS["stdout"]
+    if sys.platform != "win32" and stat.S_ISFIFO(os.fstat(output).st_mode):
+        poll = select.poll()
+        poll.register(output, select.POLLOUT)
+        if any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0)):
+            raise BrokenPipeError
 
 
 def is_refused() -> bool:

@@ -9,7 +9,8 @@ from typing import Final
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.jobs.work import OnReport, Task, Work, WorkReport
+from raftlog.jobs.work import OnReport, Task, Work
+from raftlog.system.terminal import check_reader
 from raftlog.tables.continuous.options import MEMORY_BYTES_DEFAULT, WINDOW_START, Options
 from raftlog.text.numbers import parse_size
 from raftlog.text.times import parse_duration
@@ -65,7 +66,8 @@ def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Wo
         signals = Signals(print_error)
         if options.target is None:
             query = ContinuousQuery(client, options, Screen(form), signals)
-            is_complete = query.run(is_stopped, _ignore)  # A progress bar would disturb the rows.
+            # A progress bar would disturb the rows. And a quiet topic must not outlast `| head`.
+            is_complete = query.run(is_stopped, lambda _report: check_reader())
         else:
             target = Target(client, options, signals, print_error)
             is_complete = ContinuousQuery(client, options, target, signals).run(is_stopped, report)
@@ -73,10 +75,6 @@ def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Wo
 
     with connect(TableClient, session) as client:
         yield work
-
-
-def _ignore(report: WorkReport) -> None:
-    return None
 
 
 def _check(session: CommandSession, options: Options) -> list[str]:

@@ -15,11 +15,12 @@ from raftlog.tables.continuous.output import BadRecord, Firsts, Output
 from raftlog.tables.continuous.position import Position
 from raftlog.tables.rows import texts_of
 from raftlog.tables.scan import Topic
+from raftlog.text.display import counted
 
-from ...terminal.output import LiveDisplay, table_text
+from ...terminal.output import LiveDisplay, print_text, table_text
 from .table_output import print_batches
 
-SPARE_LINES: Final = 3  # For the heading and the prompt.
+SPARE_LINES: Final = 3  # For the heading, a note and the prompt.
 
 
 class Screen(Output):
@@ -30,6 +31,7 @@ class Screen(Output):
         self._position: Position | None = None
         self._parts: list[pa.Table] = []
         self._has_printed = False
+        self._heading = ""  # The last one that was printed.
         self._redraws = form == "table" and sys.stdout.isatty()
         self._windows: dict[int, pa.Table] = {}  # Those that are shown, by their starts.
         self._display = LiveDisplay(self._render, refresh_s=0)
@@ -51,8 +53,12 @@ class Screen(Output):
     def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
         self._position = position
         if parts := [part for part in self._parts if len(part)]:
-            rows = pa.concat_tables(parts).to_reader()
-            print_batches(rows, self._form, Status(), has_header=not self._has_printed)
+            rows = pa.concat_tables(parts)
+            if self._form == "table":
+                self._print_table(rows)
+            else:
+                has_header = not self._has_printed
+                print_batches(rows.to_reader(), self._form, Status(), has_header=has_header)
             sys.stdout.flush()
             self._has_printed = True
         self._parts = []
@@ -62,21 +68,33 @@ class Screen(Output):
     def close(self) -> None:
         self._display.close()
 
+    def _print_table(self, rows: pa.Table) -> None:
+        """Continue the table. Its heading is repeated only if the columns have moved."""
+        heading, _, body = _text_of(rows).partition("\n")
+        print_text(body if heading == self._heading else f"{heading}\n{body}")
+        self._heading = heading
+
     def _render(self) -> Text:
         """Return the newest windows that fit the terminal, and forget the others."""
-        room = max(shutil.get_terminal_size().lines - SPARE_LINES, 1)
+        line_count = max(shutil.get_terminal_size().lines - SPARE_LINES, 1)
+        room = line_count
         shown: dict[int, pa.Table] = {}
         for start_ms in sorted(self._windows, reverse=True):
             rows = self._windows[start_ms]
             if shown and len(rows) > room:
                 break
-            shown[start_ms] = rows[:room]
+            shown[start_ms] = rows
             room -= max(len(rows), 1)
-        self._windows = {start_ms: self._windows[start_ms] for start_ms in shown}
+        self._windows = shown
         rows = pa.concat_tables(reversed(shown.values()))
-        cells = [
-            row
-            for part in rows.to_batches()
-            for row in zip(*map(texts_of, part.columns), strict=True)
-        ]
-        return Text(table_text(rows.schema.names, cells), no_wrap=True, overflow="ellipsis")
+        text = _text_of(rows[:line_count])
+        if len(rows) > line_count:
+            text += f"\nThe terminal is too short for {counted(len(rows) - line_count, 'row')}"
+        return Text(text, no_wrap=True, overflow="ellipsis")
+
+
+def _text_of(rows: pa.Table) -> str:
+    cells = [
+        row for part in rows.to_batches() for row in zip(*map(texts_of, part.columns), strict=True)
+    ]
+    return table_text(rows.schema.names, cells)

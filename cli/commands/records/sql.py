@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from raftlog.admin.arguments import timestamp_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.extras import needed_for
@@ -44,6 +45,9 @@ REGISTRY_HELP: Final = (
 )
 INTO_HELP: Final = "Keep running, and write the rows into this topic, each exactly once."
 FOLLOW_HELP: Final = "Keep running, and show the rows. Nothing is stored."
+FROM_HELP: Final = (
+    "With --follow: start at this time, such as now or -10m. Default: at the oldest record."
+)
 WINDOW_HELP: Final = (
     "Run the query for each window of this length of the records' timestamps, such as 1m."
 )
@@ -71,7 +75,7 @@ def register(app: typer.Typer) -> None:
         'sql "select count(*) from customers" --latest customers',
         'sql "select id, page from clicks where ms > 900" --into slow-clicks',
         'sql "select page, count(*) from clicks group by all" --window 1m --key page --into pages',
-        'sql "select count(*) from clicks" --window 10s --follow',
+        'sql "select count(*) from clicks" --window 10s --follow --from -1m',
     )(as_plain_command(sql))
 
 
@@ -132,6 +136,7 @@ def sql(
     ] = None,
     into: Annotated[str | None, typer.Option("--into", metavar="TOPIC", help=INTO_HELP)] = None,
     follow: Annotated[bool, typer.Option("--follow", help=FOLLOW_HELP)] = False,
+    since: Annotated[str | None, typer.Option("--from", metavar="WHEN", help=FROM_HELP)] = None,
     window: Annotated[
         str | None, typer.Option("--window", metavar="DURATION", help=WINDOW_HELP)
     ] = None,
@@ -155,6 +160,8 @@ def sql(
     """
     check_format(form, output, as_json=session.as_json)
     check_query(query, file)
+    if not follow:
+        refuse_given("needs --follow", {"--from": since})
     if into is None and not follow:
         refuse_given(
             "needs --into or --follow",
@@ -189,6 +196,7 @@ def sql(
     options = Options(
         text=text,
         target=into,
+        since_ms=timestamp_of(since, "--from") if since else None,
         window_ms=parse_window(window),
         key=parse_key(key or (), has_windows=window is not None),
         types=tuple(types or ()),

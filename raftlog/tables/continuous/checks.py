@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from raftlog.admin.queries.topics import create_topics
 from raftlog.client.errors import NotAuthorized
 from raftlog.client.lookups import TRANSACTION
 from raftlog.jobs.rights import may_use_topic
@@ -20,12 +21,21 @@ from .target import Target
 def problems_of(client: TableClient, options: Options) -> list[str]:
     """Return the missing rights. Raises ClientError for all that a start would refuse."""
     assert options.target is not None
+    topics = options.target, errors_topic_of(options.target)
     problems = [
         f"it needs {operation} on the topic {topic}"
-        for topic in (options.target, errors_topic_of(options.target))
+        for topic in topics
         for operation in ("READ", "WRITE")
         if not may_use_topic(client.brokers, topic, operation)
     ]
+    # The second topic is created at the first bad record, which may come months later.
+    if missing := sorted(set(topics) - set(client.topic_names())):
+        errors = create_topics(client.brokers, missing, partitions=1, validate_only=True)
+        problems += [
+            f"it can't create the topic {topic}: {error}"
+            for topic, error in errors.items()
+            if error
+        ]
     try:
         client.brokers.coordinator(group_of(options.target), TRANSACTION)
     except NotAuthorized:

@@ -15,6 +15,7 @@ MEMORY_BYTES_DEFAULT: Final = 2**30
 class Options:
     text: str  # The query.
     target: str | None = None  # Without one, nothing is stored.
+    since_ms: int | None = None  # Only without a target: where to start reading.
     window_ms: int | None = None
     key: tuple[str, ...] = ()  # Columns of the result.
     types: tuple[str, ...] = ()  # The values of --types.
@@ -32,3 +33,13 @@ def group_of(target: str) -> str:
 
 def errors_topic_of(target: str) -> str:
     return f"{target}_errors"
+
+
+def rights_text(source: str, target: str) -> str:
+    """Return all rights that a query needs. A broker does not say which one is missing."""
+    group = group_of(target)
+    return (
+        f"The query needs READ and DESCRIBE_CONFIGS on the topic {source}; CREATE, READ, WRITE and "
+        f"DESCRIBE_CONFIGS on the topics {target} and {errors_topic_of(target)}; READ on the group "
+        f"{group}; and WRITE on the transactional id {group}"
+    )

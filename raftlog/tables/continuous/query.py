@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
 
 from .. import sql_text
-from ..columns import OFFSET, PARTITION, distinct
+from ..columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
 from ..formats.shapes import Skips
@@ -35,7 +35,7 @@ from ..sql_tables import (
 )
 from . import syntax
 from .options import WINDOW_START, Options
-from .output import Reasons
+from .output import WRITTEN_COLUMNS, Reasons
 from .plans import check_per_record
 
 # A record can cause these errors, such as with a text that is cast to a number.
@@ -209,6 +209,24 @@ class Query:
                 raise InvalidArgument(
                     f"the result has no column {name!r} for --key; it has: {', '.join(names)}"
                 )
+        if self._options.target is not None:
+            self._check_record_columns()
+
+    def _check_record_columns(self) -> None:
+        """Refuse columns that the user has asked for, and that the target would not get."""
+        written = () if self._options.window_ms else WRITTEN_COLUMNS
+        has_star = syntax.has_star(self._tables.nodes)
+        for field in self.schema:
+            name = field.name
+            is_wanted = not has_star or (name in self._options.key and name != KEY)
+            if name in OF_RECORD and name not in written and is_wanted:
+                raise InvalidArgument(
+                    f"the target has a column {name} of its own; rename yours, as with "
+                    f"`{name} as source{name}`"
+                )
+            # A cast fails for one record only, which is then set aside.
+            if name == TIMESTAMP and name in written and pa.types.is_string(field.type):
+                raise InvalidArgument(f"the column {name} is text; cast it with ::timestamptz")
 
     def run(self, records: pa.Table) -> Result:
         """Return the rows for these records, without the records at which the query fails."""

@@ -23,7 +23,7 @@ from raftlog.text.display import counted, offsets_text
 from ..client import TableClient
 from ..scan import Offsets, Scanner, Topic, count_of
 from ..sinks.retries import Failures, PossiblyStale, PossiblyTruncated
-from .options import Options
+from .options import Options, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
@@ -107,6 +107,11 @@ class ContinuousQuery:
                 self._run_with_retries()
         except Stopped:
             return False
+        except NotAuthorized as error:
+            if self._options.target is None:
+                raise
+            rights = rights_text(query.topic, self._options.target)
+            raise NotAuthorized(error.code, f"{error}. {rights}") from None
         report(self._report())
         return True
 
@@ -191,15 +196,20 @@ class ContinuousQuery:
         options = self._options
         warn = self._signals.warn
         while True:
-            types = choose_types(self._client, self._scanner, topic, self._query, options, warn)
+            # The last records before a start time tell the types, too.
+            recent = {
+                number: topic.offsets[number][-(len(each) + options.sample) :]
+                for number, each in self._wanted(topic).items()
+            }
+            sampled = topic._replace(offsets=recent)
+            types = choose_types(self._client, self._scanner, sampled, self._query, options, warn)
             if types is not None:
                 facts = Facts(
                     fingerprint=self._query.fingerprint, source_id=str(topic.id), types=types
                 )
                 topic = self._client.find(topic.name)  # Retention may have gone on meanwhile.
-                return Position(
-                    facts, {number: each.start for number, each in topic.offsets.items()}
-                )
+                starts = {number: each.start for number, each in self._wanted(topic).items()}
+                return Position(facts, starts)
             self._lag = 0
             warn(f"{topic.name} has no records that tell its columns yet; --types declares them")
             if options.until_end:
@@ -207,6 +217,14 @@ class ContinuousQuery:
             seen = topic
             while (topic := self._client.find(topic.name)) == seen:
                 self._pause(PAUSE_S)
+
+    def _wanted(self, topic: Topic) -> Offsets:
+        """Return the offsets that a first start reads. A start time is that of its whole window."""
+        since_ms = self._options.since_ms or 0
+        since_ms -= since_ms % (self._options.window_ms or 1)
+        found = self._client.offsets_since(topic, topic.offsets, since_ms)
+        # Records that came meanwhile, or are not committed yet, may put a start after the end.
+        return {n: range(min(each.start, each.stop), each.stop) for n, each in found.items()}
 
     def _in_same_log(self, position: Position, topic: Topic) -> Position:
         """Return the position in this topic, which may be the copy of a mirror or a restore."""

@@ -19,6 +19,7 @@ from raftlog.client.errors import (
     AlreadyExists,
     ClientError,
     InvalidArgument,
+    NotAuthorized,
     NotFound,
     Unreachable,
 )
@@ -33,12 +34,9 @@ from raftlog.text.shell import shell_command
 
 from ..client import TableClient
 from ..columns import (
-    HEADERS,
-    KEY,
     OF_RECORD,
     TIMESTAMP,
     TIMESTAMP_TYPE,
-    TOMBSTONE,
     WHOLE_VALUE,
 )
 from ..formats.types import VALUE
@@ -47,7 +45,7 @@ from ..typed_records import types_header, with_header_types
 from ..writing import Rows
 from . import set_aside
 from .options import WINDOW_START, Options, group_of
-from .output import BadRecord, Firsts, Output
+from .output import WRITTEN_COLUMNS, BadRecord, Firsts, Output
 from .position import Position, position_in
 from .step_header import STEP_HEADER, last_step_in, windows_after
 from .transactions import Transactions
@@ -120,6 +118,8 @@ class Target(Output):
                 f"--types. {anew}"
             )
         if stored is None and not self._options.accepts_loss:
+            if not last_step:  # The name may be a slip, so do not advise to delete the topic.
+                anew = "Choose another target"
             again = "" if self._options.window_ms else ", which repeats rows"
             raise PossibleLoss(
                 f"{self._name} has had records, but the group {self._group} has no offsets of this "
@@ -205,6 +205,8 @@ class Target(Output):
     def _create(self, name: str, partition_count: int, configs: Mapping[str, str]) -> None:
         brokers = self._client.brokers
         error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+        if isinstance(error, NotAuthorized):
+            raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
         if error is not None and not isinstance(error, AlreadyExists):
             raise InvalidArgument(f"can't create the topic {name}: {error}")
         self._say(f"created the topic {name}")
@@ -238,9 +240,7 @@ class Target(Output):
                 pc.less(rows[TIMESTAMP], EARLIEST_TIME), EARLIEST_TIME, rows[TIMESTAMP]
             )
             rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
-        self._records += self._records_of(
-            rows, self._options.key, (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
-        )
+        self._records += self._records_of(rows, self._options.key, WRITTEN_COLUMNS)
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
         return self._windows.recall(self._settled(), starts_ms)
@@ -294,8 +294,11 @@ class Target(Output):
         self._transactions.send(self._name, records, headers)
         self._transactions.send(self._set_aside.topic, set_aside.records_of(bad), [])
         # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-        if records and self._client.find(self._name).id != self._topic.id:
+        found = self._client.find(self._name) if records else self._topic
+        if found.id != self._topic.id:
             raise Unreachable(f"{self._name} was deleted")
+        if len(found.offsets) != len(self._topic.offsets):  # The next start finds each key again.
+            raise Unreachable(f"{self._name} has new partitions")
         self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
         self._has_claimed = True
         if bad:

@@ -52,7 +52,6 @@ class Transactions:
         batch_bytes_max: int,
         on_wait: Callable[[], None],
     ) -> None:
-        self._name = name
         self._target = target
         self._on_wait = on_wait
         self._is_open = False
@@ -85,10 +84,17 @@ class Transactions:
         produce = self._producer.produce
         with self._errors():
             self._begin()
-            for key, value, own, _, time_ms, *_ in records:
+            for key, value, own, partition, time_ms, *_ in records:
                 while True:
                     try:
-                        produce(topic, value, key, timestamp=time_ms, headers=[*own, *headers])
+                        produce(
+                            topic,
+                            value,
+                            key,
+                            partition,
+                            timestamp=time_ms,
+                            headers=[*own, *headers],
+                        )
                         break
                     except BufferError:
                         if not len(self._producer):
@@ -140,7 +146,5 @@ class Transactions:
         problem = f"can't write into {self._target}: {error.str()}"
         if error.code() in ADVICE:
             return PossibleLoss(f"{problem}; {ADVICE[error.code()]}")
-        found = error_of_kind(
-            error, f"{problem}; the group and the transactional id are {self._name}"
-        )
+        found = error_of_kind(error, problem.rstrip("."))
         return found if isinstance(found, NotAuthorized) else Unreachable(problem)

@@ -31,6 +31,8 @@ ROW_BYTES: Final = 150  # The Python objects of a row.
 class _Written:
     values: dict[bytes, bytes] = field(default_factory=dict)  # By key.
     firsts: Firsts = field(default_factory=dict)
+    # A key stays in its partition, even if the target has more by now. Else it would have two rows.
+    partitions: dict[bytes, int] = field(default_factory=dict)
 
 
 class WindowRows:
@@ -45,7 +47,9 @@ class WindowRows:
         self._index.cover(target, min(starts_ms))
         for start_ms, raw in self._index.records(target, found):
             window = found[start_ms]
-            for key, value in zip(raw["key"].to_pylist(), raw["value"].to_pylist(), strict=True):
+            keys = raw["key"].to_pylist()
+            window.partitions.update(zip(keys, raw["partition"].to_pylist(), strict=True))
+            for key, value in zip(keys, raw["value"].to_pylist(), strict=True):
                 if value is None:
                     window.values.pop(key, None)
                 else:
@@ -60,7 +64,7 @@ class WindowRows:
     def changes(self, start_ms: int, rows: Sequence[Record], firsts: Firsts) -> list[Record]:
         """Return the records that make these the rows of a window, and take them as written."""
         old = self._windows[start_ms]
-        new = _Written({}, dict(firsts))
+        new = _Written({}, dict(firsts), old.partitions)
         for row in rows:
             assert row.key is not None
             assert row.value is not None
@@ -80,7 +84,13 @@ class WindowRows:
         if not changed and (gone or new.firsts != old.firsts):
             changed = list(rows[:1])
         # librdkafka replaces the timestamp 0 with the current time. 1 is in the same window.
-        records = [each._replace(timestamp_ms=max(start_ms, 1)) for each in (*gone, *changed)]
+        records = [
+            each._replace(
+                timestamp_ms=max(start_ms, 1),
+                partition=old.partitions.get(each.key or b"", ANY_PARTITION),
+            )
+            for each in (*gone, *changed)
+        ]
         if records:
             text = b",".join(b"%d:%d" % each for each in sorted(firsts.items()))
             records[-1] = records[-1]._replace(
