@@ -6,7 +6,7 @@ import hashlib
 import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -16,12 +16,15 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
+from raftlog.records.schemas.declared_types import ITEM
 
 from .. import sql_text
 from ..columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
+from ..formats.places import parts_of, simple_types, with_type_at
 from ..formats.shapes import Skips
+from ..formats.types import Type
 from ..sql import NO_COLUMN, OFFLINE
 from ..sql_csv import FileView, with_bignums_as_text
 from ..sql_scopes import Column, columns_of
@@ -34,23 +37,30 @@ from ..sql_tables import (
     views_of_files,
 )
 from . import syntax
-from .options import WINDOW_START, Options
+from .options import WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
-from .plans import check_per_record
+from .plans import check_per_record, may_reorder
 
-# A record can cause these errors, such as with a text that is cast to a number.
-OF_RECORDS: Final = (
-    duckdb.ConversionException,
-    duckdb.InvalidInputException,
-    duckdb.OutOfRangeException,
-)
+# Once the query is bound, only a record causes these errors, as with an unknown time zone or a
+# text that is cast to a number. The others are those of the machine.
+OF_RECORDS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
+NEW_FIELD: Final = pa.field("raftlog_new", pa.string())
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
 
 class Result(NamedTuple):
     rows: pa.Table
-    used: pa.Table  # The records that the rows come from.
-    failures: Reasons  # The other records.
+    failures: Reasons  # The records that were left out, because the query fails at them.
+
+
+class Earlier(NamedTuple):
+    """The first records of a window, which earlier steps have computed already."""
+
+    record_count: int
+    failures: Reasons
+
+
+NO_EARLIER: Final = Earlier(0, {})
 
 
 class Query:
@@ -88,7 +98,8 @@ class Query:
             self.topic = self._only_topic(topics)
             self._views = self._read_files(topics, Path(folder))
             views = {view.file: str(view) for view in self._views}
-            self._unbound = rewritten(self._database, options.text, self._tables, (), views)
+            text = rewritten(self._database, options.text, self._tables, (), views)
+            self._unbound = sql_text.without_ending(text)
             declared = wanted_by_topic(options.types, read=[self.topic], topics=topics)[self.topic]
             self.wanted = Wanted(
                 declared.declaration,
@@ -108,8 +119,17 @@ class Query:
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes
-        is_named = column.lower() in self._names
+        is_named = self.names(column) or (column == TIMESTAMP and self._keeps_times)
         return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
+
+    def names(self, field: str) -> bool:
+        """True if the text of the query has this name."""
+        return field.lower() in self._names
+
+    @property
+    def _keeps_times(self) -> bool:
+        """True if each row becomes a record with the timestamp of the one that it comes from."""
+        return self._options.target is not None and self._options.window_ms is None
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -129,7 +149,8 @@ class Query:
                 f"a continuous query reads one topic, but this one reads {' and '.join(names)}. "
                 "It can join a local file. For joins of streams, see `raftlog docs continuous-sql`"
             )
-        if names[0] == self._options.target:
+        target = self._options.target
+        if target is not None and names[0] in (target, errors_topic_of(target)):
             raise InvalidArgument(f"the query would read its own rows from {names[0]}")
         return names[0]
 
@@ -157,7 +178,7 @@ class Query:
         """
 
         def register() -> dict[str, list[Column]]:
-            self._database.register(self.topic, columns.empty_table())
+            self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, {})}
             return register_views(self._database, self._views) | of_topic
 
@@ -173,29 +194,77 @@ class Query:
             )
             result = with_bignums_as_text(self._database.sql(self._text))
             check_exportable(result)
+            self._order_by = ""
             if self._options.window_ms is None:
                 plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
-                check_per_record(json.loads(plans["logical_plan"])[0], self.topic)
+                plan = json.loads(plans["logical_plan"])[0]
+                check_per_record(plan, self.topic)
+                if may_reorder(plan):
+                    self._keep_order()
             names = distinct(map(sql_text.as_written, result.columns))
-            kinds = map(with_json, result.to_arrow_table().schema.types, result.types)
+            # The limit keeps it from running. Without records, `1 // count(*)` would fail.
+            kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
             self.schema = pa.schema(zip(names, kinds, strict=True))
             self._check_names()
             for view in self._views:
                 view.report(self._warn, is_saved=False)
-            has_whole_rows = syntax.uses_unnamed_columns(self._tables.nodes)
-            shows_fields = has_whole_rows or self._shows_new_column(columns)
-        shows_objects = any(
-            "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
-        )
-        return Skips(outer=not shows_fields, inner=not (shows_fields or shows_objects))
+            skips = self._skips(columns)
+            if self._keeps_times and TIMESTAMP not in self.schema.names:
+                self._select_timestamp(columns)
+        return skips
 
-    def _shows_new_column(self, columns: pa.Schema) -> bool:
-        wider = columns.append(pa.field("raftlog_new", pa.string()))
-        self._database.register(self.topic, wider.empty_table())
+    def _keep_order(self) -> None:
+        """Sort the rows like their records, so that the last row of a key is its newest."""
+        order_by = f" order by {OFFSET}"
         try:
-            return len(self._database.sql(self._text).columns) > len(self.schema)
+            self._database.sql(self._text + order_by)
+        except duckdb.BinderException:
+            self._warn(
+                "the rows may be written in another order than their records; "
+                f"select {OFFSET} in each subquery and each part of a union to keep it"
+            )
+        else:
+            self._order_by = order_by
+
+    def _skips(self, columns: pa.Schema) -> Skips:
+        nodes = self._tables.nodes
+        if syntax.uses_unnamed_columns(nodes) or self._differs(columns, columns.append(NEW_FIELD)):
+            return Skips(outer=False, inner=False)
+        deeper = pa.schema(
+            each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
+            for each in columns
+        )
+        uses_objects = not syntax.whole_operands(nodes).isdisjoint(_names_of_objects(columns))
+        return Skips(outer=True, inner=not (uses_objects or self._differs(columns, deeper)))
+
+    def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
+        """True if the result would have other types if the topic had the wider columns."""
+
+        def types_with(schema: pa.Schema) -> list[str]:
+            self._database.register(self.topic, empty_table(schema))
+            return list(map(str, self._database.sql(self._text).types))
+
+        try:
+            return columns != wider and types_with(columns) != types_with(wider)
         except duckdb.Error:
             return True
+
+    def _select_timestamp(self, columns: pa.Schema) -> None:
+        """Add the records' timestamps to the result.
+
+        With the time of writing, a query that follows would put a whole backlog into one window.
+        """
+        text = sql_text.with_first_column(self._text, TIMESTAMP)
+        self._database.register(self.topic, empty_table(columns))
+        with suppress(duckdb.Error):
+            if len(self._database.sql(text).columns) > len(self.schema):
+                self._text = text
+                self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                return
+        self._warn(
+            "the rows get the time at which they are written; "
+            f"select {TIMESTAMP} in each subquery to keep the time of their records"
+        )
 
     def _check_names(self) -> None:
         names = self.schema.names
@@ -228,43 +297,44 @@ class Query:
             if name == TIMESTAMP and name in written and pa.types.is_string(field.type):
                 raise InvalidArgument(f"the column {name} is text; cast it with ::timestamptz")
 
-    def run(self, records: pa.Table) -> Result:
+    def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""
+        # Always try all records first. A divisor that was 0 in the last step may be more by now.
+        with suppress(*OF_RECORDS):
+            return Result(self._rows_of(records), {})
+        # An aggregate can fail for a good record alone, so suspect the earlier ones last.
+        failures = earlier.failures | dict(self._failing(records[earlier.record_count :]))
+        with suppress(*OF_RECORDS):
+            return Result(self._rows_of(_without(records, failures)), failures)
+        failures |= self._failing(_without(records, failures))
         try:
-            return Result(self._rows_of(records), records, {})
-        except OF_RECORDS:
-            failing = dict(self._failing(records, 0))
-        used = records.filter(~np.isin(np.arange(len(records)), list(failing)))
-        failures = {
-            (records[PARTITION][row].as_py(), records[OFFSET][row].as_py()): reason
-            for row, reason in failing.items()
-        }
-        try:
-            return Result(self._rows_of(used), used, failures)
+            return Result(self._rows_of(_without(records, failures)), failures)
         except OF_RECORDS as error:
             raise PossibleLoss(
                 f"the query fails, and no single record is the cause: {_reason_of(error)}"
             ) from None
 
-    def _failing(self, records: pa.Table, start: int) -> Iterator[tuple[int, str]]:
-        """Yield the index of each record at which the query fails alone. An error names no row."""
+    def _failing(self, records: pa.Table) -> Iterator[tuple[tuple[int, int], str]]:
+        """Yield each record at which the query fails alone. It bisects: an error names no row."""
         self._on_wait()
         try:
             self._rows_of(records)
         except OF_RECORDS as error:
             half = len(records) // 2
             if half:
-                yield from self._failing(records[:half], start)
-                yield from self._failing(records[half:], start + half)
+                yield from self._failing(records[:half])
+                yield from self._failing(records[half:])
             else:
-                yield start, f"the query fails: {_reason_of(error)}"
+                place = records[PARTITION][0].as_py(), records[OFFSET][0].as_py()
+                yield place, f"the query fails: {_reason_of(error)}"
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
         if not len(records):  # A total would have a row.
-            return self.schema.empty_table()
+            return empty_table(self.schema)
         try:
             self._database.register(self.topic, records)
-            rows = with_bignums_as_text(self._database.sql(self._text)).to_arrow_table()
+            result = self._database.sql(self._text + self._order_by)
+            rows = with_bignums_as_text(result).to_arrow_table()
         except OF_RECORDS:
             raise
         except duckdb.OutOfMemoryException:
@@ -274,6 +344,38 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def _without(records: pa.Table, failures: Reasons) -> pa.Table:
+    partitions = records[PARTITION].to_numpy()
+    offsets = records[OFFSET].to_numpy()
+    is_kept = np.ones(len(records), bool)
+    for row in np.flatnonzero(np.isin(offsets, [offset for _, offset in failures])):
+        is_kept[row] = (int(partitions[row]), int(offsets[row])) not in failures
+    return records.filter(is_kept)
+
+
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """`Schema.empty_table` fails if a struct or a list has JSON."""
+    return pa.Table.from_batches([], schema)
+
+
+def _names_of_objects(columns: pa.Schema) -> set[str]:
+    """Return the fields at any depth that are objects or have some, in lower case."""
+    return {
+        name.lower()
+        for place, _ in simple_types(pa.struct(columns))
+        for index, name in enumerate(place)
+        if place[0] not in OF_RECORD and any(step != ITEM for step in place[index + 1 :])
+    }
+
+
+def _with_new_field(kind: Type) -> Type:
+    """Return the type with a further field in each of its objects."""
+    parts = {step: _with_new_field(part) for step, part in parts_of(kind).items()}
+    if pa.types.is_struct(kind):
+        return pa.struct([*parts.items(), NEW_FIELD])
+    return with_type_at(kind, (ITEM,), parts[ITEM]) if parts else kind
 
 
 @contextmanager
