@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from raftlog.jobs.work import Difference
+
+from ..columns import HEADERS, KEY, TIMESTAMP, TOMBSTONE
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
     from ..scan import Topic
     from .position import Position
+
+# Of the columns that every topic has, these become parts of a new record, unless it is a window's.
+WRITTEN_COLUMNS: Final = (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
 
 Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
 # The first offset of a window's records in each partition. Retention deletes these first.
@@ -41,10 +46,13 @@ class Output:
         """Drop what is not committed. Return where to continue, or None for a first start."""
         raise NotImplementedError
 
-    def prepare(self, source: Topic, position: Position, *, is_text: bool) -> Position:
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
         """Get ready for rows, and return the position to work with. Nothing was changed before.
 
         With `is_text`, the records of the source have a column `value` instead of fields.
+        `untyped` names the fields that are JSON only because their type is not known.
         """
         return position
 
@@ -53,7 +61,7 @@ class Output:
         raise NotImplementedError
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
-        """Get ready to replace these windows. Return the `Firsts` of those that have rows."""
+        """Read the stored rows of these windows. Return the `Firsts` of those that have rows."""
         return {}
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:

@@ -9,6 +9,8 @@ from raftlog.client.errors import InvalidArgument
 
 Nodes: TypeAlias = Sequence[Mapping[str, Any]]
 
+# These functions do not look at all fields of an object.
+IGNORING_FIELDS: Final = frozenset({"unnest", "struct_extract", "len", "length", "array_length"})
 CLOCK_FUNCTIONS: Final = frozenset(
     {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
     | {"current_localtime", "current_localtimestamp"}
@@ -71,3 +73,17 @@ def refuse_file_functions(nodes: Nodes) -> None:
             raise InvalidArgument(
                 f"a continuous query can't use {name}; name the file, as in join 'cities.csv'"
             )
+
+
+def whole_operands(nodes: Nodes) -> set[str]:
+    """Return the columns and fields whose whole value the query computes with, in lower case.
+
+    `to_json(user)` does so, and `user.id` does so only with `id`.
+    """
+    operands = []
+    for node in nodes:
+        if node.get("class") in ("CAST", "COMPARISON"):
+            operands += [node.get(side) or {} for side in ("child", "left", "right")]
+        elif node.get("function_name", "").lower() not in IGNORING_FIELDS:
+            operands += [each["expression"] for each in node.get("arguments") or ()]
+    return {each["column_names"][-1].lower() for each in operands if "column_names" in each}

@@ -19,6 +19,7 @@ from raftlog.client.errors import (
     AlreadyExists,
     ClientError,
     InvalidArgument,
+    NotAuthorized,
     NotFound,
     Unreachable,
 )
@@ -33,12 +34,9 @@ from raftlog.text.shell import shell_command
 
 from ..client import TableClient
 from ..columns import (
-    HEADERS,
-    KEY,
     OF_RECORD,
     TIMESTAMP,
     TIMESTAMP_TYPE,
-    TOMBSTONE,
     WHOLE_VALUE,
 )
 from ..formats.types import VALUE
@@ -47,18 +45,20 @@ from ..typed_records import types_header, with_header_types
 from ..writing import Rows
 from . import set_aside
 from .options import WINDOW_START, Options, group_of
-from .output import BadRecord, Firsts, Output
+from .output import WRITTEN_COLUMNS, BadRecord, Firsts, Output
 from .position import Position, position_in
-from .step_header import STEP_HEADER, last_step_in, windows_after
+from .step_header import STEP_HEADER, Tail, tail_of, windows_after
 from .transactions import Transactions
 from .window_index import WindowIndex
 from .window_rows import WindowRows
 
 # These headers of the source describe its own encoding.
-OF_SOURCE: Final = ("raftlog.", header_of("key"), header_of("value"))
+ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
 TIME_TYPE: Final = "message.timestamp.type"
 SIZE_LIMIT: Final = "max.message.bytes"
 RETENTION: Final = "retention.ms"
+# A sink that pauses for longer may miss tombstones. Kafka's default does not cover a weekend.
+TOMBSTONES_MS: Final = 7 * 24 * 3600 * 1000
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
 REFRESH_S: Final = 60.0  # The job notices this soon that its bad records were deleted.
 
@@ -91,11 +91,7 @@ class Target(Output):
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         self.close()
-        self._source_configs = self._client.topic_configs(source.name)
-        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
-            raise InvalidArgument(
-                f"{source.name} is compacted, so a window could not be computed again from it"
-            )
+        self._check_source(source.name)
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
         if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
@@ -103,14 +99,25 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
-        return self._continued(stored, fingerprint, self._last_step())
+        return self._continued(stored, fingerprint, self._tail().step)
+
+    def _check_source(self, name: str) -> None:
+        self._source_configs = self._client.topic_configs(name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{name} is compacted, so a window could not be computed again from it. "
+                "If it has events, copy them into another topic with a query without --window, "
+                "and read that. If it has the rows of windows, add them up with an ordinary "
+                "query and --latest"
+            )
 
     def _continued(
         self, stored: Position | None, fingerprint: str, last_step: int | None
     ) -> Position | None:
         """Return the position, or None to begin at the start of the source. Raises PossibleLoss."""
         is_same = stored is not None and stored.facts.fingerprint == fingerprint
-        if last_step is None:  # The target is new, so it has nothing that could be wrong.
+        if last_step is None:
+            # The target is empty. If the query has written rows, they were deleted with the topic.
             return stored if stored is not None and is_same and not stored.facts.step else None
         delete = shell_command("raftlog", "topics", "delete", self._name)
         anew = f"Choose another target, or give up its rows with `{delete}`"
@@ -120,6 +127,8 @@ class Target(Output):
                 f"--types. {anew}"
             )
         if stored is None and not self._options.accepts_loss:
+            if not last_step:  # The name may be a slip, so do not advise to delete the topic.
+                anew = "Choose another target"
             again = "" if self._options.window_ms else ", which repeats rows"
             raise PossibleLoss(
                 f"{self._name} has had records, but the group {self._group} has no offsets of this "
@@ -129,9 +138,12 @@ class Target(Output):
             )
         return stored
 
-    def prepare(self, source: Topic, position: Position, *, is_text: bool) -> Position:
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
         self._source = source.name
         self._is_text = is_text
+        self._untyped = untyped
         self._records: list[Record] = []
         self._headers: Headers = []
         configs = self._ensure_target(source)
@@ -147,7 +159,7 @@ class Target(Output):
         # Until it was fenced, the last instance may have committed more.
         self._topic = self._settled()
         stored = position_in(stable_commits_of(self._client.brokers, self._group), source.name)
-        last_step = self._last_step()
+        last_step, is_intact = self._tail()
         continued = self._continued(stored, position.facts.fingerprint, last_step)
         if continued is not None and continued.facts.types != position.facts.types:
             raise Unreachable(f"another instance has just begun to write {self._name}")
@@ -163,9 +175,19 @@ class Target(Output):
         self.windows_ahead = ()
         if continued is not None and self._step > continued.facts.step:
             self._note_rows_ahead(scanner, continued.facts.step)
-        self._set_aside.refresh()
+        elif continued is not None and (last_step or 0) < self._step and is_intact:
+            self._note_lost_rows()
+        self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position
+
+    def _note_lost_rows(self) -> None:
+        problem = f"{self._name} has lost its newest rows, as in an unclean election or a power cut"
+        if not self._options.accepts_loss:
+            raise PossibleLoss(
+                f"{problem}. Choose another target, or continue without them with --accept-loss"
+            )
+        self._say(f"{problem}; continuing after this loss")
 
     def _note_rows_ahead(self, scanner: Scanner, step: int) -> None:
         """Windows can be computed again, but other rows would be written twice."""
@@ -180,16 +202,19 @@ class Target(Output):
                 f"{problem} or a failover. --accept-loss continues, and may repeat them"
             )
 
-    def _last_step(self) -> int | None:
-        return last_step_in(self._client, self._name, self._events)
+    def _tail(self) -> Tail:
+        return tail_of(self._client, self._name, self._events)
 
     def _ensure_target(self, source: Topic) -> Mapping[str, str]:
         """Create the target if it is missing, and return its configs."""
         configs = {SIZE_LIMIT: self._source_configs[SIZE_LIMIT], TIME_TYPE: "CreateTime"}
         if self._options.window_ms:  # The timestamps may be old, so retention would delete rows.
             configs["cleanup.policy"] = "compact"
-        else:
+            configs["delete.retention.ms"] = str(TOMBSTONES_MS)
+        elif "delete" in self._source_configs["cleanup.policy"]:
             configs[RETENTION] = self._source_configs[RETENTION]
+        else:  # A source that is only compacted keeps records of any age, and so must the target.
+            configs[RETENTION] = "-1"
         if self._name not in self._client.topic_names():
             self._create(self._name, len(source.offsets), configs)
             # A source may have records from the future. Kafka before 3.6 refuses these configs.
@@ -205,6 +230,8 @@ class Target(Output):
     def _create(self, name: str, partition_count: int, configs: Mapping[str, str]) -> None:
         brokers = self._client.brokers
         error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+        if isinstance(error, NotAuthorized):
+            raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
         if error is not None and not isinstance(error, AlreadyExists):
             raise InvalidArgument(f"can't create the topic {name}: {error}")
         self._say(f"created the topic {name}")
@@ -238,11 +265,10 @@ class Target(Output):
                 pc.less(rows[TIMESTAMP], EARLIEST_TIME), EARLIEST_TIME, rows[TIMESTAMP]
             )
             rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
-        self._records += self._records_of(
-            rows, self._options.key, (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
-        )
+        self._records += self._records_of(rows, self._options.key, WRITTEN_COLUMNS)
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        self._check_source(self._source)  # Its configs may have changed since the start.
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
@@ -256,7 +282,11 @@ class Target(Output):
     def _records_of(
         self, rows: pa.Table, key: Sequence[str], own: Collection[str]
     ) -> Iterator[Record]:
-        """Yield the records for rows. Of the columns that every topic has, only `own` count."""
+        """Yield the records for rows.
+
+        `own` names the columns such as `_key` that become parts of a record. The others that every
+        topic has are left out.
+        """
         if not len(rows):
             return
         names = [name for name in rows.schema.names if name not in OF_RECORD]
@@ -266,14 +296,14 @@ class Target(Output):
         rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
         if not is_whole:
             rows = with_header_types(rows)
-            self._headers = self._headers or [types_header(rows.schema)]
+            self._headers = self._headers or [types_header(rows.schema, self._untyped)]
         else:
             field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
             rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
         key_column = key[0] if len(key) == 1 else key or None
         for record in Rows(rows.to_reader(), key_column, warn=self._events.warn).records():
             if record.headers:
-                kept = [each for each in record.headers if not each[0].startswith(OF_SOURCE)]
+                kept = [each for each in record.headers if not each[0].startswith(ENCODING_HEADERS)]
                 yield record._replace(headers=kept)
             else:
                 yield record
@@ -289,13 +319,17 @@ class Target(Output):
             self._create(self._set_aside.topic, 1, {SIZE_LIMIT: str(size_limit)})
             self._set_aside.refresh()
 
-        self._step += bool(records)
+        if records:
+            self._step += 1
         headers = [*self._headers, (STEP_HEADER, b"%d" % self._step)]
         self._transactions.send(self._name, records, headers)
-        self._transactions.send(self._set_aside.topic, set_aside.records_of(bad), [])
+        self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
         # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-        if records and self._client.find(self._name).id != self._topic.id:
+        found = self._client.find(self._name) if records else self._topic
+        if found.id != self._topic.id:
             raise Unreachable(f"{self._name} was deleted")
+        if len(found.offsets) != len(self._topic.offsets):  # The next start finds each key again.
+            raise Unreachable(f"{self._name} has new partitions")
         self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
         self._has_claimed = True
         if bad:

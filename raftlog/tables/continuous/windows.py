@@ -22,7 +22,7 @@ from ..columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from ..scan import Offsets, Scanner, Topic
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
-from .query import Query
+from .query import Earlier, Query, empty_table
 from .source import Source
 from .window_index import WindowIndex, by_window
 
@@ -38,6 +38,7 @@ HEAD_OFFSETS: Final = 100  # These first offsets of a partition tell the age of 
 class _Window:
     parts: list[pa.Table] = field(default_factory=list)
     firsts: dict[int, int] = field(default_factory=dict)
+    failures: Reasons = field(default_factory=dict)  # Of the last computation.
     size_bytes: int = WINDOW_BYTES_MIN
     output_bytes: int = 0
 
@@ -115,7 +116,7 @@ class Windows:
                 else:
                     windows[start_ms] = _Window(firsts=dict(firsts))
             self._warn_of_oldest(topic, windows.keys() - known.keys())
-            for start_ms, raw in self._index.records(before, windows):
+            for start_ms, raw in self._index.records(windows):
                 records, _, _ = self._source.decode(raw)
                 self._extend(start_ms, windows[start_ms], records)
             for start_ms in list(windows):
@@ -160,7 +161,7 @@ class Windows:
             raise PossibleLoss(
                 f"the records of the window {iso_time(start_ms)} need more than "
                 f"{size_text(self._bytes_max)} of memory. Raise --memory to continue. Or compute "
-                "shorter windows, and add those up in a second query"
+                "shorter windows, and add those up with an ordinary query and --latest"
             )
         numbers, rows = np.unique(records[PARTITION].to_numpy(), return_index=True)
         firsts = dict(zip(numbers.tolist(), records[OFFSET].take(rows).to_pylist(), strict=True))
@@ -168,20 +169,21 @@ class Windows:
 
     def _compute(self, start_ms: int, window: _Window) -> Reasons:
         self._on_wait()
+        earlier = Earlier(sum(map(len, window.parts)), window.failures)
         for records in self._new.pop(start_ms):
             self._extend(start_ms, window, records)
-        records = pa.concat_tables(window.parts or [self._source.schema.empty_table()])
+        records = pa.concat_tables(window.parts or [empty_table(self._source.schema)])
         if records.column(0).num_chunks > PARTS_MAX:
             records = records.combine_chunks()
-        rows, used, failures = self._query.run(records)
-        window.parts = [used]
+        window.parts = [records]
+        rows, window.failures = self._query.run(records, earlier)
 
         start = pa.scalar(start_ms * 1000, TIMESTAMP_TYPE)
         rows = rows.add_column(0, WINDOW_START, pa.repeat(start, len(rows)))
         window.output_bytes = self._output.replace(start_ms, rows, window.firsts)
         self._cached[start_ms] = window
         self._cached_bytes += window.size_bytes + window.output_bytes
-        return failures
+        return window.failures
 
     def _uncache(self, start_ms: int) -> _Window:
         window = self._cached.pop(start_ms)
