@@ -288,6 +288,8 @@ class Query:
         for field in self.schema:
             name = field.name
             is_wanted = not has_star or (name in self._options.key and name != KEY)
+            if name == OFFSET and self._order_by and "union" in self._names:
+                continue  # A union needs this column to keep the order.
             if name in OF_RECORD and name not in written and is_wanted:
                 raise InvalidArgument(
                     f"the target has a column {name} of its own; rename yours, as with "
