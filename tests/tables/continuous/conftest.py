@@ -1,0 +1,22 @@
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from raftlog import Admin
+from raftlog.testing import Cluster
+from tests.tables.continuous.runs import Pipeline
+
+NUMBERS = count()
+
+
+@pytest.fixture
+def pipeline(cluster: Cluster, admin: Admin) -> Pipeline:
+    """Its source has three partitions, and no records."""
+    return Pipeline(cluster.bootstrap_servers, admin, f"clicks{next(NUMBERS)}").create()
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.tables.continuous.steps.PAUSE_S", 0.01)

@@ -1,0 +1,152 @@
+"""After each commit, the target equals DuckDB's answer over the input up to its offsets."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+from confluent_kafka import Producer
+
+from raftlog import Record
+from raftlog.client.errors import Unreachable
+from raftlog.tables.continuous import steps, target, window_index, windows
+from raftlog.tables.continuous.transactions import Transactions
+from tests.seeds import seeds
+from tests.tables.continuous import judge
+from tests.tables.continuous.runs import MINUTE_MS, SLOW, TOP_PAGES, Clicks, Pipeline
+from tests.waiting import WAIT_S
+
+# Its rows come, change and go, and some windows have none.
+RARE_PAGES = "select page, count(*) n from {topic} group by page having count(*) in (1, 2, 6)"
+LIMITS = [
+    (steps, "STEP_OFFSETS_MAX", (15, 40, 1000)),
+    (windows, "CACHE_BYTES", (0, 0, 50_000, 2**20)),
+    (windows, "CACHED_MIN", (0, 2)),
+    (windows, "READ_OFFSETS_MAX", (1, 100, 10_000)),
+    (windows, "PARTS_MAX", (1, 32)),
+    (window_index, "WINDOWS_MAX", (2, 6, 5000)),
+    (window_index, "GAP_OFFSETS_MAX", (0, 3, 2000)),
+    (target, "TAIL_OFFSETS_FIRST", (2, 16)),
+]
+FAULTS = ("crash before", "crash after", "error before", "error after")
+
+
+class Crash(BaseException):
+    """Ends a query without an abort, as if its process had died."""
+
+
+class Trial:
+    """Runs a query. At each of its commits, it may plant a fault, and sends further records."""
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        seed: int,
+        patch: pytest.MonkeyPatch,
+        query: str,
+        *,
+        burst_count: int = 8,
+        **options: Any,
+    ) -> None:
+        self._pipeline = pipeline
+        self._patch = patch
+        self._query = query
+        self._options = options
+        self._random = Random(seed)
+        self._clicks = Clicks(seed)
+        self._bursts_left = burst_count
+        self._is_done = False
+        self._source = {}  # All committed records, also those that were deleted since.
+        self._producer = Producer(
+            {"bootstrap.servers": pipeline.servers, "transactional.id": pipeline.source}
+        )
+        self.faults = Counter[str]()
+
+    def run(self) -> None:
+        commit = Transactions.commit
+        self._patch.setattr(
+            Transactions, "commit", lambda *arguments: self._commit(commit, *arguments)
+        )
+        self._producer.list_topics(self._pipeline.source, WAIT_S)
+        self._producer.init_transactions(WAIT_S)
+        self._send()
+        while not self._is_done:
+            self._choose_limits()
+            with suppress(Crash):
+                self._pipeline.follow(self._query, lambda: self._is_done, **self._options)
+        self._pipeline.assert_equal(
+            self._query, self._options.get("window_ms"), list(self._source.values())
+        )
+        assert self._pipeline.errors not in [
+            each.name for each in self._pipeline.admin.list_topics()
+        ]
+
+    def _choose_limits(self) -> None:
+        for module, name, values in LIMITS:
+            self._patch.setattr(module, name, self._random.choice(values))
+
+    def _send(self) -> None:
+        pipeline = self._pipeline
+        self._bursts_left -= 1
+        if self._random.random() < 0.1:
+            self._clicks.partition_count += 1
+            pipeline.admin.add_partitions(pipeline.source, total=self._clicks.partition_count)
+        if self._random.random() < 0.3:
+            self._send_aborted([each for each in self._clicks.take(5) if each.partition < 3])
+        pipeline.send(*self._clicks.take(self._random.randint(1, 60)))
+        for each in pipeline.read(pipeline.source):
+            self._source[each.partition(), each.offset()] = each
+
+    def _send_aborted(self, records: list[Record]) -> None:
+        self._producer.begin_transaction()
+        for each in records:
+            self._producer.produce(
+                self._pipeline.source,
+                each.value,
+                partition=each.partition,
+                timestamp=each.timestamp_ms,
+            )
+        self._producer.flush(WAIT_S)
+        self._producer.abort_transaction(WAIT_S)
+
+    def _commit(self, commit: Any, transactions: Transactions, commits: Any) -> None:
+        fault = self._random.choice(FAULTS) if self._random.random() < 0.25 else "none"
+        self.faults[fault] += 1
+        if fault.endswith("before"):
+            transactions._producer.flush(WAIT_S)
+        else:
+            commit(transactions, commits)
+            self._check({key.partition: each.offset for key, each in commits.items()})
+        if fault.startswith("crash"):
+            transactions._is_open = False
+            raise Crash
+        if fault.startswith("error"):
+            raise Unreachable("a planted error")
+
+    def _check(self, offsets: dict[int, int]) -> None:
+        read = [each for (n, offset), each in self._source.items() if offset < offsets.get(n, 0)]
+        window_ms = self._options.get("window_ms")
+        judge.assert_equal(self._query, read, self._pipeline.read(), window_ms)
+        has_caught_up = len(read) == len(self._source)
+        if window_ms is None and self._random.random() < 0.3:  # As retention would.
+            source = self._pipeline.source
+            self._pipeline.admin.delete_records({(source, n): at for n, at in offsets.items()})
+        if not self._bursts_left:
+            self._is_done = has_caught_up
+        elif has_caught_up or self._random.random() < 0.5:
+            self._send()
+
+
+@pytest.mark.parametrize("seed", seeds(40, short=1, long=4))
+def test_windows(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    query = RARE_PAGES if seed % 2 else TOP_PAGES
+    Trial(pipeline, seed, monkeypatch, query, window_ms=MINUTE_MS, key=("page",)).run()
+    assert any(each.value() is None for each in pipeline.read())
+
+
+@pytest.mark.parametrize("seed", seeds(100, 120, short=1, long=2))
+def test_a_filter(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    Trial(pipeline, seed, monkeypatch, SLOW).run()
