@@ -6,7 +6,7 @@ import hashlib
 import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
 
 from .. import sql_text
-from ..columns import OFFSET, PARTITION, distinct
+from ..columns import OFFSET, PARTITION, TIMESTAMP, distinct
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
 from ..formats.shapes import Skips
@@ -108,8 +108,17 @@ class Query:
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes
-        is_named = column.lower() in self._names
+        is_named = self.names(column) or (column == TIMESTAMP and self._keeps_times)
         return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
+
+    def names(self, field: str) -> bool:
+        """True if the text of the query has this name."""
+        return field.lower() in self._names
+
+    @property
+    def _keeps_times(self) -> bool:
+        """True if each row becomes a record with the timestamp of the one that it comes from."""
+        return self._options.target is not None and self._options.window_ms is None
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -157,7 +166,7 @@ class Query:
         """
 
         def register() -> dict[str, list[Column]]:
-            self._database.register(self.topic, columns.empty_table())
+            self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, {})}
             return register_views(self._database, self._views) | of_topic
 
@@ -184,6 +193,8 @@ class Query:
                 view.report(self._warn, is_saved=False)
             has_whole_rows = syntax.uses_unnamed_columns(self._tables.nodes)
             shows_fields = has_whole_rows or self._shows_new_column(columns)
+            if self._keeps_times and TIMESTAMP not in self.schema.names:
+                self._select_timestamp(columns)
         shows_objects = any(
             "struct" in str(field.type) for field in self.schema if field.name[0] != "_"
         )
@@ -191,11 +202,28 @@ class Query:
 
     def _shows_new_column(self, columns: pa.Schema) -> bool:
         wider = columns.append(pa.field("raftlog_new", pa.string()))
-        self._database.register(self.topic, wider.empty_table())
+        self._database.register(self.topic, empty_table(wider))
         try:
             return len(self._database.sql(self._text).columns) > len(self.schema)
         except duckdb.Error:
             return True
+
+    def _select_timestamp(self, columns: pa.Schema) -> None:
+        """Add the records' timestamps to the result.
+
+        With the time of writing, a query that follows would put a whole backlog into one window.
+        """
+        text = sql_text.with_first_column(self._text, TIMESTAMP)
+        self._database.register(self.topic, empty_table(columns))
+        with suppress(duckdb.Error):
+            if len(self._database.sql(text).columns) > len(self.schema):
+                self._text = text
+                self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                return
+        self._warn(
+            "the rows get the time at which they are written; "
+            f"select {TIMESTAMP} in each subquery to keep the time of their records"
+        )
 
     def _check_names(self) -> None:
         names = self.schema.names
@@ -243,7 +271,7 @@ class Query:
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
         if not len(records):  # A total would have a row.
-            return self.schema.empty_table()
+            return empty_table(self.schema)
         try:
             self._database.register(self.topic, records)
             rows = with_bignums_as_text(self._database.sql(self._text)).to_arrow_table()
@@ -256,6 +284,11 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """`Schema.empty_table` fails if a struct or a list has JSON."""
+    return pa.Table.from_batches([], schema)
 
 
 @contextmanager
