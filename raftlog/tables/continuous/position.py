@@ -45,8 +45,22 @@ class Position(NamedTuple):
         }
 
 
+def of_other_sources(commits: Mapping[TopicPartition, Commit], source: str) -> list[TopicPartition]:
+    """Return the partitions of other topics whose offsets a query has committed."""
+    return [
+        key
+        for key, each in commits.items()
+        if key.topic != source and each.metadata.startswith(MARK)
+    ]
+
+
 def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Position | None:
-    """Return None unless a query has made all commits of this topic. Raises PossibleLoss."""
+    """Return None unless a query has made all commits of this topic. Raises PossibleLoss.
+
+    If this topic has no commits, those of another one count: a query of it has the same target.
+    """
+    if all(key.topic != source for key in commits):
+        source = min((key.topic for key in of_other_sources(commits, source)), default=source)
     own = {key.partition: commit for key, commit in commits.items() if key.topic == source}
     if 0 not in own or not all(commit.metadata.startswith(SQL_MARK) for commit in own.values()):
         return None

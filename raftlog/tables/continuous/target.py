@@ -12,13 +12,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
-from raftlog.admin.queries.groups import commits_of, stable_commits_of
+from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.topics import create_topics
 from raftlog.client.errors import (
     AlreadyExists,
     ClientError,
     InvalidArgument,
+    NotAuthorized,
     NotFound,
     Unreachable,
 )
@@ -48,7 +49,7 @@ from ..writing import Rows
 from . import set_aside
 from .options import WINDOW_START, Options, group_of
 from .output import BadRecord, Firsts, Output
-from .position import Position, position_in
+from .position import Position, of_other_sources, position_in
 from .step_header import STEP_HEADER, last_step_in, windows_after
 from .transactions import Transactions
 from .window_index import WindowIndex
@@ -128,9 +129,9 @@ class Target(Output):
             again = "" if self._options.window_ms else ", which repeats rows"
             raise PossibleLoss(
                 f"{self._name} has had records, but the group {self._group} has no offsets of this "
-                "query: they have expired or were reset, or another program has written those "
-                f"records. {anew}. If this query has written them, --accept-loss reads the source "
-                f"again from its start{again}"
+                "query: they have expired or were reset, the source was deleted and created again, "
+                f"or another program has written those records. {anew}. If this query has written "
+                f"them, --accept-loss reads the source again from its start{again}"
             )
         return stored
 
@@ -154,13 +155,18 @@ class Target(Output):
 
         # Until it was fenced, the last instance may have committed more.
         self._topic = self._settled()
-        stored = position_in(stable_commits_of(self._client.brokers, self._group), source.name)
+        commits = stable_commits_of(self._client.brokers, self._group)
+        stored = position_in(commits, source.name)
         last_step = self._last_step()
         continued = self._continued(stored, position.facts.fingerprint, last_step)
         if continued is not None and continued.facts.types != position.facts.types:
             raise Unreachable(f"another instance has just begun to write {self._name}")
         if continued is None and stored is not None and stored.facts.step and last_step is None:
             self._say(f"{self._name} is new, so the query reads {source.name} from its start")
+        # An earlier query of another topic must not continue from its offsets into these rows.
+        if foreign := of_other_sources(commits, source.name):
+            with suppress(NotAuthorized):
+                delete_offsets(self._client.brokers, self._group, foreign)
         position = (continued or position).with_facts(writer=self._writer)
         self._step = max(position.facts.step, last_step or 0)
 

@@ -34,6 +34,21 @@ def test_a_changed_query_needs_a_new_target(pipeline: Pipeline) -> None:
     assert pipeline.counts() == {"10:00": 3}
 
 
+def test_a_query_of_another_topic_is_another_query(pipeline: Pipeline) -> None:
+    other = Pipeline(pipeline.servers, pipeline.admin, f"{pipeline.source}_b").create()
+    other.target = pipeline.target
+    pipeline.send(at(0, id=1))
+    other.send(at(0, id=2))
+    pipeline.run(IDS)
+    assert "rows of another query" in other.run(IDS, "--accept-loss", status=1)
+
+    pipeline.admin.delete_topic(pipeline.target)
+    other.run(IDS)
+    pipeline.send(at(0, id=3))
+    assert "rows of another query" in pipeline.run(IDS, status=1)
+    assert ids_in(other) == [2]
+
+
 def test_a_deleted_target_is_filled_again(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=1))
     pipeline.run(IDS)
