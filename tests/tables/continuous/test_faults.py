@@ -154,14 +154,13 @@ def test_jobs_check_changes_nothing(pipeline: Pipeline, tmp_path: Path) -> None:
     topics = pipeline.admin.list_topics()
     assert problems(good, 0) == [""]
     assert "absent" in problems(good.replace("sum(ms)", "sum(absent)"), 1)[0]
-    assert "LIMIT" in problems(good.replace('window = "1m"\n', ""), 1)[0]
+    assert "an aggregate" in problems(good.replace('window = "1m"\n', ""), 1)[0]
     assert pipeline.admin.list_topics() == topics
 
     pipeline.run(TOP_PAGES, *BY_PAGE)
     assert problems(good, 0) == [""]
     assert "another query" in problems(good.replace("limit 3", "limit 4"), 1)[0]
-    file = write(tmp_path, '[once]\nsql = "select 1"')
-    assert "needs a target" in run_here("jobs", "check", file, status=2)[1]
+    assert "needs a target" in problems('[once]\nsql = "select 1"', 1)[0]
 
 
 @pytest.mark.long

@@ -56,14 +56,12 @@ def test_a_star_keeps_keys_headers_times_and_tombstones(pipeline: Pipeline) -> N
     assert (tombstone.key(), tombstone.value()) == (b"k", None)
 
 
-def test_a_star_says_that_it_lacks_a_later_field(pipeline: Pipeline) -> None:
+def test_a_star_gets_a_later_field(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=1))
     pipeline.run(ALL)
     pipeline.send(at(0, id=2, coupon="x"))
-    printed = pipeline.run(ALL, status=1)
-    assert "lacks a field that came later" in printed
-    assert "coupon" in printed
-    assert sorted(row["id"] for row in pipeline.rows()) == [1, 2]
+    pipeline.run(ALL)
+    judge.assert_same_rows(pipeline.rows(), [{"id": 1}, {"id": 2, "coupon": "x"}])
 
 
 def test_unused_fields_may_come_and_change(pipeline: Pipeline) -> None:
