@@ -1,13 +1,14 @@
 """The header that has the number of the step that has written a record.
 
 The committed offsets have the number of their last step. A higher one in the target shows that a
-restore or a failover has kept rows whose offsets are lost.
+restore or a failover has kept rows whose offsets are lost. A lower one shows that the target has
+lost rows.
 """
 
 from __future__ import annotations
 
 from contextlib import closing
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,16 +25,23 @@ DIGITS_MAX: Final = 18
 TAIL_OFFSETS_FIRST: Final = 16  # The search for a partition's last record begins with these.
 
 
-def last_step_in(client: TableClient, target: str, events: Events) -> int | None:
-    """Return the step of a topic's newest record, or None if the topic never had a record.
+class Tail(NamedTuple):
+    """The newest records of a target."""
 
-    It is 0 if all records were deleted, or lack the header. Raises ClientError.
-    """
+    # None if the topic never had a record, and 0 if all were deleted or lack the header.
+    step: int | None
+    is_intact: bool  # False if retention or compaction may have removed the records of later steps.
+
+
+def tail_of(client: TableClient, target: str, events: Events) -> Tail:
+    """Read the last records of each partition. Raises ClientError."""
     try:
         topic = client.find(target)
     except NotFound:
-        return None
-    steps = [0] if any(each.start for each in topic.offsets.values()) else []
+        return Tail(None, is_intact=True)
+    emptied = {number for number, each in topic.offsets.items() if each.start}
+    steps = [0] if emptied else []
+    is_compacted = False
     unread = dict(topic.offsets)
     count = TAIL_OFFSETS_FIRST
     # A partition may end with any number of aborted records, so search backwards in growing parts.
@@ -44,8 +52,10 @@ def last_step_in(client: TableClient, target: str, events: Events) -> int | None
             for raw, _ in scanner.chunks(tails):
                 for number in pc.unique(raw["partition"]).to_pylist():
                     unread.pop(number, None)
+                    emptied.discard(number)
                 steps += [_highest_step(raw)] if len(raw) else []
-    return max(steps, default=None)
+            is_compacted |= scanner.is_compacted(tails)
+    return Tail(max(steps, default=None), is_intact=not (emptied or is_compacted))
 
 
 def windows_after(step: int, scanner: Scanner, target: Topic, size_ms: int) -> set[int]:

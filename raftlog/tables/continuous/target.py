@@ -34,12 +34,9 @@ from raftlog.text.shell import shell_command
 
 from ..client import TableClient
 from ..columns import (
-    HEADERS,
-    KEY,
     OF_RECORD,
     TIMESTAMP,
     TIMESTAMP_TYPE,
-    TOMBSTONE,
     WHOLE_VALUE,
 )
 from ..formats.types import VALUE
@@ -48,9 +45,9 @@ from ..typed_records import types_header, with_header_types
 from ..writing import Rows
 from . import set_aside
 from .options import WINDOW_START, Options, group_of
-from .output import BadRecord, Firsts, Output
+from .output import WRITTEN_COLUMNS, BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
-from .step_header import STEP_HEADER, last_step_in, windows_after
+from .step_header import STEP_HEADER, Tail, tail_of, windows_after
 from .transactions import Transactions
 from .window_index import WindowIndex
 from .window_rows import WindowRows
@@ -94,14 +91,7 @@ class Target(Output):
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         self.close()
-        self._source_configs = self._client.topic_configs(source.name)
-        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
-            raise InvalidArgument(
-                f"{source.name} is compacted, so a window could not be computed again from it. "
-                "If it has events, copy them into another topic with a query without --window, "
-                "and read that. If it has the rows of windows, add them up with an ordinary "
-                "query and --latest"
-            )
+        self._check_source(source.name)
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
         if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
@@ -109,7 +99,17 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
-        return self._continued(stored, fingerprint, self._last_step())
+        return self._continued(stored, fingerprint, self._tail().step)
+
+    def _check_source(self, name: str) -> None:
+        self._source_configs = self._client.topic_configs(name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{name} is compacted, so a window could not be computed again from it. "
+                "If it has events, copy them into another topic with a query without --window, "
+                "and read that. If it has the rows of windows, add them up with an ordinary "
+                "query and --latest"
+            )
 
     def _continued(
         self, stored: Position | None, fingerprint: str, last_step: int | None
@@ -126,6 +126,8 @@ class Target(Output):
                 f"--types. {anew}"
             )
         if stored is None and not self._options.accepts_loss:
+            if not last_step:  # The name may be a slip, so do not advise to delete the topic.
+                anew = "Choose another target"
             again = "" if self._options.window_ms else ", which repeats rows"
             raise PossibleLoss(
                 f"{self._name} has had records, but the group {self._group} has no offsets of this "
@@ -157,7 +159,7 @@ class Target(Output):
         self._topic = self._settled()
         commits = stable_commits_of(self._client.brokers, self._group)
         stored = position_in(commits, source.name)
-        last_step = self._last_step()
+        last_step, is_intact = self._tail()
         continued = self._continued(stored, position.facts.fingerprint, last_step)
         if continued is not None and continued.facts.types != position.facts.types:
             raise Unreachable(f"another instance has just begun to write {self._name}")
@@ -177,9 +179,19 @@ class Target(Output):
         self.windows_ahead = ()
         if continued is not None and self._step > continued.facts.step:
             self._note_rows_ahead(scanner, continued.facts.step)
+        elif continued is not None and (last_step or 0) < self._step and is_intact:
+            self._note_lost_rows()
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position
+
+    def _note_lost_rows(self) -> None:
+        problem = f"{self._name} has lost its newest rows, as in an unclean election or a power cut"
+        if not self._options.accepts_loss:
+            raise PossibleLoss(
+                f"{problem}. Choose another target, or continue without them with --accept-loss"
+            )
+        self._say(f"{problem}; continuing after this loss")
 
     def _note_rows_ahead(self, scanner: Scanner, step: int) -> None:
         """Windows can be computed again, but other rows would be written twice."""
@@ -194,8 +206,8 @@ class Target(Output):
                 f"{problem} or a failover. --accept-loss continues, and may repeat them"
             )
 
-    def _last_step(self) -> int | None:
-        return last_step_in(self._client, self._name, self._events)
+    def _tail(self) -> Tail:
+        return tail_of(self._client, self._name, self._events)
 
     def _ensure_target(self, source: Topic) -> Mapping[str, str]:
         """Create the target if it is missing, and return its configs."""
@@ -222,6 +234,8 @@ class Target(Output):
     def _create(self, name: str, partition_count: int, configs: Mapping[str, str]) -> None:
         brokers = self._client.brokers
         error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+        if isinstance(error, NotAuthorized):
+            raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
         if error is not None and not isinstance(error, AlreadyExists):
             raise InvalidArgument(f"can't create the topic {name}: {error}")
         self._say(f"created the topic {name}")
@@ -255,11 +269,10 @@ class Target(Output):
                 pc.less(rows[TIMESTAMP], EARLIEST_TIME), EARLIEST_TIME, rows[TIMESTAMP]
             )
             rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
-        self._records += self._records_of(
-            rows, self._options.key, (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
-        )
+        self._records += self._records_of(rows, self._options.key, WRITTEN_COLUMNS)
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        self._check_source(self._source)  # Its configs may have changed since the start.
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
@@ -311,8 +324,11 @@ class Target(Output):
         self._transactions.send(self._name, records, headers)
         self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
         # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-        if records and self._client.find(self._name).id != self._topic.id:
+        found = self._client.find(self._name) if records else self._topic
+        if found.id != self._topic.id:
             raise Unreachable(f"{self._name} was deleted")
+        if len(found.offsets) != len(self._topic.offsets):  # The next start finds each key again.
+            raise Unreachable(f"{self._name} has new partitions")
         self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
         self._has_claimed = True
         if bad:
