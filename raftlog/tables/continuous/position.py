@@ -52,7 +52,7 @@ def of_other_sources(commits: Mapping[TopicPartition, Commit], source: str) -> l
     return [
         key
         for key, each in commits.items()
-        if key.topic != source and each.metadata.startswith(MARK)
+        if key.topic != source and each.metadata.startswith(SQL_MARK)
     ]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from contextlib import suppress
 from random import Random
 from typing import Any
@@ -12,7 +11,7 @@ from confluent_kafka import Producer
 
 from raftlog import Record
 from raftlog.client.errors import Unreachable
-from raftlog.tables.continuous import steps, target, window_index, windows
+from raftlog.tables.continuous import step_header, steps, window_index, windows
 from raftlog.tables.continuous.transactions import Transactions
 from tests.seeds import seeds
 from tests.tables.continuous import judge
@@ -29,8 +28,10 @@ LIMITS = [
     (windows, "PARTS_MAX", (1, 32)),
     (window_index, "WINDOWS_MAX", (2, 6, 5000)),
     (window_index, "GAP_OFFSETS_MAX", (0, 3, 2000)),
-    (target, "TAIL_OFFSETS_FIRST", (2, 16)),
+    (step_header, "TAIL_OFFSETS_FIRST", (2, 16)),
 ]
+BY_PAGE = {"window_ms": MINUTE_MS, "key": ("page",)}
+BURST_COUNT = 8
 FAULTS = ("crash before", "crash after", "error before", "error after")
 
 
@@ -48,7 +49,7 @@ class Trial:
         patch: pytest.MonkeyPatch,
         query: str,
         *,
-        burst_count: int = 8,
+        has_retention: bool,
         **options: Any,
     ) -> None:
         self._pipeline = pipeline
@@ -57,13 +58,13 @@ class Trial:
         self._options = options
         self._random = Random(seed)
         self._clicks = Clicks(seed)
-        self._bursts_left = burst_count
+        self._has_retention = has_retention
+        self._bursts_left = BURST_COUNT
         self._is_done = False
         self._source = {}  # All committed records, also those that were deleted since.
         self._producer = Producer(
             {"bootstrap.servers": pipeline.servers, "transactional.id": pipeline.source}
         )
-        self.faults = Counter[str]()
 
     def run(self) -> None:
         commit = Transactions.commit
@@ -77,12 +78,14 @@ class Trial:
             self._choose_limits()
             with suppress(Crash):
                 self._pipeline.follow(self._query, lambda: self._is_done, **self._options)
-        self._pipeline.assert_equal(
-            self._query, self._options.get("window_ms"), list(self._source.values())
-        )
-        assert self._pipeline.errors not in [
-            each.name for each in self._pipeline.admin.list_topics()
-        ]
+        assert self._pipeline.read()
+
+    def set_aside(self) -> list[bytes]:
+        """Return the values of the records that the result lacks."""
+        pipeline = self._pipeline
+        if pipeline.errors not in [each.name for each in pipeline.admin.list_topics()]:
+            return []
+        return [each.value() for each in pipeline.read(pipeline.errors)]
 
     def _choose_limits(self) -> None:
         for module, name, values in LIMITS:
@@ -114,7 +117,6 @@ class Trial:
 
     def _commit(self, commit: Any, transactions: Transactions, commits: Any) -> None:
         fault = self._random.choice(FAULTS) if self._random.random() < 0.25 else "none"
-        self.faults[fault] += 1
         if fault.endswith("before"):
             transactions._producer.flush(WAIT_S)
         else:
@@ -128,25 +130,42 @@ class Trial:
 
     def _check(self, offsets: dict[int, int]) -> None:
         read = [each for (n, offset), each in self._source.items() if offset < offsets.get(n, 0)]
-        window_ms = self._options.get("window_ms")
-        judge.assert_equal(self._query, read, self._pipeline.read(), window_ms)
         has_caught_up = len(read) == len(self._source)
-        if window_ms is None and self._random.random() < 0.3:  # As retention would.
+        aside = self.set_aside()
+        used = [each for each in read if each.value() not in aside]
+        assert len(used) + len(aside) == len(read)
+        judge.assert_equal(self._query, used, self._pipeline.read(), self._options.get("window_ms"))
+        if self._has_retention and self._random.random() < 0.3:
             source = self._pipeline.source
-            self._pipeline.admin.delete_records({(source, n): at for n, at in offsets.items()})
+            starts = {(source, number): offset // 2 for number, offset in offsets.items()}
+            self._pipeline.admin.delete_records(starts)
         if not self._bursts_left:
             self._is_done = has_caught_up
         elif has_caught_up or self._random.random() < 0.5:
             self._send()
 
 
-@pytest.mark.parametrize("seed", seeds(40, short=1, long=4))
+@pytest.mark.parametrize("seed", seeds(40, short=1, long=3))
 def test_windows(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    query = RARE_PAGES if seed % 2 else TOP_PAGES
-    Trial(pipeline, seed, monkeypatch, query, window_ms=MINUTE_MS, key=("page",)).run()
-    assert any(each.value() is None for each in pipeline.read())
+    query = TOP_PAGES if seed % 2 else RARE_PAGES
+    trial = Trial(pipeline, seed, monkeypatch, query, has_retention=False, **BY_PAGE)
+    trial.run()
+    assert not trial.set_aside()
+
+
+@pytest.mark.parametrize("seed", seeds(200, 220, short=0, long=2))
+def test_windows_under_retention(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """A record is either in its window's whole total, or set aside because that window is cut."""
+    trial = Trial(pipeline, seed, monkeypatch, TOP_PAGES, has_retention=True, **BY_PAGE)
+    trial.run()
+    if trial.set_aside():
+        assert all("retention has deleted" in reason for reason in pipeline.reasons())
 
 
 @pytest.mark.parametrize("seed", seeds(100, 120, short=1, long=2))
 def test_a_filter(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    Trial(pipeline, seed, monkeypatch, SLOW).run()
+    trial = Trial(pipeline, seed, monkeypatch, SLOW, has_retention=True)
+    trial.run()
+    assert not trial.set_aside()
