@@ -86,6 +86,12 @@ def tokens_of(text: str) -> list[Token]:
     return found
 
 
+def without_ending(text: str) -> str:
+    """Return a query without its final semicolons and comments, so that a clause can follow."""
+    last = [token for token in tokens_of(text) if token.text != ";"][-1]
+    return text.encode()[: last.end].decode()
+
+
 def split_statements(text: str) -> tuple[list[str], str]:
     """Return the statements that end with a semicolon, and the rest.
 
@@ -204,6 +210,17 @@ def table_edits(
             if name in replacements:
                 edits.append(Edit(token.start, tokens[last].end, f" {replacements[name]} "))
     return edits
+
+
+def with_first_column(text: str, column: str) -> str:
+    """Return the query with another column in each SELECT that is not in parentheses."""
+    edits = []
+    depth = 0
+    for token in tokens_of(text):
+        depth += (token.text == "(") - (token.text == ")")
+        if not depth and token.text.lower() == "select":
+            edits.append(Edit(token.end, token.end, f" {quoted_name(column)}, "))
+    return edited(text, edits)
 
 
 def edited(text: str, edits: Iterable[Edit]) -> str:

@@ -3,15 +3,16 @@
 A new sample at each start could change the answer for the same records. So the types are stored
 with the offsets: as an Arrow schema in the IPC format, compressed with zlib, in base64. It has
 `_key`, and the fields that the query uses. Its metadata has the `Form` of keys and of values.
+No type ever changes, but a later field is added if the result shows it.
 """
 
 from __future__ import annotations
 
 import base64
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -20,21 +21,26 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
+from raftlog.records.schemas.declared_types import Place, text_of_place
 
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION, distinct
 from ..decoding import Decoder
 from ..formats.misfits import declaration_of
-from ..formats.places import simple_types
+from ..formats.places import parts_of, simple_types, type_at, with_type_at
 from ..formats.shapes import NO_SKIPS, Skips
-from ..formats.types import VALUE, Type
+from ..formats.types import JSON, UNKNOWN, VALUE, Type, finished
 from ..origin import Origin, binary_format
 from ..sampling import sample_of
 from ..scan import Scanner, Topic, count_of
+from ..sql_uses import name_in_query
 from ..table import Cut, TopicTable
 from .options import Options
 from .output import Reasons
 from .query import Query
+
+# Later fields join the types up to this size. Kafka takes 4,096 bytes of metadata with an offset.
+TYPES_BYTES_MAX: Final = 3600
 
 
 class Form(NamedTuple):
@@ -76,6 +82,8 @@ def choose_types(
 
     kind = values.decoder(option=query.wanted.option, is_for_sql=True, warn=warn).usual_kind
     forms = {"value": Form(values.whole() is not None, values.has_schemas)}
+    if not forms["value"].is_whole:
+        kind = _with_unknown_resolved(kind, declared.of_values().over(values.fields()), query, warn)
     names = distinct(kind.names, reserved=OF_RECORD)
     fields = [
         field
@@ -85,8 +93,42 @@ def choose_types(
     # Without keys in the sample, later ones are most likely text.
     key = pa.string() if keys.is_empty and not keys.fields() else keys.decoder().usual_kind[0].type
     forms["key"] = Form(not keys.has_schemas, keys.has_schemas)
-    schema = pa.schema([(KEY, key), *fields], {"forms": msgspec.json.encode(forms)})
+    return _stored(pa.field(KEY, key), fields, forms)
+
+
+def _stored(key: pa.Field, fields: Iterable[pa.Field], forms: Mapping[str, Form]) -> str:
+    schema = pa.schema([key, *fields], {"forms": msgspec.json.encode(forms)})
     return base64.b64encode(zlib.compress(schema.serialize(), 9)).decode()
+
+
+def _with_unknown_resolved(
+    kind: Type, seen: Type, query: Query, warn: Callable[[str], None]
+) -> Type:
+    """Choose the types of the fields that have had only nulls, which `kind` has as strings.
+
+    The query needs a type for those that it names. The others become JSON, which holds any value.
+    """
+    for place, each in simple_types(seen):
+        if each != UNKNOWN or type_at(kind, place) != pa.string():
+            continue
+        if query.names(name_in_query(place)):
+            warn(
+                f"{text_of_place(place)} has had no value yet, so it is taken as a string; "
+                "declare any other type with --types"
+            )
+        else:
+            kind = with_type_at(kind, place, JSON)
+    return kind
+
+
+def _new_places(known: Type, found: Type, place: Place = ()) -> Iterator[Place]:
+    """Yield the outermost places of the fields that the known objects lack."""
+    own = parts_of(known)
+    for step, part in parts_of(found).items():
+        if step in own:
+            yield from _new_places(own[step], part, (*place, step))
+        elif pa.types.is_struct(known) and pa.types.is_struct(found):
+            yield (*place, step)
 
 
 class Source:
@@ -102,12 +144,17 @@ class Source:
         key, *fields = stored
         self._client = client
         self._topic = topic
+        self._query = query
+        self._key = key
         self._kind = pa.struct(fields)
         self._forms = msgspec.json.decode(stored.metadata[b"forms"], type=dict[str, Form])
         self._find_registry = cache(partial(client.registry, options.registry))
         self._declared = query.wanted.resolve(self._find_registry).of_values()
         self._option = query.wanted.option
         self.is_text = self._forms["value"].is_whole
+        as_json = (name_in_query(at) for at, each in simple_types(self._kind) if each == JSON)
+        # The query only passes these fields on, so the target's readers must guess their types.
+        self.untyped = frozenset(name for name in as_json if not query.names(name))
         self.new_field: str | None = None  # A field that the result lacks, because it came later.
 
         # A bad key does not matter to a query that never looks at keys.
@@ -120,7 +167,7 @@ class Source:
             if query.may_use(name) or name in (PARTITION, OFFSET)
         ]
         self.schema = pa.schema(map(self._lenient.schema.field, self._names))
-        skips = query.bind(self.schema)
+        skips = self._skips = query.bind(self.schema)
         self._strict = self._lenient if all(skips) else self._table(skips)
         self.chunk_limits = self._strict.rows_max, self._strict.part_bytes
 
@@ -128,6 +175,25 @@ class Source:
     def declaration(self) -> str:
         """The types as a value of --types."""
         return ",".join(declaration_of(*each) for each in simple_types(self._kind))
+
+    def wider_types(self, raw: pa.RecordBatch) -> str | None:
+        """Return the types with the new fields of these records, or None if none can join them.
+
+        A field without a schema joins as JSON, because a few values do not tell its type. One that
+        the query names does not join: that name has meant something else so far.
+        """
+        _, values = self._client.surveys(self._topic, self._find_registry, is_named=False)
+        values.declare(self._declared)
+        values.is_structured = True
+        values.add(raw.filter(self._lenient.decoded(raw)[ERROR].is_null()))
+        kind = self._kind
+        for place in _new_places(self._kind, values.fields()):
+            is_shown = len(place) > 1 or not self._skips.outer
+            if is_shown and not self._query.names(name_in_query(place)):
+                of_schema = finished(type_at(values.declared(), place), unknown=JSON)
+                kind = with_type_at(kind, place, of_schema)
+        types = _stored(self._key, kind, self._forms)
+        return types if kind != self._kind and len(types) <= TYPES_BYTES_MAX else None
 
     def _table(self, skips: Skips) -> TopicTable:
         values = self._decoder("value", self._kind, skips)

@@ -5,15 +5,18 @@ After any error, all that is in memory is dropped, and the query starts again fr
 
 from __future__ import annotations
 
+import math
+import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import NotAuthorized, Refused, Unreachable
+from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
 from raftlog.ids import NO_UUID
 from raftlog.jobs.work import Difference, OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
@@ -23,7 +26,7 @@ from raftlog.text.display import counted, offsets_text
 from ..client import TableClient
 from ..scan import Offsets, Scanner, Topic, count_of
 from ..sinks.retries import Failures, PossiblyStale, PossiblyTruncated
-from .options import Options
+from .options import Options, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
@@ -43,6 +46,10 @@ WARNING_S: Final = 60.0  # Bad records are printed at most this often.
 
 class Stopped(Exception):
     """The caller has asked the query to stop."""
+
+
+class Widened(Exception):
+    """Records have new fields, so the query starts again with them."""
 
 
 class Signals(Events):
@@ -76,6 +83,8 @@ class ContinuousQuery:
         self._output = output
         self._signals = signals
         self._source: Source | None = None
+        self._wider_types: str | None = None  # They have new fields, and are not committed yet.
+        self._may_widen = self._options.target is not None
         self._has_begun = False
         self._goal: Offsets | None = None  # With `until_end`, it stops at the end of these.
         self._read_count = 0
@@ -107,6 +116,11 @@ class ContinuousQuery:
                 self._run_with_retries()
         except Stopped:
             return False
+        except NotAuthorized as error:
+            if self._options.target is None:
+                raise
+            rights = rights_text(query.topic, self._options.target)
+            raise NotAuthorized(error.code, f"{error}. {rights}") from None
         report(self._report())
         return True
 
@@ -118,6 +132,8 @@ class ContinuousQuery:
                     if self._start(stack):
                         self._follow(failures)
                     return
+            except Widened:
+                continue
             except NotAuthorized:
                 raise
             except (Unreachable, Refused, Failing, PossiblyStale) as error:
@@ -133,8 +149,8 @@ class ContinuousQuery:
         differences = list(self._output.differences)
         if self._source is not None and self._source.new_field and self._options.target:
             reason = (
-                "its types are fixed, so it lacks a field that came later "
-                f"({self._source.new_field}). A new target would have it"
+                "it lacks a later field that can't be added to its types "
+                f"({self._source.new_field}). Select the columns by name, for a new target"
             )
             differences.append(Difference(self._options.target, reason))
         return WorkReport(
@@ -167,10 +183,13 @@ class ContinuousQuery:
             return False
 
         topic = client.find(query.topic)
-        source = self._source = Source(client, topic, query, options, position.facts.types)
+        source = self._source = self._open_source(topic, position.facts.types)
         if stored is None and options.target and not (options.types or source.is_text):
             signals.warn(f"the types of {topic.name} are now fixed: {source.declaration or 'none'}")
-        position = self._output.prepare(topic, position, is_text=source.is_text)
+        position = self._output.prepare(
+            topic, position, is_text=source.is_text, untyped=source.untyped
+        )
+        position = position.with_facts(types=self._wider_types or position.facts.types)
         self._position = self._in_same_log(position, client.find(query.topic))
         self._windows = None
         if options.window_ms is not None:
@@ -186,20 +205,38 @@ class ContinuousQuery:
             )
         return True
 
+    def _open_source(self, topic: Topic, types: str) -> Source:
+        source_with = partial(Source, self._client, topic, self._query, self._options)
+        if self._wider_types is not None:
+            try:
+                return source_with(self._wider_types)
+            except InvalidArgument:  # The query does not work with the new fields.
+                self._wider_types = None
+                self._may_widen = False
+        return source_with(types)
+
     def _first_position(self, topic: Topic) -> Position | None:
         """Choose the types. Wait for the first record, unless the query ends at the end."""
         options = self._options
         warn = self._signals.warn
         while True:
-            types = choose_types(self._client, self._scanner, topic, self._query, options, warn)
+            # The last records before a start time tell the types, too.
+            recent = {
+                number: topic.offsets[number][-(len(each) + options.sample) :]
+                for number, each in self._wanted(topic).items()
+            }
+            sampled = topic._replace(offsets=recent)
+            types = choose_types(self._client, self._scanner, sampled, self._query, options, warn)
             if types is not None:
                 facts = Facts(
-                    fingerprint=self._query.fingerprint, source_id=str(topic.id), types=types
+                    fingerprint=self._query.fingerprint,
+                    source_id=str(topic.id),
+                    types=types,
+                    run=secrets.token_hex(4),
                 )
                 topic = self._client.find(topic.name)  # Retention may have gone on meanwhile.
-                return Position(
-                    facts, {number: each.start for number, each in topic.offsets.items()}
-                )
+                starts = {number: each.start for number, each in self._wanted(topic).items()}
+                return Position(facts, starts)
             self._lag = 0
             warn(f"{topic.name} has no records that tell its columns yet; --types declares them")
             if options.until_end:
@@ -207,6 +244,14 @@ class ContinuousQuery:
             seen = topic
             while (topic := self._client.find(topic.name)) == seen:
                 self._pause(PAUSE_S)
+
+    def _wanted(self, topic: Topic) -> Offsets:
+        """Return the offsets that a first start reads. A start time is that of its whole window."""
+        since_ms = self._options.since_ms or 0
+        since_ms -= since_ms % (self._options.window_ms or 1)
+        found = self._client.offsets_since(topic, topic.offsets, since_ms)
+        # Records that came meanwhile, or are not committed yet, may put a start after the end.
+        return {n: range(min(each.start, each.stop), each.stop) for n, each in found.items()}
 
     def _in_same_log(self, position: Position, topic: Topic) -> Position:
         """Return the position in this topic, which may be the copy of a mirror or a restore."""
@@ -219,7 +264,9 @@ class ContinuousQuery:
                     "records. Choose another target, or delete it"
                 )
             position = self._cut_back(position._replace(epochs={}), shared)
+        # After an unclean election, other records may have the offsets that were read (KIP-320).
         position = self._cut_back(position, self._epoch_ends(position.epochs))
+        # Later, a partition that ends too early is more likely the answer of a stale broker.
         if self._options.accepts_loss and not self._has_begun:
             ends = {number: each.stop for number, each in topic.offsets.items()}
             position = self._cut_back(position, ends)
@@ -251,11 +298,15 @@ class ContinuousQuery:
     # --- steps ---
 
     def _follow(self, failures: Failures) -> None:
-        commit_s = 0.0  # The first commit tells a fenced instance that it was replaced.
+        topic = self._client.find(self._query.topic)
+        self._goal = self._goal or topic.offsets
+        # The first commit tells a fenced instance that it was replaced. It takes no records, so
+        # that it comes before that instance starts again and fences this one.
+        self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
+        commit_s = time.monotonic() + IDLE_COMMIT_S
         while True:
             began_s = time.monotonic()
             topic = self._client.find(self._query.topic)
-            self._goal = self._goal or topic.offsets
             unread = self._unread(topic)
             self._lag = count_of(unread)
             if self._lag or began_s >= commit_s:
@@ -297,6 +348,7 @@ class ContinuousQuery:
         return unread
 
     def _step(self, topic: Topic, wanted: Offsets) -> None:
+        """Read from the start of these offsets until the step is full, compute, and commit."""
         assert self._source is not None
         read = {number: range(each.start, each.start) for number, each in wanted.items()}
         epochs = dict(self._position.epochs)
@@ -328,6 +380,7 @@ class ContinuousQuery:
         bad = _bad_records(topic.name, batches, reasons)
         self._output.commit(position, bad)
         self._position = position
+        self._wider_types = None
         self._read_count += sum(map(len, batches))
         if bad and time.monotonic() >= self._warning_s:
             self._warning_s = time.monotonic() + WARNING_S
@@ -338,11 +391,16 @@ class ContinuousQuery:
         """Decode records and pass them on. Add to the reasons, and return the count of rows."""
         assert self._source is not None
         records, times_ms, misfits = self._source.decode(raw)
+        if self._source.new_field and self._may_widen:
+            self._wider_types = self._source.wider_types(raw)
+            if self._wider_types is not None:
+                raise Widened
+            self._may_widen = False
         reasons |= misfits
         if self._windows is not None:
             reasons |= self._windows.add(records, times_ms)
             return 0
-        rows, _, failures = self._query.run(records)
+        rows, failures = self._query.run(records)
         reasons |= failures
         self._output.add(rows)
         return len(rows)
@@ -359,7 +417,8 @@ def _next_step(unread: Offsets) -> Offsets:
     """Take the same share of each partition, so that all of them are in about the same window."""
     total = max(count_of(unread), STEP_OFFSETS_MAX)
     return {
-        number: each[: -(-len(each) * STEP_OFFSETS_MAX // total)] for number, each in unread.items()
+        number: each[: math.ceil(len(each) * STEP_OFFSETS_MAX / total)]
+        for number, each in unread.items()
     }
 
 

@@ -1,28 +1,25 @@
-"""Writes the rows of a query into a topic, and decides where a start continues.
-
-Each record has the number of its step in the header STEP_HEADER, and the offsets have that of their
-last step. So it shows if a restore or a failover has left rows of later steps in the target.
-"""
+"""Writes the rows of a query into a topic, and decides where a start continues."""
 
 from __future__ import annotations
 
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
-from raftlog.admin.queries.groups import commits_of, stable_commits_of
+from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.topics import create_topics
 from raftlog.client.errors import (
     AlreadyExists,
     ClientError,
     InvalidArgument,
+    NotAuthorized,
     NotFound,
     Unreachable,
 )
@@ -37,12 +34,9 @@ from raftlog.text.shell import shell_command
 
 from ..client import TableClient
 from ..columns import (
-    HEADERS,
-    KEY,
     OF_RECORD,
     TIMESTAMP,
     TIMESTAMP_TYPE,
-    TOMBSTONE,
     WHOLE_VALUE,
 )
 from ..formats.types import VALUE
@@ -51,19 +45,20 @@ from ..typed_records import types_header, with_header_types
 from ..writing import Rows
 from . import set_aside
 from .options import WINDOW_START, Options, group_of
-from .output import BadRecord, Firsts, Output
-from .position import Position, position_in
+from .output import WRITTEN_COLUMNS, BadRecord, Firsts, Output
+from .position import Position, of_other_sources, position_in
+from .step_header import STEP_HEADER, Tail, tail_of, windows_after
 from .transactions import Transactions
-from .window_index import WindowIndex, by_window
+from .window_index import WindowIndex
 from .window_rows import WindowRows
 
-STEP_HEADER: Final = "raftlog.step"
 # These headers of the source describe its own encoding.
-OF_SOURCE: Final = ("raftlog.", header_of("key"), header_of("value"))
+ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
 TIME_TYPE: Final = "message.timestamp.type"
 SIZE_LIMIT: Final = "max.message.bytes"
 RETENTION: Final = "retention.ms"
-TAIL_OFFSETS_FIRST: Final = 16  # The search for a partition's last record begins with these.
+# A sink that pauses for longer may miss tombstones. Kafka's default does not cover a weekend.
+TOMBSTONES_MS: Final = 7 * 24 * 3600 * 1000
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
 REFRESH_S: Final = 60.0  # The job notices this soon that its bad records were deleted.
 
@@ -96,11 +91,7 @@ class Target(Output):
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         self.close()
-        self._source_configs = self._client.topic_configs(source.name)
-        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
-            raise InvalidArgument(
-                f"{source.name} is compacted, so a window could not be computed again from it"
-            )
+        self._check_source(source.name)
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
         if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
@@ -108,14 +99,25 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
-        return self._continued(stored, fingerprint, self._last_step())
+        return self._continued(stored, fingerprint, self._tail().step)
+
+    def _check_source(self, name: str) -> None:
+        self._source_configs = self._client.topic_configs(name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{name} is compacted, so a window could not be computed again from it. "
+                "If it has events, copy them into another topic with a query without --window, "
+                "and read that. If it has the rows of windows, add them up with an ordinary "
+                "query and --latest"
+            )
 
     def _continued(
         self, stored: Position | None, fingerprint: str, last_step: int | None
     ) -> Position | None:
         """Return the position, or None to begin at the start of the source. Raises PossibleLoss."""
         is_same = stored is not None and stored.facts.fingerprint == fingerprint
-        if last_step is None:  # The target is new, so it has nothing that could be wrong.
+        if last_step is None:
+            # The target is empty. If the query has written rows, they were deleted with the topic.
             return stored if stored is not None and is_same and not stored.facts.step else None
         delete = shell_command("raftlog", "topics", "delete", self._name)
         anew = f"Choose another target, or give up its rows with `{delete}`"
@@ -125,18 +127,23 @@ class Target(Output):
                 f"--types. {anew}"
             )
         if stored is None and not self._options.accepts_loss:
+            if not last_step:  # The name may be a slip, so do not advise to delete the topic.
+                anew = "Choose another target"
             again = "" if self._options.window_ms else ", which repeats rows"
             raise PossibleLoss(
                 f"{self._name} has had records, but the group {self._group} has no offsets of this "
-                "query: they have expired or were reset, or another program has written those "
-                f"records. {anew}. If this query has written them, --accept-loss reads the source "
-                f"again from its start{again}"
+                "query: they have expired or were reset, the source was deleted and created again, "
+                f"or another program has written those records. {anew}. If this query has written "
+                f"them, --accept-loss reads the source again from its start{again}"
             )
         return stored
 
-    def prepare(self, source: Topic, position: Position, *, is_text: bool) -> Position:
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
         self._source = source.name
         self._is_text = is_text
+        self._untyped = untyped
         self._records: list[Record] = []
         self._headers: Headers = []
         configs = self._ensure_target(source)
@@ -151,13 +158,18 @@ class Target(Output):
 
         # Until it was fenced, the last instance may have committed more.
         self._topic = self._settled()
-        stored = position_in(stable_commits_of(self._client.brokers, self._group), source.name)
-        last_step = self._last_step()
+        commits = stable_commits_of(self._client.brokers, self._group)
+        stored = position_in(commits, source.name)
+        last_step, is_intact = self._tail()
         continued = self._continued(stored, position.facts.fingerprint, last_step)
         if continued is not None and continued.facts.types != position.facts.types:
             raise Unreachable(f"another instance has just begun to write {self._name}")
         if continued is None and stored is not None and stored.facts.step and last_step is None:
             self._say(f"{self._name} is new, so the query reads {source.name} from its start")
+        # An earlier query of another topic must not continue from its offsets into these rows.
+        if foreign := of_other_sources(commits, source.name):
+            with suppress(NotAuthorized):
+                delete_offsets(self._client.brokers, self._group, foreign)
         position = (continued or position).with_facts(writer=self._writer)
         self._step = max(position.facts.step, last_step or 0)
 
@@ -168,20 +180,25 @@ class Target(Output):
         self.windows_ahead = ()
         if continued is not None and self._step > continued.facts.step:
             self._note_rows_ahead(scanner, continued.facts.step)
-        self._set_aside.refresh()
+        elif continued is not None and (last_step or 0) < self._step and is_intact:
+            self._note_lost_rows()
+        self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position
+
+    def _note_lost_rows(self) -> None:
+        problem = f"{self._name} has lost its newest rows, as in an unclean election or a power cut"
+        if not self._options.accepts_loss:
+            raise PossibleLoss(
+                f"{problem}. Choose another target, or continue without them with --accept-loss"
+            )
+        self._say(f"{problem}; continuing after this loss")
 
     def _note_rows_ahead(self, scanner: Scanner, step: int) -> None:
         """Windows can be computed again, but other rows would be written twice."""
         problem = f"{self._name} has rows that are newer than the offsets, as after a restore"
         if size_ms := self._options.window_ms:
-            self.windows_ahead = {
-                start_ms
-                for raw, _ in scanner.chunks(self._topic.offsets)
-                for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), size_ms)
-                if max(_steps_in(raw.take(rows)), default=0) > step
-            }
+            self.windows_ahead = windows_after(step, scanner, self._topic, size_ms)
             self._say(f"{problem}; computing their windows again")
         elif self._options.accepts_loss:
             self._say(f"{problem}; continuing, which may repeat them")
@@ -190,33 +207,19 @@ class Target(Output):
                 f"{problem} or a failover. --accept-loss continues, and may repeat them"
             )
 
-    def _last_step(self) -> int | None:
-        """Return the step of the target's newest record, or None if it never had a record."""
-        try:
-            topic = self._client.find(self._name)
-        except NotFound:
-            return None
-        steps = [0] if any(each.start for each in topic.offsets.values()) else []
-        unread = dict(topic.offsets)
-        count = TAIL_OFFSETS_FIRST
-        with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
-            while tails := {number: each[-count:] for number, each in unread.items() if each}:
-                unread = {number: unread[number][:-count] for number in tails}
-                count *= TAIL_OFFSETS_FIRST
-                for raw, _ in scanner.chunks(tails):
-                    for number in pc.unique(raw["partition"]).to_pylist():
-                        unread.pop(number, None)
-                        steps.append(0)
-                    steps += _steps_in(raw)
-        return max(steps, default=None)
+    def _tail(self) -> Tail:
+        return tail_of(self._client, self._name, self._events)
 
     def _ensure_target(self, source: Topic) -> Mapping[str, str]:
         """Create the target if it is missing, and return its configs."""
         configs = {SIZE_LIMIT: self._source_configs[SIZE_LIMIT], TIME_TYPE: "CreateTime"}
         if self._options.window_ms:  # The timestamps may be old, so retention would delete rows.
             configs["cleanup.policy"] = "compact"
-        else:
+            configs["delete.retention.ms"] = str(TOMBSTONES_MS)
+        elif "delete" in self._source_configs["cleanup.policy"]:
             configs[RETENTION] = self._source_configs[RETENTION]
+        else:  # A source that is only compacted keeps records of any age, and so must the target.
+            configs[RETENTION] = "-1"
         if self._name not in self._client.topic_names():
             self._create(self._name, len(source.offsets), configs)
             # A source may have records from the future. Kafka before 3.6 refuses these configs.
@@ -232,6 +235,8 @@ class Target(Output):
     def _create(self, name: str, partition_count: int, configs: Mapping[str, str]) -> None:
         brokers = self._client.brokers
         error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+        if isinstance(error, NotAuthorized):
+            raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
         if error is not None and not isinstance(error, AlreadyExists):
             raise InvalidArgument(f"can't create the topic {name}: {error}")
         self._say(f"created the topic {name}")
@@ -265,11 +270,10 @@ class Target(Output):
                 pc.less(rows[TIMESTAMP], EARLIEST_TIME), EARLIEST_TIME, rows[TIMESTAMP]
             )
             rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
-        self._records += self._records_of(
-            rows, self._options.key, (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
-        )
+        self._records += self._records_of(rows, self._options.key, WRITTEN_COLUMNS)
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        self._check_source(self._source)  # Its configs may have changed since the start.
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
@@ -283,7 +287,11 @@ class Target(Output):
     def _records_of(
         self, rows: pa.Table, key: Sequence[str], own: Collection[str]
     ) -> Iterator[Record]:
-        """Yield the records for rows. Of the columns that every topic has, only `own` count."""
+        """Yield the records for rows.
+
+        `own` names the columns such as `_key` that become parts of a record. The others that every
+        topic has are left out.
+        """
         if not len(rows):
             return
         names = [name for name in rows.schema.names if name not in OF_RECORD]
@@ -293,14 +301,14 @@ class Target(Output):
         rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
         if not is_whole:
             rows = with_header_types(rows)
-            self._headers = self._headers or [types_header(rows.schema)]
+            self._headers = self._headers or [types_header(rows.schema, self._untyped)]
         else:
             field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
             rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
         key_column = key[0] if len(key) == 1 else key or None
         for record in Rows(rows.to_reader(), key_column, warn=self._events.warn).records():
             if record.headers:
-                kept = [each for each in record.headers if not each[0].startswith(OF_SOURCE)]
+                kept = [each for each in record.headers if not each[0].startswith(ENCODING_HEADERS)]
                 yield record._replace(headers=kept)
             else:
                 yield record
@@ -316,21 +324,19 @@ class Target(Output):
             self._create(self._set_aside.topic, 1, {SIZE_LIMIT: str(size_limit)})
             self._set_aside.refresh()
 
-        self._step += bool(records)
+        if records:
+            self._step += 1
         headers = [*self._headers, (STEP_HEADER, b"%d" % self._step)]
         self._transactions.send(self._name, records, headers)
-        self._transactions.send(self._set_aside.topic, set_aside.records_of(bad), [])
+        self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
         # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-        if records and self._client.find(self._name).id != self._topic.id:
+        found = self._client.find(self._name) if records else self._topic
+        if found.id != self._topic.id:
             raise Unreachable(f"{self._name} was deleted")
+        if len(found.offsets) != len(self._topic.offsets):  # The next start finds each key again.
+            raise Unreachable(f"{self._name} has new partitions")
         self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
         self._has_claimed = True
         if bad:
             self._set_aside.note_commit(bad)
         self.differences = self._set_aside.differences
-
-
-def _steps_in(raw: pa.RecordBatch) -> list[int]:
-    headers = raw["headers"].flatten()
-    texts = pc.unique(headers.field("value").filter(pc.equal(headers.field("key"), STEP_HEADER)))
-    return [int(text[:18]) for text in texts.drop_null().to_pylist() if text.isdigit()]
