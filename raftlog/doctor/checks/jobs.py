@@ -97,12 +97,16 @@ def _stopped_mirror_topics(facts: Facts) -> Iterator[Finding]:
 
 
 def _difference_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+    if job.kind == "sql":
+        fix = Fix("raftlog docs continuous-sql", "says what to do about records that it lacks")
+    else:
+        fix = Fix("raftlog docs copy-a-database", "says how to correct a copy")
     for difference in job.differences:
         yield Finding(
             Level.PROBLEM,
             printable(f"{subject}: {difference.table} differs from its source"),
             printable(f"The reason: {difference.reason}."),
-            (Fix("raftlog docs copy-a-database", "says how to correct a copy"),),
+            (fix,),
             (subject,),
         )
 

@@ -74,5 +74,8 @@ class Output:
     def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
         raise NotImplementedError
 
+    def refresh(self) -> None:
+        """Update `differences`. It is called between steps, and also while there are none."""
+
     def close(self) -> None:
         """Free the connections."""

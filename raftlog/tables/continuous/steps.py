@@ -312,6 +312,7 @@ class ContinuousQuery:
             if self._lag or began_s >= commit_s:
                 self._step(topic, _next_step(unread))
                 commit_s = began_s + IDLE_COMMIT_S
+            self._output.refresh()
             self._has_begun = True
             self._error = None
             failures.clear()

@@ -60,7 +60,7 @@ RETENTION: Final = "retention.ms"
 # A sink that pauses for longer may miss tombstones. Kafka's default does not cover a weekend.
 TOMBSTONES_MS: Final = 7 * 24 * 3600 * 1000
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
-REFRESH_S: Final = 60.0  # The job notices this soon that its bad records were deleted.
+REFRESH_S: Final = 2.0  # The job notices this soon that its bad records were deleted.
 
 
 class TakenOver(ClientError):
@@ -311,9 +311,8 @@ class Target(Output):
     def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
         records = self._records
         self._records = []
-        if bad or time.monotonic() >= self._refresh_s:
+        if bad:
             self._set_aside.refresh()
-            self._refresh_s = time.monotonic() + REFRESH_S
         if bad and not self._set_aside.exists:
             size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
             self._create(self._set_aside.topic, 1, {SIZE_LIMIT: str(size_limit)})
@@ -335,3 +334,9 @@ class Target(Output):
         if bad:
             self._set_aside.note_commit(bad)
         self.differences = self._set_aside.differences
+
+    def refresh(self) -> None:
+        if self.differences and time.monotonic() >= self._refresh_s:
+            self._refresh_s = time.monotonic() + REFRESH_S
+            self._set_aside.refresh()
+            self.differences = self._set_aside.differences

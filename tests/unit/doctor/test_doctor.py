@@ -978,6 +978,12 @@ def test_partitions_that_wait_for_different_brokers_are_one_problem() -> None:
     assert finding.text == "2 partitions (orders-0 and orders-1) have no leader"
 
 
+def test_a_query_that_differs_leads_to_its_own_guide() -> None:
+    differing = job("a", "differs", differences=(Difference("totals", "it lacks 1 record"),))
+    (finding,) = examine(changed(jobs=[dataclasses.replace(differing, kind="sql")]))
+    assert [fix.command for fix in finding.fixes] == ["raftlog docs continuous-sql"]
+
+
 def test_the_topics_of_jobs_get_no_advice() -> None:
     partitions = [partition("_jobs.a-0", (1,)), partition("_jobs.b-0", (2, 3))]
     settings = {"_jobs.b": topic(min_insync_replicas="2", unclean_leader_election_enable="true")}
