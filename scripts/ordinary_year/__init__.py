@@ -9,6 +9,7 @@ except that a slow node is not taken for dead. Only time and sizes are compresse
     verdicts.py      prints the verdict of each event
     database_year.py runs the part "database"; database/ has all that it uses
     sites_year.py    runs the part "sites"; sites/ has all that it uses
+    live_year.py     runs the part "live-figures"; live/ has all that it uses
     event.py         what an event is
     world.py         all that an event can use
     shop.py          the part of it that needs only a cluster's address

@@ -6,7 +6,7 @@ import contextlib
 import os
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -98,6 +98,26 @@ def amounts_of(process: psutil.Process) -> dict[str, int]:
         "descriptors": process.num_fds(),
         "threads": process.num_threads(),
     }
+
+
+def jobs_of(runner: psutil.Process) -> dict[str, psutil.Process]:
+    """Return the process of each job of a `raftlog jobs run`."""
+    return {
+        word.removeprefix("--job="): child
+        for child in runner.children()
+        for word in child.cmdline()
+        if word.startswith("--job=")
+    }
+
+
+def held_by(jobs: Mapping[str, psutil.Process], held_max: Mapping[str, int]) -> dict[str, bool]:
+    """Describe what each job holds, with True if that is too much."""
+    held = {}
+    for job, process in jobs.items():
+        amounts = amounts_of(process)
+        text = ", ".join(f"{amount} {unit}" for unit, amount in amounts.items())
+        held[f"job {job}: {text}"] = any(amounts[unit] > held_max[unit] for unit in amounts)
+    return held
 
 
 def _count_files(node: Node) -> tuple[int, int]:

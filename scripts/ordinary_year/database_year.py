@@ -14,7 +14,7 @@ from clusters.postgres_server import installations
 
 from tests.waiting import GaveUp, eventually
 
-from .costs import amounts_of
+from .costs import held_by
 from .database.world import DatabaseWorld
 from .event import name_of
 from .parts import database
@@ -80,10 +80,4 @@ def run(
 
 
 def _held_by_jobs(world: DatabaseWorld) -> dict[str, bool]:
-    """Describe what each job holds, with True if that is too much."""
-    held = {}
-    for job, process in world.job_processes().items():
-        amounts = amounts_of(process)
-        text = ", ".join(f"{amount} {unit}" for unit, amount in amounts.items())
-        held[f"job {job}: {text}"] = any(amounts[unit] > HELD_MAX[unit] for unit in amounts)
-    return held
+    return held_by(world.job_processes(), HELD_MAX)

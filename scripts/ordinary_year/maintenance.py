@@ -23,23 +23,30 @@ UNLOADED: Final = "kafka_server_coordinator_unloaded_partitions"
 @contextlib.contextmanager
 def stopped(world: World, node: Node) -> Iterator[None]:
     """Keep a node stopped during the block. The doctor must name it, and blame no other node."""
-    down = Cause(
-        "brokers",
-        rf"^broker {node.node_id} .* is down",
-        logged_by=INVOICES,
-        # librdkafka can't connect. If the stop cuts a login short, it names no address.
-        logged_as=rf"^%3\|.*({re.escape(node.address)}|handshake failed: Local: Broker transport)",
-    )
-    effects = (
-        Cause("voters", rf"^controller {node.node_id} (is missing|lags)"),
-        Cause("under-replicated", rf"the replica on broker {node.node_id} is not in sync"),
-    )
+    down, *effects = causes_of_stop(node, logged_by=INVOICES)
     with world.payments.accepting_repeats(REPEATED_JOBS_MAX), world.trouble(down, *effects):
         _stop(world, node)
         world.expect_finding(down)
         world.keyed_topics.check()  # Other replicas answer than usual.
         yield
         _start(world, node)
+
+
+def causes_of_stop(node: Node, *, logged_by: str) -> list[Cause]:
+    """Return that the node is down, and then the effects. Programs of this role may log it."""
+    return [
+        Cause(
+            "brokers",
+            rf"^broker {node.node_id} .* is down",
+            logged_by=logged_by,
+            # librdkafka can't connect. If the stop cuts a login short, it names no address.
+            logged_as=(
+                rf"^%3\|.*({re.escape(node.address)}|handshake failed: Local: Broker transport)"
+            ),
+        ),
+        Cause("voters", rf"^controller {node.node_id} (is missing|lags)"),
+        Cause("under-replicated", rf"the replica on broker {node.node_id} is not in sync"),
+    ]
 
 
 def _stop(world: World, node: Node) -> None:

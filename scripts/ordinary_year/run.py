@@ -21,7 +21,7 @@ from raftlog import ClientError
 from raftlog.local.ports import free_ports
 from tests.released.releases import RELEASES, python_of
 
-from . import costs, database_year, sites_year
+from . import costs, database_year, live_year, sites_year
 from .box import Box
 from .event import Event, name_of
 from .machines import NODES, Machines, ShopCluster
@@ -31,7 +31,7 @@ from .verdicts import FAILURES, Verdicts
 from .world import World
 
 PORT_COUNT: Final = 3 * NODES + 3  # Also the console, the web service and the payment service.
-WITHOUT_SHOP: Final = database_year.NAMES | sites_year.NAMES
+WITHOUT_SHOP: Final = database_year.NAMES | sites_year.NAMES | live_year.NAMES
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[Event]:
@@ -145,16 +145,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
         options.names, seed=options.seed, is_short=options.short
     )
     sites_events = sites_year.calendar(options.names, seed=options.seed, is_short=options.short)
+    live_events = live_year.calendar(options.names, seed=options.seed, is_short=options.short)
     if options.list:
         print(
             *(event.name for event in events),
-            *map(name_of, (*database_events, *sites_events)),
+            *map(name_of, (*database_events, *sites_events, *live_events)),
             sep="\n",
         )
         return 0
     database_events = database_year.runnable(database_events)
     sites_events = sites_year.runnable(sites_events)
-    count = len(events) + len(database_events) + len(sites_events)
+    count = len(events) + len(database_events) + len(sites_events) + len(live_events)
     if not count:
         return 0
 
@@ -175,6 +176,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if sites_events:
             passed += sites_year.run(
                 sites_events, directory, ports=ports_of(options), seed=options.seed
+            )
+        if live_events:
+            passed += live_year.run(
+                live_events,
+                directory,
+                ports=ports_of(options),
+                seed=options.seed,
+                shows_costs=options.costs,
             )
         took_s = time.monotonic() - started_s
         print(f"{passed} of {count} events passed in {took_s:.0f} s, seed {options.seed}")

@@ -27,7 +27,9 @@ def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.soak
 @pytest.mark.timeout(1800)  # The part "database" needs about 15 minutes of CPU time.
-@pytest.mark.parametrize("part", ["application", "brokers", "machine", "database", "sites"])
+@pytest.mark.parametrize(
+    "part", ["application", "brokers", "machine", "database", "sites", "live-figures"]
+)
 def test_the_shop_lives_through_a_part_of_the_year(tmp_path: Path, part: str) -> None:
     done = year(tmp_path, part, f"--seed={SEED}")
     assert done.returncode == 0, done.stdout

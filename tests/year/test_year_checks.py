@@ -19,6 +19,8 @@ from ordinary_year.box_disk import BoxDisk
 from ordinary_year.database import checker as copies_checker
 from ordinary_year.health import Cause, Health
 from ordinary_year.keyed_topics import History, Stored
+from ordinary_year.live import checker as figures_checker
+from ordinary_year.live import clicks
 from ordinary_year.payments import Payments
 from ordinary_year.sites import office
 
@@ -112,10 +114,22 @@ def test_a_new_leader_excuses_only_a_few_repeats_of_new_bills() -> None:
         assert list(payments.bills().values()) == [2, 1, 2]
 
 
-@pytest.mark.parametrize("checker", [answers, keyed_topics, copies_checker, office])
+@pytest.mark.parametrize(
+    "checker", [answers, keyed_topics, copies_checker, office, figures_checker, clicks]
+)
 def test_the_checkers_of_answers_are_independent(checker: ModuleType) -> None:
     source = Path(checker.__file__).read_text(encoding="utf-8")
     assert not re.search(r"(?m)^ *(from|import) (\.|raftlog|shop|clusters|tests)", source)
+
+
+def test_the_checker_of_figures_notices_missing_repeated_and_wrong_rows() -> None:
+    sent = [(59_999, {"ms": 1}), (60_000, {"ms": 2}), (119_999, {"ms": 3})]
+    answer = figures_checker.answer_by_window("select sum(ms) total from clicks", sent)
+    first = {"window_start": "1970-01-01T00:00:00Z", "total": 1}
+    second = {"window_start": "1970-01-01T00:01:00Z", "total": 5}
+    assert answer.difference([second, first]) is None
+    for rows in ([first], [first, second, second], [first, second | {"total": 3}]):
+        assert answer.difference(rows)
 
 
 def health_with(directory: Path, diagnosis: Diagnosis) -> Health:

@@ -23,6 +23,7 @@ from raftlog.local.processes import raftlog_command, start_process
 from raftlog.system.processes import Process
 from tests.waiting import WAIT_S, GaveUp, eventually
 
+from ..costs import jobs_of
 from ..health import Cause, Health
 from ..machines import NODES, Machines
 from . import checker
@@ -144,12 +145,7 @@ class DatabaseWorld:
 
     def job_processes(self) -> dict[str, psutil.Process]:
         assert self._jobs is not None
-        return {
-            word.removeprefix("--job="): child
-            for child in psutil.Process(self._jobs.pid).children()
-            for word in child.cmdline()
-            if word.startswith("--job=")
-        }
+        return jobs_of(psutil.Process(self._jobs.pid))
 
     @contextlib.contextmanager
     def under_load(self, *causes: Cause) -> Iterator[None]:

@@ -1,6 +1,7 @@
 """The parts of the year. To add one, write a module with EVENTS, and list it in PARTS.
 
-database.py and sites.py have no shop, so ../database_year.py and ../sites_year.py run them.
+database.py, sites.py and live_figures.py have no shop, so ../database_year.py, ../sites_year.py
+and ../live_year.py run them.
 """
 
 from typing import Final
