@@ -1,4 +1,6 @@
 """The program behind `scripts/demo`, and its data.
 
-Its stream processor is `scripts/delays.py`, which also runs alone.
+demo.py     streams the flights, kills nodes, and checks every event
+delays.py   the query that keeps running meanwhile, and its check
+flights.py  the data
 """

@@ -2,10 +2,10 @@
 
 The cluster has three real node processes, and is durable like that of `raftlog up`. An idempotent
 producer writes with acks=all. The demo kills (kill -9) the node that leads most partitions and,
-later, the active controller, and restarts both. Then a group of two members reads everything, and a
-stream processor writes the mean delay per carrier and hour to a second topic. A query in SQL ends
-the demo. The exit status is 0 only if every event was acknowledged and none was lost, duplicated,
-altered or out of order for its key.
+later, the active controller, and restarts both. Meanwhile, `raftlog sql --into` keeps the delays
+per airport and hour in a second topic. Then a group of two members reads everything, and a query in
+SQL ends the demo. The exit status is 0 only if every event was acknowledged and none was lost,
+duplicated, altered or out of order for its key, and if all results equal those from the file.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import argparse
 import json
 import logging
 import math
+import shlex
 import statistics
 import sys
 import threading
@@ -26,15 +27,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-import delays
 from clusters.local_cluster import LocalCluster, flushing, wait_until
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_table
 
-from flights_demo import flights
+from flights_demo import delays, flights
 from raftlog.client.errors import ClientError
+from raftlog.system.processes import Process
 from raftlog.tables.client import TableClient
 from raftlog.tables.sql import query
 
@@ -147,7 +148,11 @@ class Stream:
             while True:
                 try:
                     self._producer.produce(
-                        TOPIC, event.value, event.key, on_delivery=self._delivered(event.number)
+                        TOPIC,
+                        event.value,
+                        event.key,
+                        timestamp=event.hour_ms,
+                        on_delivery=self._delivered(event.number),
                     )
                     break
                 except BufferError:
@@ -450,29 +455,19 @@ def show(account: Account, stream: Stream, members: list[Member]) -> None:
     print(f"streamed in {seconds:.1f} s ({account.sent / seconds:,.0f} events/s, paced); {shares}")
 
 
-def show_delays(servers: str, count: int) -> bool:
-    """Run the stream processor and print its results. True if they include every flight."""
-    say(f"processing: mean departure delay per carrier and hour, from {TOPIC} to {delays.TARGET}")
-    read = delays.transform(servers, source=TOPIC)
-    values = list(delays.latest_values(servers).values())
-    carriers = sorted({value["carrier"] for value in values})
-    hours = sorted({value["hour"] for value in values})
-    means = {(value["carrier"], value["hour"]): value["mean_delay_min"] for value in values}
-    rows = [
-        [carrier, *(cell(means.get((carrier, hour))) for hour in hours)] for carrier in carriers
-    ]
-    columns = ["", *(str(hour) for hour in hours)]
+def show_delays(servers: str, count: int, running: Process) -> str | None:
+    """Let the continuous query catch up, and print its worst hours. Return what is wrong."""
+    expected = delays.from_file(count)
+    found = delays.wait_for_rows(servers, running, flight_count=count)
     print()
-    print_table(
-        columns,
-        rows,
-        title=(
-            f"Topic {delays.TARGET}: mean departure delay in minutes, by carrier and scheduled hour"
-        ),
-    )
-    counted = sum(value["flights"] + value["cancelled"] for value in values)
-    print(f"\n{len(values)} means over {counted:,} flights")
-    return read == counted == count
+    say(f'the worst hours: raftlog sql "{delays.WORST}" --latest {delays.TARGET}')
+    print()
+    status = run(["sql", delays.WORST, "--latest", delays.TARGET, "--bootstrap-server", servers])
+    wrong = {key for key, _ in found.items() ^ expected.items()}
+    if wrong:
+        return f"{len(wrong):,} rows of {delays.TARGET} differ from those computed from the file"
+    print(f"\nAll {len(found):,} rows of {delays.TARGET} equal those computed from the file")
+    return f"the query of {delays.TARGET} has failed" if status else None
 
 
 def show_query(servers: str, count: int) -> bool:
@@ -494,10 +489,6 @@ def show_query(servers: str, count: int) -> bool:
     return status == 0 and found == [count, *flights.sums(("distance", "dep_delay"), count)]
 
 
-def cell(mean: float | None) -> str:
-    return "" if mean is None else str(round(mean))
-
-
 def say(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
@@ -508,11 +499,13 @@ def demo(cluster: LocalCluster, count: int) -> bool:
     cluster.start()
     cluster.wait_ready()
     say(f"three nodes ready in {time.monotonic() - began_s:.1f} s: {cluster.bootstrap_servers}")
-    topic = NewTopic(
-        TOPIC, num_partitions=PARTITIONS, replication_factor=3, config={"min.insync.replicas": "2"}
-    )
+    # The timestamps are those of 2013, so the usual retention would delete the flights at once.
+    configs = {"min.insync.replicas": "2", "retention.ms": "-1"}
+    topic = NewTopic(TOPIC, num_partitions=PARTITIONS, replication_factor=3, config=configs)
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers}, logger=QUIET)
     admin.create_topics([topic])[TOPIC].result()
+    say(f"keeps running: {shlex.join(['raftlog', *delays.COMMAND])}")
+    running = delays.start(cluster.bootstrap_servers, cluster.directory / "delays.log")
     stream = Stream(
         cluster.bootstrap_servers,
         count,
@@ -543,8 +536,8 @@ def demo(cluster: LocalCluster, count: int) -> bool:
     )
     problems += [f"{member.name}: {member.problem}" for member in members if member.problem]
     problems += [f"{member.name} read nothing" for member in members if not member.read]
-    if not show_delays(cluster.bootstrap_servers, count):
-        problems.append("the stream processor did not count every flight")
+    if problem := show_delays(cluster.bootstrap_servers, count, running):
+        problems.append(problem)
     if not show_query(cluster.bootstrap_servers, count):
         problems.append("the sums of the query differ from those of the file")
     print()

@@ -12,6 +12,7 @@ import itertools
 import json
 import zipfile
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -28,12 +29,13 @@ class Event(NamedTuple):
     """One flight.
 
     `number` is its line in the file, `key` the carrier, `value` all CSV fields and the number
-    (`event`) as JSON.
+    (`event`) as JSON. `hour_ms` is the start of the hour of its scheduled departure.
     """
 
     number: int
     key: bytes
     value: bytes
+    hour_ms: int
 
 
 def file_rows() -> Iterator[list[str]]:
@@ -51,6 +53,7 @@ def events(count: int | None = None) -> Iterator[Event]:
     names = next(rows)
     are_numbers = [name in NUMBERS for name in names]
     carrier = names.index("carrier")
+    hour = names.index("time_hour")
     encode = json.JSONEncoder(separators=(",", ":")).encode
     for number, row in enumerate(itertools.islice(rows, count)):
         fields: dict[str, object] = {"event": number}
@@ -61,7 +64,11 @@ def events(count: int | None = None) -> Iterator[Event]:
                 fields[name] = float(text) if "." in text else int(text)
             else:
                 fields[name] = text
-        yield Event(number, row[carrier].encode(), encode(fields).encode())
+        yield Event(number, row[carrier].encode(), encode(fields).encode(), time_ms(row[hour]))
+
+
+def time_ms(text: str) -> int:
+    return round(datetime.fromisoformat(text).timestamp() * 1000)
 
 
 def sums(columns: Sequence[str], count: int | None = None) -> list[int]:

@@ -1,6 +1,7 @@
 """The demo runs with a part of the flights.
 
-Two nodes are killed, and every event must arrive once and in order.
+Two nodes are killed, and every event must arrive once and in order. The query that keeps
+running meanwhile must have the delays of each airport and hour.
 """
 
 from __future__ import annotations
@@ -26,3 +27,4 @@ def test_the_demo_loses_no_flight() -> None:
         timeout=TIMEOUT_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+    assert "All 1,808 rows of delays equal those computed from the file" in done.stdout
