@@ -152,8 +152,7 @@ class TransactionAdmin(Connected):
         chosen = choose(self._brokers, partitions, internal=True)
         found = successes(queries.open_transactions(self._brokers, chosen), on_error)
         old = [one for each in found.values() for one in each if one.last_timestamp_ms <= before_ms]
-        owned = queries.owners_of(self._brokers, old)
-        return [one for one in old if one not in owned]
+        return queries.hanging_among(self._brokers, old)
 
     def abort_hanging_transaction(self, partition: tuple[str, int], *, start_offset: int) -> None:
         """Abort the hanging transaction that starts at an offset of a partition.

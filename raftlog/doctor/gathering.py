@@ -37,9 +37,9 @@ from raftlog.admin.queries.scrubs import scrub_reports
 from raftlog.admin.queries.topics import describe_topics
 from raftlog.admin.queries.transactions import (
     describe_transaction,
+    hanging_among,
     list_transactions,
     open_transactions,
-    owners_of,
 )
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidCertificate, NoAnswer, Refused, Unreachable
@@ -475,13 +475,11 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
         for one in each
     ]
     old = [one for one in opened if now_ms() - one.last_timestamp_ms > HANGING_MS_MIN]
-    known = owners_of(brokers, old)
     return found + [
         OpenTransaction(
             str(one.partition), now_ms() - one.last_timestamp_ms, one.start_offset, is_known=False
         )
-        for one in old
-        if one not in known
+        for one in hanging_among(brokers, old)
     ]
 
 

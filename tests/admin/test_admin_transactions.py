@@ -8,10 +8,12 @@ from datetime import timedelta
 import pytest
 from confluent_kafka import KafkaException, Producer
 
+from raftlog.admin.queries.transactions import hanging_among, open_transactions
 from raftlog.api import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound, Refused
 from raftlog.client.session import Session
+from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.testing import Cluster
 
@@ -116,6 +118,16 @@ def test_a_hanging_transaction_is_diagnosed_found_and_aborted(
     assert admin.find_hanging_transactions() == []
     producer.commit_transaction(TIMEOUT_S)
     assert [record.value for record in cluster.records("ship", count=1)] == [b"1"]
+
+
+def test_a_transaction_that_has_just_ended_is_not_hanging(cluster: Cluster, admin: Admin) -> None:
+    producer = begin(cluster, "count")
+    key = TopicPartition("count", 0)
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=TIMEOUT_S)) as brokers:
+        (seen,) = open_transactions(brokers, [key])[key]
+        producer.commit_transaction(TIMEOUT_S)
+        cluster.wait_until(lambda: not admin.describe_transaction("count").partitions)
+        assert hanging_among(brokers, [seen]) == []
 
 
 def test_a_check_that_is_refused_is_skipped(cluster: Cluster, admin: Admin) -> None:

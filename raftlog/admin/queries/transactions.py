@@ -222,13 +222,31 @@ def _open_in(key: TopicPartition, producers: Iterable[ProducerState]) -> list[Op
     ]
 
 
+def hanging_among(
+    brokers: Brokers, transactions: Sequence[OpenTransaction]
+) -> list[OpenTransaction]:
+    """Return the transactions that no coordinator will end."""
+    owned = owners_of(brokers, transactions)
+    unknown = [one for one in transactions if one not in owned]
+    if not unknown:
+        return []
+    # A coordinator also does not know a transaction that has just ended. Its age does not tell
+    # these apart, because a producer may give new records old timestamps.
+    ended = set()
+    now_open = open_transactions(brokers, {one.partition for one in unknown})
+    for one in unknown:
+        found = now_open[one.partition]
+        if isinstance(found, ClientError):
+            continue
+        if all(each.start_offset != one.start_offset for each in found):
+            ended.add(one)
+    return [one for one in unknown if one not in ended]
+
+
 def owners_of(
     brokers: Brokers, transactions: Sequence[OpenTransaction]
 ) -> dict[OpenTransaction, str]:
-    """Return the transactional id of each transaction that its coordinator will end.
-
-    The others are hanging.
-    """
+    """Return the transactional id of each transaction that its coordinator will end."""
     producer_ids = {one.producer_id for one in transactions}
     known: dict[int, TransactionDescription] = {}
     for listed in list_transactions(brokers, producer_ids=producer_ids) if producer_ids else ():
