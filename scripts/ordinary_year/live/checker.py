@@ -99,6 +99,7 @@ class Topics:
             "enable.partition.eof": True,
             "isolation.level": "read_committed",
             "fetch.wait.max.ms": 10,
+            "log_level": 0,  # It logs an error if it is closed in the middle of a login.
         }
 
     def rows(self, topic: str) -> list[dict[str, Any]]:

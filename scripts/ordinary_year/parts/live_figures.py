@@ -21,7 +21,7 @@ LiveEvent: TypeAlias = Callable[[LiveWorld], None]
 
 BAD_VALUES: Final = (b'{"id": -1, "page": "/page/0", "ms": "slow"}', b"<html>Bad Gateway</html>")
 NEW_PAGES_QUERY: Final = (
-    "select page, count(*) n, count(distinct device) devices from clicks group by page"
+    "select page, max(ms) slowest, count(distinct device) devices from clicks group by page"
 )
 
 
