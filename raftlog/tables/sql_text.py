@@ -212,14 +212,14 @@ def table_edits(
     return edits
 
 
-def with_first_column(text: str, column: str) -> str:
+def with_first_column(text: str, expression: str) -> str:
     """Return the query with another column in each SELECT that is not in parentheses."""
     edits = []
     depth = 0
     for token in tokens_of(text):
         depth += (token.text == "(") - (token.text == ")")
         if not depth and token.text.lower() == "select":
-            edits.append(Edit(token.end, token.end, f" {quoted_name(column)}, "))
+            edits.append(Edit(token.end, token.end, f" {expression}, "))
     return edited(text, edits)
 
 

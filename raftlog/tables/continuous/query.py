@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.work import PossibleLoss
-from raftlog.records.schemas.declared_types import ITEM
+from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .. import sql_text
 from ..columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
@@ -36,6 +36,7 @@ from ..sql_tables import (
     topics_among,
     views_of_files,
 )
+from ..sql_uses import name_in_query
 from . import syntax
 from .options import WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
@@ -126,6 +127,14 @@ class Query:
         """True if the text of the query has this name."""
         return field.lower() in self._names
 
+    def may_mean(self, field: Place) -> bool:
+        """True if a name in the query may stand for this field.
+
+        For `user.id`, `id` alone can't, and neither can a string.
+        """
+        identifiers = {token.name.lower() for token in self._tokens if not token.is_string}
+        return identifiers >= {field[0].lower(), name_in_query(field)}
+
     @property
     def _keeps_times(self) -> bool:
         """True if each row becomes a record with the timestamp of the one that it comes from."""
@@ -215,16 +224,24 @@ class Query:
 
     def _keep_order(self) -> None:
         """Sort the rows like their records, so that the last row of a key is its newest."""
-        order_by = f" order by {OFFSET}"
-        try:
-            self._database.sql(self._text + order_by)
-        except duckdb.BinderException:
-            self._warn(
-                "the rows may be written in another order than their records; "
-                f"select {OFFSET} in each subquery and each part of a union to keep it"
-            )
-        else:
-            self._order_by = order_by
+        for column in self._spellings_of(OFFSET):
+            order_by = f" order by {column}"
+            with suppress(duckdb.BinderException):
+                self._database.sql(self._text + order_by)
+                self._order_by = order_by
+                return
+        self._warn(
+            "the rows may be written in another order than their records; "
+            f"select {OFFSET} in each subquery and each part of a union to keep it"
+        )
+
+    def _spellings_of(self, column: str) -> list[str]:
+        """Return the ways to name a column of the topic, the most exact first.
+
+        A file that was exported from a topic has such columns, too.
+        """
+        aliases = syntax.aliases_of(self._tables.nodes, self.topic)
+        return [*(f"{sql_text.quoted_name(alias)}.{column}" for alias in aliases), column]
 
     def _skips(self, columns: pa.Schema) -> Skips:
         nodes = self._tables.nodes
@@ -254,13 +271,16 @@ class Query:
 
         With the time of writing, a query that follows would put a whole backlog into one window.
         """
-        text = sql_text.with_first_column(self._text, TIMESTAMP)
         self._database.register(self.topic, empty_table(columns))
-        with suppress(duckdb.Error):
-            if len(self._database.sql(text).columns) > len(self.schema):
-                self._text = text
-                self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
-                return
+        for column in self._spellings_of(TIMESTAMP):
+            text = sql_text.with_first_column(self._text, column)
+            with suppress(duckdb.Error):
+                kinds = self._database.sql(text).types
+                # A subquery may have given this name to a text or a number.
+                if len(kinds) > len(self.schema) and str(kinds[0]).startswith("TIMESTAMP"):
+                    self._text = text
+                    self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                    return
         self._warn(
             "the rows get the time at which they are written; "
             f"select {TIMESTAMP} in each subquery to keep the time of their records"
@@ -285,9 +305,10 @@ class Query:
         """Refuse columns that the user has asked for, and that the target would not get."""
         written = () if self._options.window_ms else WRITTEN_COLUMNS
         has_star = syntax.has_star(self._tables.nodes)
+        asked = syntax.selected_names(self._tables.nodes) | (set(self._options.key) - {KEY})
         for field in self.schema:
             name = field.name
-            is_wanted = not has_star or (name in self._options.key and name != KEY)
+            is_wanted = not has_star or name in asked
             if name == OFFSET and self._order_by and "union" in self._names:
                 continue  # A union needs this column to keep the order.
             if name in OF_RECORD and name not in written and is_wanted:

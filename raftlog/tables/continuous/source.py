@@ -152,9 +152,9 @@ class Source:
         self._declared = query.wanted.resolve(self._find_registry).of_values()
         self._option = query.wanted.option
         self.is_text = self._forms["value"].is_whole
-        as_json = (name_in_query(at) for at, each in simple_types(self._kind) if each == JSON)
+        as_json = (place for place, each in simple_types(self._kind) if each == JSON)
         # The query only passes these fields on, so the target's readers must guess their types.
-        self.untyped = frozenset(name for name in as_json if not query.names(name))
+        self.untyped = frozenset(name_in_query(at) for at in as_json if not query.may_mean(at))
         self.new_field: str | None = None  # A field that the result lacks, because it came later.
 
         # A bad key does not matter to a query that never looks at keys.
@@ -189,7 +189,7 @@ class Source:
         kind = self._kind
         for place in _new_places(self._kind, values.fields()):
             is_shown = len(place) > 1 or not self._skips.outer
-            if is_shown and not self._query.names(name_in_query(place)):
+            if is_shown and not self._query.may_mean(place):
                 of_schema = finished(type_at(values.declared(), place), unknown=JSON)
                 kind = with_type_at(kind, place, of_schema)
         types = _stored(self._key, kind, self._forms)

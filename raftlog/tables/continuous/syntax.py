@@ -25,6 +25,24 @@ def has_star(nodes: Nodes) -> bool:
     return any(node.get("class") == "STAR" for node in nodes)
 
 
+def selected_names(nodes: Nodes) -> set[str]:
+    """Return the columns of the result that the outermost SELECT names, without those of a star."""
+    (statement,) = nodes[-1]["statements"]  # The root is the last node.
+    return {
+        each["alias"] or each.get("column_names", [""])[-1]
+        for each in statement["node"].get("select_list", ())
+    }
+
+
+def aliases_of(nodes: Nodes, table: str) -> list[str]:
+    """Return the names that the query has for a table."""
+    return [
+        node["alias"] or node["table_name"]
+        for node in nodes
+        if node.get("type") == "BASE_TABLE" and node["table_name"].lower() == table.lower()
+    ]
+
+
 def uses_unnamed_columns(nodes: Nodes) -> bool:
     """True if the query takes columns without a star or a name, as `to_json(clicks)` does."""
     tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]

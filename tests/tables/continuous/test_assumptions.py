@@ -81,6 +81,28 @@ def test_a_query_that_hides_the_order_gets_a_warning(bind: Bind, warnings: list[
     assert any("select _offset in each subquery" in text for text in warnings)
 
 
+def test_a_file_that_was_exported_from_a_topic_changes_neither_order_nor_time(
+    bind: Bind, warnings: list[str]
+) -> None:
+    lines = [f"p{number},{-number},2020-01-01 00:00:00\n" for number in range(500)]
+    Path("exported.csv").write_text("page,_offset,_timestamp\n" + "".join(lines))
+    query, clicks = bind("select id from clicks c join 'exported.csv' using (page)")
+    assert query.run(clicks).rows == clicks.select(["_timestamp", "id"])
+    assert not warnings
+
+
+@pytest.mark.parametrize("column", ["page", "ms"])
+def test_only_a_time_becomes_the_timestamp(bind: Bind, warnings: list[str], column: str) -> None:
+    query, clicks = bind(f"select id from (select id, {column} as _timestamp from clicks)")
+    assert query.run(clicks).rows == clicks.select(["id"])
+    assert "the time at which they are written" in warnings[0]
+
+
+def test_a_star_in_a_subquery_does_not_hide_a_column_that_would_be_lost(bind: Bind) -> None:
+    with pytest.raises(InvalidArgument, match="_offset as source_offset"):
+        bind("with slow as (from clicks where ms > 0) select id, _offset from slow")
+
+
 def test_columns_that_are_renamed_by_position_are_the_right_ones(bind: Bind) -> None:
     query, clicks = bind("select b from clicks c(a, b)")
     assert query.run(clicks).rows["b"] == CLICKS["page"]

@@ -157,6 +157,15 @@ def test_later_fields_reach_the_end_of_a_chain(
     ]
 
 
+def test_a_later_field_may_resemble_a_word_of_the_query(admin: Admin, topic_with: TopicWith):
+    source = topic_with(event(id=1, kind="view", user={"name": "ann"}))
+    query = f"select * from {source} where id > 0 and kind in ('view', 'coupon')"
+    catch_up(query, f"{source}_out")
+    admin.produce(source, [event(id=2, kind="coupon", coupon=5, user={"id": 7})])
+    catch_up(query, f"{source}_out")
+    assert rows_of(f"select coupon + user.id from {source}_out where id = 2") == [(12,)]
+
+
 @pytest.mark.parametrize(
     "later", [{"twice": "x"}, {secrets.token_hex(16): 1 for _ in range(200)}], ids=["name", "many"]
 )
