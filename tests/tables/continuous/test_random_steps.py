@@ -18,8 +18,8 @@ from tests.tables.continuous import judge
 from tests.tables.continuous.runs import MINUTE_MS, SLOW, TOP_PAGES, Clicks, Pipeline
 from tests.waiting import WAIT_S
 
-# Its rows come, change and go, and some windows have none.
-RARE_PAGES = "select page, count(*) n from {topic} group by page having count(*) in (1, 2, 6)"
+# Its rows change, go, and come back with the same value. Some windows have none.
+ODD_PAGES = "select page, count(*) // 6 n from {topic} group by page having count(*) % 2 = 1"
 LIMITS = [
     (steps, "STEP_OFFSETS_MAX", (15, 40, 1000)),
     (windows, "CACHE_BYTES", (0, 0, 50_000, 2**20)),
@@ -147,7 +147,7 @@ class Trial:
 
 @pytest.mark.parametrize("seed", seeds(40, short=1, long=3))
 def test_windows(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    query = TOP_PAGES if seed % 2 else RARE_PAGES
+    query = TOP_PAGES if seed % 2 else ODD_PAGES
     trial = Trial(pipeline, seed, monkeypatch, query, has_retention=False, **BY_PAGE)
     trial.run()
     assert not trial.set_aside()
