@@ -35,14 +35,14 @@ from tests.tables.continuous.runs import (
 from tests.waiting import PATIENT, WAIT_S, eventually
 
 SENDS_SIGNALS = pytest.mark.skipif(sys.platform == "win32", reason="it sends signals")
-# This is the command, except that it stops itself between sending and its second commit.
+# This is the command, except that it stops itself before it commits more than 50 records.
 FREEZING = """
-import itertools, os, signal, sys
+import os, signal, sys
 from raftlog.tables.continuous.transactions import Transactions
 from raftlog_cli.main import run
 
-def freezing(self, commits, commit=Transactions.commit, numbers=itertools.count()):
-    if next(numbers) == 1:
+def freezing(self, commits, commit=Transactions.commit):
+    if sum(each.offset for each in commits.values()) > 50:
         self._producer.flush()
         os.kill(os.getpid(), signal.SIGSTOP)
     commit(self, commits)
