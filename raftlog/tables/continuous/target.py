@@ -182,6 +182,7 @@ class Target(Output):
             self._note_rows_ahead(scanner, continued.facts.step)
         elif continued is not None and (last_step or 0) < self._step and is_intact:
             self._note_lost_rows()
+            self._step = last_step or self._step  # The next start must not find this loss again.
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position

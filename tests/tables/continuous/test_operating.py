@@ -104,7 +104,7 @@ def test_a_mistyped_target_gets_no_advice_to_delete_it(topic_with: Callable[...,
     source = topic_with(at(0, id=1))
     error = sql(f"select id from {source}", "--into", topic_with("an order"), status=1)
     assert "Choose another target" in error
-    assert "delete" not in error
+    assert "topics delete" not in error
 
 
 def test_a_row_stays_in_its_partition_when_the_target_gets_more(

@@ -127,6 +127,7 @@ def test_a_target_that_has_lost_its_newest_rows_stops_the_query(pipeline: Pipeli
 
     assert "has lost its newest rows" in pipeline.run(COUNT, *BY_MINUTE, status=1)
     assert "continuing" in pipeline.run(COUNT, *BY_MINUTE, "--accept-loss")
+    assert "lost" not in pipeline.run(COUNT, *BY_MINUTE)
 
 
 def test_rows_that_retention_has_deleted_are_no_loss(pipeline: Pipeline) -> None:
