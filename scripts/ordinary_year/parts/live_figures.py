@@ -165,10 +165,14 @@ def query_changes(world: LiveWorld) -> None:
 
     world.stop_jobs()
     # The sink may look for the new topic before the query has created it.
-    world.health.set_causes(stopped, Cause("jobs", f"job {LAKE} is retrying"))
+    world.health.set_causes(stopped, Cause("jobs", f"job {LAKE} is retrying"), _differs(PAGES))
     world.pages = Figure(NEW_PAGES_QUERY, "pages-and-devices", lacks=world.clicks.deleted())
     with world.clicks.flowing():
         world.start_jobs()
+    world.wait_for_results()
+    # The new query has read the bad clicks of an earlier event, too.
+    if any(record.value() in BAD_VALUES for record in world.topics.records(TOPIC)):
+        _give_up_set_aside(world, PAGES, world.pages, explaining="lacks")
 
 
 def _are_all_running(world: LiveWorld) -> bool:
