@@ -47,7 +47,8 @@ class Clicks:
 
     def restart(self) -> None:
         """A new producer knows new partitions at once."""
-        batching = {"enable.idempotence": True, "batch.num.messages": 100}
+        # A batch must fit into the small segments of the event for retention.
+        batching = {"enable.idempotence": True, "batch.size": 8000}
         self._producer = Producer({**self._settings, **batching})
 
     def send(self, count: int) -> None:
