@@ -20,6 +20,7 @@ from raftlog.text.display import iso_time, size_text
 from ..client import TableClient
 from ..columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from ..scan import Offsets, Scanner, Topic
+from ..unpacking import RAW
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
 from .query import Earlier, Query, empty_table
@@ -143,13 +144,15 @@ class Windows:
         if not starts_ms or not any(starts):
             return
         if starts != self._starts:
-            heads = {number: each[:HEAD_OFFSETS] for number, each in topic.offsets.items()}
-            times_ms = [raw["timestamp_ms"].to_numpy() for raw, _ in self._scanner.chunks(heads)]
-            self._oldest_ms = min((int(each.min()) for each in times_ms if len(each)), default=-1)
+            # Each partition loses its segments at other times, and the latest cut counts.
+            heads = {n: each[:HEAD_OFFSETS] for n, each in topic.offsets.items() if each.start}
+            raw = pa.Table.from_batches([raw for raw, _ in self._scanner.chunks(heads)], RAW)
+            oldest = raw.group_by("partition").aggregate([("timestamp_ms", "min")])
+            self._oldest_ms = max(oldest["timestamp_ms_min"].to_pylist(), default=-1)
             self._starts = starts
         if doubtful := [start_ms for start_ms in starts_ms if start_ms < self._oldest_ms]:
             self._warn(
-                f"retention has deleted the records of {topic.name} before about "
+                f"retention has deleted records of {topic.name} up to about "
                 f"{iso_time(self._oldest_ms)}, so the window {iso_time(max(doubtful))} and earlier "
                 "ones may be incomplete"
             )

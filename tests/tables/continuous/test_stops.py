@@ -143,6 +143,12 @@ def test_a_first_start_warns_of_its_oldest_window(pipeline: Pipeline) -> None:
     assert "may be incomplete" in pipeline.run(COUNT, *BY_MINUTE)
 
 
+def test_the_warning_names_the_partition_that_has_lost_most(pipeline: Pipeline) -> None:
+    pipeline.send(*(at(minute + 0.5, number, id=1) for minute in range(4) for number in (0, 1)))
+    pipeline.admin.delete_records({(pipeline.source, 0): 1, (pipeline.source, 1): 3})
+    assert "window 2026-01-01T10:03" in pipeline.run(COUNT, *BY_MINUTE)
+
+
 def test_records_that_were_deleted_unread_stop_it(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=1))
     pipeline.run(IDS)
