@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -96,6 +97,7 @@ def registry(
                 print_json({"url": url})
             else:
                 print_text(f"schema registry of {session.bootstrap_servers}: {url}")
+            sys.stdout.flush()  # A program that has started it waits for this line.
             await stopped.wait()
 
     with asyncio.Runner(loop_factory=new_loop) as runner:

@@ -104,7 +104,8 @@ def check_registry_that_only_reads(admin: Path, directory: Path, login: str) -> 
     cli(admin, "users", "set", "reader", "--out", str(reader))
     cli(admin, "acls", "allow", "reader", "read", "--topic", "_schemas")
     command = [*CLI, "--json", "--config", str(reader), "registry", "--port", "0"]
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    buffered = os.environ | {"PYTHONUNBUFFERED": ""}  # As for a user, whatever CI has set.
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=buffered)
     try:
         assert process.stdout is not None
         client = SchemaRegistryClient(
