@@ -304,7 +304,12 @@ def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -
             return _reader_gone()
         if "--traceback" in arguments:
             raise
-        return _report(error)
+        status = _report(error)
+        try:
+            sys.stdout.flush()
+        except OSError:
+            _discard_output()
+        return status
 
 
 def _collect_garbage_again() -> None:
@@ -330,9 +335,13 @@ def _cleaning_up(names: Iterable[str]) -> AbstractContextManager[None]:
 
 def _reader_gone() -> int:
     """Return success after the reader of the output pipe has ended, as `head` does."""
-    # Python flushes standard output at the exit, which would fail on the closed pipe.
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    _discard_output()
     return 0
+
+
+def _discard_output() -> None:
+    """Python flushes standard output at the exit. Another failure would make the status 120."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _report(error: Exception) -> int:
