@@ -289,6 +289,11 @@ class Mirror:
         promoted = {name for name, error in self._refusals.items() if isinstance(error, Promoted)}
         stopped = {*self.topics, *self._refusals} - {*active, *promoted}
         self._followers.after_records(list(active.values()), stopped)
+        # The moment may just have moved, and with `until_end` no further survey may come.
+        if self._options.follows_deletions and self._options.copies_groups:
+            with asking("target"):
+                for topic in active.values():
+                    self._store_progress(topic)
 
     def _store_stops(self) -> None:
         """Store the stops that this mirror has found. A failure holds up no other topic."""
