@@ -218,7 +218,7 @@ def test_a_stopped_server_is_unreachable() -> None:
 
 def test_an_unsupported_version_gives_a_clear_error() -> None:
     nodes: list[FakeBroker] = []
-    problem = "supports versions 1 to 6 of ListOffsets; versions 7 to"
+    problem = "supports versions 1 to 6 of ListOffsets, not 7 to .* needs Kafka 3.0"
     with (
         played(lambda _key, _request: metadata_of(nodes, {0: 1}), nodes=nodes) as brokers,
         pytest.raises(ClientError, match=problem),
