@@ -52,7 +52,7 @@ JOB_TOPIC_PREFIX: Final = "_jobs."
 # of consumers.
 SINK_MARK: Final = "raftlog sink"
 MIRROR_MARK: Final = "raftlog mirror"
-SQL_MARK: Final = "raftlog sql"  # That of a continuous query begins with this.
+SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.
 
 # The topic configs of a mirror topic.
 MIRROR_SOURCE_CONFIG: Final = "mirror.source"

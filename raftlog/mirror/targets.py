@@ -15,7 +15,7 @@ from .same_offsets import SameOffsets
 from .source import asking, cluster_id_of
 from .target import NO_TOPIC_IDS, Target
 
-TOPIC_IDS_VERSION: Final = 10  # Of Metadata.
+TOPIC_IDS_VERSION: Final = 10  # Metadata has topic ids from this version on.
 
 
 def open_target(

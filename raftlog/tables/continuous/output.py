@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from ..scan import Topic
     from .position import Position
 
-# Of the columns that every topic has, these become parts of a new record, unless it is a window's.
+# Without windows, these columns become parts of the new record.
 WRITTEN_COLUMNS: Final = (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
 
 Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.

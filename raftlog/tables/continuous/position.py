@@ -21,7 +21,7 @@ PREFIX: Final = f"{SQL_MARK} 1 "
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """The metadata of the offsets. It is committed with them, so the two always agree."""
 
-    fingerprint: str  # Of the query and its options.
+    fingerprint: str  # A hash of the query and its options.
     source_id: str
     types: str  # The columns of the source: see source.py.
     run: str = ""  # It is random, and new whenever the source is read from its start.

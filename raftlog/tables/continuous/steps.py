@@ -34,8 +34,8 @@ from .source import Source, choose_types
 from .windows import Windows
 
 STEP_OFFSETS_MAX: Final = 200_000
-STEP_BYTES_MAX: Final = 24 * 2**20  # Of the records as they are fetched.
-STEP_ROWS_MAX: Final = 50_000  # Of the result. Each is a few Python objects until the commit.
+STEP_BYTES_MAX: Final = 24 * 2**20  # It counts the records before they are decoded.
+STEP_ROWS_MAX: Final = 50_000  # Each row of the result is a few Python objects until the commit.
 STEP_S_MAX: Final = 2.0  # A step reads no further records after this long.
 PAUSE_S: Final = 0.4  # Between two steps of a query that has caught up.
 POLL_S: Final = 0.1

@@ -120,21 +120,21 @@ class Target(Output):
             # The target is empty. If the query has written rows, they were deleted with the topic.
             return stored if stored is not None and is_same and not stored.facts.step else None
         delete = shell_command("raftlog", "topics", "delete", self._name)
-        anew = f"Choose another target, or give up its rows with `{delete}`"
+        advice = f"Choose another target, or give up its rows with `{delete}`"
         if stored is not None and not is_same:
             raise PossibleLoss(
                 f"{self._name} has the rows of another query, or of other --window, --key or "
-                f"--types. {anew}"
+                f"--types. {advice}"
             )
         if stored is None and not self._options.accepts_loss:
             if not last_step:  # The name may be a slip, so do not advise to delete the topic.
-                anew = "Choose another target"
+                advice = "Choose another target"
             again = "" if self._options.window_ms else ", which repeats rows"
             raise PossibleLoss(
                 f"{self._name} has had records, but the group {self._group} has no offsets of this "
                 "query: they have expired or were reset, the source was deleted and created again, "
-                f"or another program has written those records. {anew}. If this query has written "
-                f"them, --accept-loss reads the source again from its start{again}"
+                f"or another program has written those records. {advice}. If this query has "
+                f"written them, --accept-loss reads the source again from its start{again}"
             )
         return stored
 

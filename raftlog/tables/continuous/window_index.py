@@ -43,7 +43,7 @@ class WindowIndex:
         self._size_ms = size_ms
         self._indexed: dict[int, range] = {}  # It has all records at these offsets.
         self._since_ms = math.inf  # The records before those offsets are older than this.
-        self._kept: Offsets = {}  # Those of the topic at the last `cover`.
+        self._kept: Offsets = {}  # The topic's offsets at the last `cover`.
         self._windows: dict[int, Places] = {}  # By their starts. The first was seen first.
         # The places of earlier windows are joined, in periods of several windows.
         self._periods: dict[int, Places] = {}

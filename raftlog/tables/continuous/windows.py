@@ -39,7 +39,7 @@ HEAD_OFFSETS: Final = 100  # These first offsets of a partition tell the age of 
 class _Window:
     parts: list[pa.Table] = field(default_factory=list)
     firsts: dict[int, int] = field(default_factory=dict)
-    failures: Reasons = field(default_factory=dict)  # Of the last computation.
+    failures: Reasons = field(default_factory=dict)  # The records that the last run left out.
     size_bytes: int = WINDOW_BYTES_MIN
     output_bytes: int = 0
 
