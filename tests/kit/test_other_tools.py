@@ -14,7 +14,6 @@ import pytest
 from kafka import KafkaProducer
 
 from raftlog.testing import Cluster
-from tests.odd_batches import ACCEPTED, produce
 
 TIMEOUT_S = 120
 
@@ -139,8 +138,10 @@ def test_a_cluster_can_start_after_a_fork() -> None:
     def use(cluster: Cluster) -> None:
         with cluster:
             cluster.create_topic("orders")
-            # A thread validates this batch.
-            assert produce(cluster.bootstrap_servers, "orders", ACCEPTED["large"]) == [0]
+            producer = KafkaProducer(bootstrap_servers=cluster.bootstrap_servers)
+            # A thread validates a first batch of this size.
+            producer.send("orders", bytes(40_000)).get(60)
+            producer.close()
 
     use(Cluster(1))
     child = multiprocessing.get_context("fork").Process(target=use, args=(Cluster(1),))
