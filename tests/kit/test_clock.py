@@ -17,11 +17,17 @@ from raftlog.testing import AsyncCluster, Cluster
 
 TIMEOUT_S = 60
 ORDERS = TopicPartition("orders", 0)
+# On a busy machine, a slow node must not lose its partitions. The tests skip far more time.
+PATIENT = {
+    "broker.heartbeat.interval.ms": 10_000,
+    "broker.session.timeout.ms": 120_000,
+    "controller.quorum.election.timeout.ms": 5000,
+}
 
 
 @pytest.fixture(scope="module")
 def started() -> Iterator[Cluster]:
-    with Cluster() as cluster:
+    with Cluster(settings=PATIENT) as cluster:
         yield cluster
 
 
