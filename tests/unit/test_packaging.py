@@ -36,6 +36,13 @@ def test_every_package_is_installed() -> None:
     assert set(settings["packages"]) == found
 
 
+def test_the_tests_of_the_kit_need_only_the_installed_package() -> None:
+    # scripts/wheel, scripts/macos and scripts/windows copy that folder alone.
+    imports_a_helper = re.compile(r"^\s*(from|import) tests\b", re.MULTILINE)
+    files = (ROOT / "tests" / "kit").rglob("*.py")
+    assert [path for path in files if imports_a_helper.search(path.read_text("utf-8"))] == []
+
+
 def test_uv_builds_a_clone_again_after_a_new_commit() -> None:
     assert {"git": {"commit": True}} in PROJECT["tool"]["uv"]["cache-keys"]
 
