@@ -54,6 +54,7 @@ def uses_unnamed_columns(nodes: Nodes) -> bool:
         or node.get("ref_type") == "NATURAL"
         or node.get("type") == "PIVOT"  # It groups by all other columns.
         or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in aliases)
+        or _receiver_of(node) in aliases
         for node in nodes
     )
 
@@ -73,9 +74,15 @@ def _clock_in(node: Mapping[str, Any]) -> str | None:
         name = str(node["column_names"][0]).lower()
         return name if name in CLOCK_KEYWORDS else None
     name = str(node.get("function_name")).lower()
-    if name == "age" and len(node["arguments"]) == 1:
+    if name == "age" and len(node["arguments"]) + bool(_receiver_of(node)) == 1:
         return "age with one argument"  # It counts up to today.
     return name if name in CLOCK_FUNCTIONS | CLOCK_KEYWORDS else None
+
+
+def _receiver_of(node: Mapping[str, Any]) -> str | None:
+    """Return `user` for `user.to_json()`. The parser takes such a first argument for a schema."""
+    name = str(node.get("schema", "")).lower() if "function_name" in node else ""
+    return None if name in ("", "main") else name
 
 
 def refuse_file_functions(nodes: Nodes) -> None:
@@ -99,9 +106,13 @@ def whole_operands(nodes: Nodes) -> set[str]:
     `to_json(user)` does so, and `user.id` does so only with `id`.
     """
     operands = []
+    receivers = set()
     for node in nodes:
         if node.get("class") in ("CAST", "COMPARISON"):
             operands += [node.get(side) or {} for side in ("child", "left", "right")]
         elif node.get("function_name", "").lower() not in IGNORING_FIELDS:
             operands += [each["expression"] for each in node.get("arguments") or ()]
-    return {each["column_names"][-1].lower() for each in operands if "column_names" in each}
+            if receiver := _receiver_of(node):
+                receivers.add(receiver)
+    columns = {each["column_names"][-1].lower() for each in operands if "column_names" in each}
+    return columns | receivers

@@ -113,10 +113,26 @@ def test_a_pivot_groups_by_the_columns_that_it_does_not_name(bind: Bind) -> None
     assert bind(text, window_ms=1000)[0].may_use("ms")
 
 
-def test_age_needs_two_times(bind: Bind) -> None:
-    bind("select age(_timestamp, timestamptz '2026-01-01') from clicks")
+@pytest.mark.parametrize("call", ["age(_timestamp, {})", "_timestamp.age({})"])
+def test_age_needs_two_times(bind: Bind, call: str) -> None:
+    text = f"select {call} from clicks"
+    bind(text.format("timestamptz '2026-01-01'"))
     with pytest.raises(InvalidArgument, match="age with one argument"):
-        bind("select age(_timestamp) from clicks")
+        bind(text.format("").replace(", )", ")"))
+
+
+@pytest.mark.parametrize("call", ["to_json(c)", "c.to_json()"])
+def test_a_function_of_the_whole_row_gets_all_columns(bind: Bind, call: str) -> None:
+    query, _ = bind(f"select {call} j from clicks c")
+    assert query.may_use("ms")
+
+
+@pytest.mark.parametrize("call", ["to_json(person)", "person.to_json()", "c.person.to_json()"])
+def test_a_function_of_a_whole_object_gets_its_later_fields(call: str) -> None:
+    options = Options(text=f"select {call} j from clicks c", window_ms=1000)
+    with closing(Query(options, ["clicks"], warn=print)) as query:
+        skips = query.bind(pa.schema({"person": pa.struct({"id": pa.int64()})}))
+    assert not skips.inner
 
 
 def test_a_total_may_divide_by_the_count(bind: Bind) -> None:
