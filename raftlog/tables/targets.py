@@ -118,6 +118,8 @@ class Target:
     def _texts(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
         if self.is_bare and is_one_of(batch[column].type, BYTES):
             return list(batch[column].to_pylist())
+        if self.is_bare and batch[column].type == pa.string():  # Most keys. This is much faster.
+            return list(batch[column].view(pa.binary()).to_pylist())
         wanted = pa.struct({column: self.type})
         rows = json_rows(batch.select([column]), wanted, is_avro=self.is_avro)
         values = [row[column] for row in rows]

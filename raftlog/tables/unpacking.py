@@ -149,7 +149,7 @@ def _bounds(content: bytes, batches: Sequence[Packed]) -> np.ndarray | None:
         end += len(batch.content)
         if at != end or batch.header.record_count < 0:
             return None
-    return np.array(bounds, np.int64)
+    return np.fromiter(bounds, np.int64, len(bounds))
 
 
 def _long_step(content: bytes, at: int) -> int:
