@@ -21,7 +21,10 @@ source.py        chooses the types of the source once, and decodes its records
 windows.py       keeps the records of recent windows, and reads those of the others again
 window_index.py  finds the records of a window in a topic
 output.py        the interface of the target and of the terminal
-target.py        writes the rows into a topic, and decides where a start continues
+target.py        writes the rows into a topic, with the offsets
+target_topic.py  creates that topic, and waits until its commits are readable
+continuation.py  PURE: decides whether a start may continue into the rows of the target
+row_records.py   turns rows into records
 step_header.py   finds the steps that have written the rows of the target
 window_rows.py   finds the rows of a window that differ from those in the target
 set_aside.py     the topic of the records that the result lacks
