@@ -10,10 +10,10 @@ import gc
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib import import_module
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 import typer
 from typer.core import TyperGroup
@@ -48,7 +48,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "sink": "Copy a topic into Delta Lake, Iceberg or PostgreSQL.",
         "mirror": "Copy topics from another cluster, at the same offsets.",
         "capture": "Copy the rows and changes of PostgreSQL tables into topics.",
-        "jobs": "Keep captures, mirrors and sinks running, and show their state.",
+        "jobs": "Keep captures, mirrors, sinks and queries running, and show their state.",
         "offsets": "Show the offsets of partitions: start, end, or at a time.",
         "groups": "List, describe and delete groups, and change their offsets.",
         "transactions": "List, describe and abort transactions.",
@@ -277,6 +277,8 @@ def main() -> None:
         pass
     finally:
         end_quietly_on_signals()
+    _flush_or_discard(sys.stdout)
+    _flush_or_discard(sys.stderr)
     sys.exit(status)
 
 
@@ -304,12 +306,9 @@ def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -
             return _reader_gone()
         if "--traceback" in arguments:
             raise
-        status = _report(error)
-        try:
-            sys.stdout.flush()
-        except OSError:
-            _discard_output()
-        return status
+        with suppress(OSError):  # Standard error may be on a full disk, too.
+            return _report(error)
+        return EXIT_FAILED
 
 
 def _collect_garbage_again() -> None:
@@ -335,13 +334,22 @@ def _cleaning_up(names: Iterable[str]) -> AbstractContextManager[None]:
 
 def _reader_gone() -> int:
     """Return success after the reader of the output pipe has ended, as `head` does."""
-    _discard_output()
+    _discard(sys.stdout)
     return 0
 
 
-def _discard_output() -> None:
-    """Python flushes standard output at the exit. Another failure would make the status 120."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+def _flush_or_discard(stream: TextIO | None) -> None:
+    """Python flushes the outputs at the exit. A failure there would make the status 120."""
+    if stream is None:  # The shell has closed it.
+        return
+    try:
+        stream.flush()
+    except OSError:
+        _discard(stream)
+
+
+def _discard(stream: TextIO) -> None:
+    os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def _report(error: Exception) -> int:

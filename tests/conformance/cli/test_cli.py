@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -487,6 +488,14 @@ def test_a_group_commits_only_what_was_written(cluster: Cluster) -> None:
         )
     assert (done.returncode, done.stderr) == (1, "raftlog: no space left on device\n")
     assert output(cluster, "consume", "unread", "--group", "unlucky") == "one\ntwo\n"
+
+
+@pytest.mark.parametrize("words", ["--version >/dev/full 2>&1", "docs nosuch >&-"])
+def test_an_output_that_fails_gives_the_status_1(words: str) -> None:
+    command = f"{shlex.quote(sys.executable)} -m raftlog_cli {words}"
+    done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 1
+    assert "Traceback" not in done.stderr
 
 
 def test_a_reader_that_is_terminated_leaves_its_group(cluster: Cluster, cli: CommandLine) -> None:
