@@ -20,6 +20,7 @@ plans.py         PURE: refuses a query whose answer would depend on the size of 
 source.py        chooses the types of the source once, and decodes its records
 windows.py       keeps the records of recent windows, and reads those of the others again
 window_index.py  finds the records of a window in a topic
+retention.py     estimates up to which time the source's records were deleted
 output.py        the interface of the target and of the terminal
 target.py        writes the rows into a topic, with the offsets
 target_topic.py  creates that topic, and waits until its commits are readable

@@ -20,10 +20,10 @@ from raftlog.text.display import iso_time, size_text
 from ..client import TableClient
 from ..columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from ..scan import Offsets, Scanner, Topic
-from ..unpacking import RAW
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
 from .query import Earlier, Query, empty_table
+from .retention import deleted_until_ms
 from .source import Source
 from .window_index import WindowIndex, by_window
 
@@ -32,7 +32,6 @@ CACHED_MIN: Final = 2  # Around its end, a window and the next one both get reco
 WINDOW_BYTES_MIN: Final = 8192  # The Python objects of a window.
 READ_OFFSETS_MAX: Final = 500_000  # The limit for windows that are read again together.
 PARTS_MAX: Final = 32  # DuckDB is slow with many small parts.
-HEAD_OFFSETS: Final = 100  # These first offsets of a partition tell the age of its oldest records.
 
 
 @dataclass
@@ -62,6 +61,7 @@ class Windows:
         assert options.window_ms is not None
         self._size_ms = options.window_ms
         self._bytes_max = options.memory_bytes
+        self._client = client
         self._scanner = scanner
         self._source = source
         self._query = query
@@ -144,11 +144,7 @@ class Windows:
         if not starts_ms or not any(starts):
             return
         if starts != self._starts:
-            # Each partition loses its segments at other times, and the latest cut counts.
-            heads = {n: each[:HEAD_OFFSETS] for n, each in topic.offsets.items() if each.start}
-            raw = pa.Table.from_batches([raw for raw, _ in self._scanner.chunks(heads)], RAW)
-            oldest = raw.group_by("partition").aggregate([("timestamp_ms", "min")])
-            self._oldest_ms = max(oldest["timestamp_ms_min"].to_pylist(), default=-1)
+            self._oldest_ms = deleted_until_ms(self._client, self._scanner, topic)
             self._starts = starts
         if doubtful := [start_ms for start_ms in starts_ms if start_ms < self._oldest_ms]:
             self._warn(

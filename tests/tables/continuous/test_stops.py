@@ -149,6 +149,26 @@ def test_the_warning_names_the_partition_that_has_lost_most(pipeline: Pipeline) 
     assert "window 2026-01-01T10:03" in pipeline.run(COUNT, *BY_MINUTE)
 
 
+def test_one_late_record_does_not_hide_the_cut(pipeline: Pipeline) -> None:
+    pipeline.send(*(at(minute, id=1) for minute in (5.1, 5.2, 5.3, 6.5, 0)))
+    pipeline.admin.delete_records({(pipeline.source, 0): 2})
+    assert "window 2026-01-01T10:05" in pipeline.run(COUNT, *BY_MINUTE)
+
+
+def test_an_emptied_partition_gives_the_warning(pipeline: Pipeline) -> None:
+    pipeline.send(at(0.1, 0, id=1), at(0.2, 0, id=2), at(0.5, 1, id=3))
+    pipeline.admin.delete_records({(pipeline.source, 0): 2})
+    assert "may be incomplete" in pipeline.run(COUNT, *BY_MINUTE)
+
+
+def test_a_quiet_partition_gives_no_warning_for_todays_window(pipeline: Pipeline) -> None:
+    pipeline.send(at(0, 0, id=1), at(0, 1, id=2))
+    pipeline.admin.delete_records({(pipeline.source, 0): 1, (pipeline.source, 1): 1})
+    pipeline.admin.alter_configs("topic", pipeline.source, configs={"retention.ms": "7d"})
+    pipeline.send(Record({"id": 3}, partition=1))
+    assert "may be incomplete" not in pipeline.run(COUNT, *BY_MINUTE)
+
+
 def test_records_that_were_deleted_unread_stop_it(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=1))
     pipeline.run(IDS)
