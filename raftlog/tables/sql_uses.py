@@ -170,7 +170,7 @@ class ColumnUses:
             self._shapes[node["alias"].lower()].update(_shapes_of([node]))
         if node.get("type") == "SET_OPERATION_NODE":
             # The first part names each column, and all parts decide its type.
-            for first, *others in zip(*_select_lists(node), strict=False):
+            for first, *others in zip(*select_lists(node), strict=False):
                 for name in filter(None, [first.get("alias"), *_shapes_of([first])]):
                     self._shapes[name.lower()].update(_shapes_of(others))
         if node.get("type") != "TABLE_FUNCTION":
@@ -220,20 +220,20 @@ def _sorted_by(node: Node) -> Iterator[Node]:
     for modifier in node.get("modifiers") or ():
         for expression in _sorted_by(modifier):
             position = constant_of(expression, "INTEGER") or ""
-            for selected in _select_lists(node):
+            for selected in select_lists(node):
                 if _is_star(expression):  # This is ORDER BY ALL.
                     yield from selected
                 elif position.isdecimal():
                     yield from _at_position(selected, int(position))
 
 
-def _select_lists(node: Node) -> Iterator[list[Node]]:
+def select_lists(node: Node) -> Iterator[list[Node]]:
     """Yield what a SELECT selects. A UNION has a list for each of its parts."""
     if "select_list" in node:
         yield node["select_list"]
     elif node.get("type") == "SET_OPERATION_NODE":
         for part in operands_of(node):
-            yield from _select_lists(part)
+            yield from select_lists(part)
 
 
 def _at_position(selected: list[Node], position: int) -> list[Node]:
@@ -291,7 +291,7 @@ def _shapes_of(expressions: list[Node]) -> Iterator[str]:
         elif expression.get("class") in ("STAR", "POSITIONAL_REFERENCE"):
             yield ANY_NAME
         elif expression.get("subquery_type") == "SCALAR":
-            for selected in _select_lists(expression["subquery"]["node"]):
+            for selected in select_lists(expression["subquery"]["node"]):
                 yield from _shapes_of(selected)
         elif expression.get("type") in CHOICES or function_of(expression) in PICKING_FUNCTIONS:
             yield from _shapes_of(operands_of(expression))

@@ -7,6 +7,7 @@ import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -83,6 +84,7 @@ class Query:
         self._on_wait = on_wait
         self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
         self._names = {token.name.lower() for token in self._tokens}
+        self._identifiers = {token.name.lower() for token in self._tokens if not token.is_string}
         with ExitStack() as stack, _own_errors():
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-"))
             # For the few records of a step, more threads only cost time.
@@ -120,20 +122,33 @@ class Query:
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes
-        is_named = self.names(column) or (column == TIMESTAMP and self._keeps_times)
+        is_named = column.lower() in self._names or (column == TIMESTAMP and self._keeps_times)
         return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
 
-    def names(self, field: str) -> bool:
-        """True if the text of the query has this name."""
-        return field.lower() in self._names
-
     def may_mean(self, field: Place) -> bool:
-        """True if a name in the query may stand for this field.
+        """True if a word of the query may stand for this field.
 
-        For `user.id`, `id` alone can't, and neither can a string.
+        A string can't stand for a column. For `user.id`, a bare `id` can only after `unnest`.
         """
-        identifiers = {token.name.lower() for token in self._tokens if not token.is_string}
-        return identifiers >= {field[0].lower(), name_in_query(field)}
+        if field[0].lower() not in self._identifiers:
+            return False
+        name = name_in_query(field)
+        if self._may_be_column(field) and name in self._identifiers:
+            return True
+        return any(
+            token.name.lower() == name and (before.text == "." or token.is_string)
+            for before, token in pairwise(self._tokens)
+        )
+
+    def may_clash(self, field: Place) -> bool:
+        """True if a new field could take the place of an alias, or of a column of a file."""
+        is_in_result = name_in_query(field) in map(str.lower, self.schema.names)
+        return self.may_mean(field) or (is_in_result and self._may_be_column(field))
+
+    def _may_be_column(self, field: Place) -> bool:
+        if set(field[1:]) <= {ITEM}:
+            return True
+        return field[0].lower() in self._identifiers and syntax.expands_objects(self._tables.nodes)
 
     @property
     def _keeps_times(self) -> bool:
@@ -230,18 +245,33 @@ class Query:
                 self._database.sql(self._text + order_by)
                 self._order_by = order_by
                 return
+        advice = self._advice_for(OFFSET, places="each subquery and each part of a union")
         self._warn(
-            "the rows may be written in another order than their records; "
-            f"select {OFFSET} in each subquery and each part of a union to keep it"
+            f"the rows may be written in another order than their records; {advice} to keep it"
         )
 
     def _spellings_of(self, column: str) -> list[str]:
         """Return the ways to name a column of the topic, the most exact first.
 
-        A file that was exported from a topic has such columns, too.
+        A file that was exported from a topic has such columns, too. The bare name may then be the
+        file's, so it counts only if the user has selected it.
         """
-        aliases = syntax.aliases_of(self._tables.nodes, self.topic)
-        return [*(f"{sql_text.quoted_name(alias)}.{column}" for alias in aliases), column]
+        nodes = self._tables.nodes
+        aliases = syntax.aliases_of(nodes, self.topic)
+        spellings = [f"{sql_text.quoted_name(alias)}.{column}" for alias in aliases]
+        if not self._file_with(column) or column in syntax.selected_names(nodes):
+            spellings.append(column)
+        return spellings
+
+    def _file_with(self, column: str) -> str | None:
+        views = (view for view in self._views if column in map(str.lower, view.names))
+        return next((view.file for view in views), None)
+
+    def _advice_for(self, column: str, *, places: str) -> str:
+        """Return how a query can keep a column of the topic that its result has lost."""
+        if file := self._file_with(column):
+            return f"{file} has a column {column} too, so join it with the topic itself"
+        return f"select {column} in {places}"
 
     def _skips(self, columns: pa.Schema) -> Skips:
         nodes = self._tables.nodes
@@ -281,9 +311,10 @@ class Query:
                     self._text = text
                     self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
                     return
+        advice = self._advice_for(TIMESTAMP, places="each subquery")
         self._warn(
             "the rows get the time at which they are written; "
-            f"select {TIMESTAMP} in each subquery to keep the time of their records"
+            f"{advice} to keep the time of their records"
         )
 
     def _check_names(self) -> None:
@@ -306,16 +337,21 @@ class Query:
         written = () if self._options.window_ms else WRITTEN_COLUMNS
         has_star = syntax.has_star(self._tables.nodes)
         asked = syntax.selected_names(self._tables.nodes) | (set(self._options.key) - {KEY})
+        in_subqueries = syntax.names_in_any_select(self._tables.nodes)
         for field in self.schema:
             name = field.name
-            is_wanted = not has_star or name in asked
-            if name == OFFSET and self._order_by and "union" in self._names:
+            keeps_order = name == OFFSET and bool(self._order_by)
+            if keeps_order and "union" in self._names:
                 continue  # A union needs this column to keep the order.
-            if name in OF_RECORD and name not in written and is_wanted:
-                raise InvalidArgument(
+            if name in OF_RECORD and name not in written:
+                problem = (
                     f"the target has a column {name} of its own; rename yours, as with "
                     f"`{name} as source{name}`"
                 )
+                if name in asked or not has_star:
+                    raise InvalidArgument(problem)
+                if name in in_subqueries and not keeps_order:  # It may only serve the subquery.
+                    self._warn(f"{problem}, or the rows lack it")
             # A cast fails for one record only, which is then set aside.
             if name == TIMESTAMP and name in written and pa.types.is_string(field.type):
                 raise InvalidArgument(f"the column {name} is text; cast it with ::timestamptz")

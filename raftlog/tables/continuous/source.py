@@ -111,7 +111,7 @@ def _with_unknown_resolved(
     for place, each in simple_types(seen):
         if each != UNKNOWN or type_at(kind, place) != pa.string():
             continue
-        if query.names(name_in_query(place)):
+        if query.may_mean(place):
             warn(
                 f"{text_of_place(place)} has had no value yet, so it is taken as a string; "
                 "declare any other type with --types"
@@ -179,8 +179,8 @@ class Source:
     def wider_types(self, raw: pa.RecordBatch) -> str | None:
         """Return the types with the new fields of these records, or None if none can join them.
 
-        A field without a schema joins as JSON, because a few values do not tell its type. One that
-        the query names does not join: that name has meant something else so far.
+        A field without a schema joins as JSON, because a few values do not tell its type. One whose
+        name has meant something else so far does not join.
         """
         _, values = self._client.surveys(self._topic, self._find_registry, is_named=False)
         values.declare(self._declared)
@@ -189,7 +189,7 @@ class Source:
         kind = self._kind
         for place in _new_places(self._kind, values.fields()):
             is_shown = len(place) > 1 or not self._skips.outer
-            if is_shown and not self._query.may_mean(place):
+            if is_shown and not self._query.may_clash(place):
                 of_schema = finished(type_at(values.declared(), place), unknown=JSON)
                 kind = with_type_at(kind, place, of_schema)
         types = _stored(self._key, kind, self._forms)

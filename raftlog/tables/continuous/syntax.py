@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
+
+from ..sql_uses import select_lists
 
 Nodes: TypeAlias = Sequence[Mapping[str, Any]]
 
@@ -25,12 +27,34 @@ def has_star(nodes: Nodes) -> bool:
     return any(node.get("class") == "STAR" for node in nodes)
 
 
+def expands_objects(nodes: Nodes) -> bool:
+    """True if fields of objects may become columns, as with `unnest(user)` and `user.*`."""
+    return any(
+        str(node.get("function_name")).lower() in ("unnest", "unlist")
+        or (node.get("class") == "STAR" and (node.get("relation_name") or node.get("expr")))
+        for node in nodes
+    )
+
+
 def selected_names(nodes: Nodes) -> set[str]:
-    """Return the columns of the result that the outermost SELECT names, without those of a star."""
+    """Return the columns of the result that the outermost SELECT names, without those of a star.
+
+    Each part of a union counts as outermost.
+    """
     (statement,) = nodes[-1]["statements"]  # The root is the last node.
+    return _names_in(select_lists(statement["node"]))
+
+
+def names_in_any_select(nodes: Nodes) -> set[str]:
+    """Return the columns that the query or a subquery selects by name."""
+    return _names_in(node.get("select_list", ()) for node in nodes)
+
+
+def _names_in(lists: Iterable[Nodes]) -> set[str]:
     return {
         each["alias"] or each.get("column_names", [""])[-1]
-        for each in statement["node"].get("select_list", ())
+        for selected in lists
+        for each in selected
     }
 
 

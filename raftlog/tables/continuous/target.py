@@ -129,7 +129,9 @@ class Target(Output):
                 self.windows_ahead = windows_after(step, scanner, self._topic, size_ms)
         elif continued is not None and (last_step or 0) < self._step and is_intact:
             self._say(accept_lost_rows(self._options))
-            self._step = last_step or self._step  # The next start must not find this loss again.
+            # The next start must not find this loss again. But step 0 would mean that the query
+            # has never written a row.
+            self._step = last_step or self._step
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position

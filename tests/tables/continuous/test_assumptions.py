@@ -29,6 +29,7 @@ CLICKS = pa.table(
         "id": IDS,
         "page": [f"p{number % 3}" for number in IDS],
         "ms": [0, 0, 0, 7, 7, 7, 7, 7, 7, 7],
+        "person": [{"name": "ann"}] * len(IDS),
         "_partition": [0] * len(IDS),
         "_offset": IDS,
     }
@@ -91,6 +92,17 @@ def test_a_file_that_was_exported_from_a_topic_changes_neither_order_nor_time(
     assert not warnings
 
 
+@pytest.mark.parametrize("subquery", ["select id, page from clicks", "from clicks"])
+def test_an_exported_file_gives_a_subquery_neither_its_order_nor_its_time(
+    bind: Bind, warnings: list[str], subquery: str
+) -> None:
+    Path("exported.csv").write_text("page,_offset,_timestamp\np0,9,2020-01-01 00:00:00\n")
+    query, _ = bind(f"select id from ({subquery}) join 'exported.csv' using (page)")
+    assert query.schema.names == ["id"]
+    assert len(warnings) == 2
+    assert all("join it with the topic itself" in text for text in warnings)
+
+
 @pytest.mark.parametrize("column", ["page", "ms"])
 def test_only_a_time_becomes_the_timestamp(bind: Bind, warnings: list[str], column: str) -> None:
     query, clicks = bind(f"select id from (select id, {column} as _timestamp from clicks)")
@@ -101,6 +113,36 @@ def test_only_a_time_becomes_the_timestamp(bind: Bind, warnings: list[str], colu
 def test_a_star_in_a_subquery_does_not_hide_a_column_that_would_be_lost(bind: Bind) -> None:
     with pytest.raises(InvalidArgument, match="_offset as source_offset"):
         bind("with slow as (from clicks where ms > 0) select id, _offset from slow")
+
+
+def test_a_union_does_not_hide_a_column_that_would_be_lost(bind: Bind) -> None:
+    part = "select id, _partition from slow"
+    with pytest.raises(InvalidArgument, match="_partition as source_partition"):
+        bind(f"with slow as (from clicks) {part} union all {part}")
+
+
+def test_a_lost_column_of_a_subquery_gives_a_warning(bind: Bind, warnings: list[str]) -> None:
+    bind("select * from (select _partition, count(*) n from clicks group by all)", window_ms=1000)
+    assert "_partition as source_partition`, or the rows lack it" in warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "field", "may_clash"),
+    [
+        ("select * from clicks join 'pages.csv' using (page)", "team", True),
+        ("select *, 2 * id as 'twice' from clicks", "twice", True),
+        ("select * from clicks where page != 'coupon'", "coupon", False),
+        ("select * from clicks where id > 0 and person.name != 'bot'", "person.id", False),
+        ("select c.* from clicks c", "person.id", False),
+        ("select id, unnest(person) from clicks", "person.id", True),
+        ("select clicks.id, person.* from clicks", "person.id", True),
+    ],
+)
+def test_a_later_field_must_not_take_the_place_of_a_column(
+    bind: Bind, text: str, field: str, may_clash: bool
+) -> None:
+    query, _ = bind(text)
+    assert query.may_clash(tuple(field.split("."))) == may_clash
 
 
 def test_columns_that_are_renamed_by_position_are_the_right_ones(bind: Bind) -> None:
@@ -128,11 +170,9 @@ def test_a_function_of_the_whole_row_gets_all_columns(bind: Bind, call: str) -> 
 
 
 @pytest.mark.parametrize("call", ["to_json(person)", "person.to_json()", "c.person.to_json()"])
-def test_a_function_of_a_whole_object_gets_its_later_fields(call: str) -> None:
-    options = Options(text=f"select {call} j from clicks c", window_ms=1000)
-    with closing(Query(options, ["clicks"], warn=print)) as query:
-        skips = query.bind(pa.schema({"person": pa.struct({"id": pa.int64()})}))
-    assert not skips.inner
+def test_a_function_of_a_whole_object_gets_its_later_fields(bind: Bind, call: str) -> None:
+    query, clicks = bind(f"select {call} j from clicks c")
+    assert not query.bind(clicks.schema).inner
 
 
 def test_a_total_may_divide_by_the_count(bind: Bind) -> None:

@@ -157,9 +157,13 @@ def test_later_fields_reach_the_end_of_a_chain(
     ]
 
 
-def test_a_later_field_may_resemble_a_word_of_the_query(admin: Admin, topic_with: TopicWith):
-    source = topic_with(event(id=1, kind="view", user={"name": "ann"}))
+@pytest.mark.parametrize("nulls", [{}, {"coupon": None}], ids=["absent", "null"])
+def test_a_later_field_may_resemble_a_word_of_the_query(
+    admin: Admin, topic_with: TopicWith, nulls: dict[str, None]
+):
+    source = topic_with(event(id=1, kind="view", user={"name": "ann"}, **nulls))
     query = f"select * from {source} where id > 0 and kind in ('view', 'coupon')"
+    query += " and user.name is distinct from 'bot'"
     catch_up(query, f"{source}_out")
     admin.produce(source, [event(id=2, kind="coupon", coupon=5, user={"id": 7})])
     catch_up(query, f"{source}_out")
