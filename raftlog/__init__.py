@@ -19,7 +19,7 @@ The tools. Each can be used from Python. The commands that call them are in cli/
     tables/       topics as Arrow tables: `read`, `write`, SQL, files, Delta Lake and Iceberg
     mirror/       copies topics from another cluster, at the same offsets
     postgres/     captures the rows and changes of PostgreSQL tables into topics
-    jobs/         keeps captures, mirrors and sinks running, and reports their state
+    jobs/         keeps captures, mirrors, sinks and queries running, and reports their state
     restore/      builds a new cluster from an archive
     local/        prepares and runs nodes on this machine; up/ is `raftlog up`
     datadir/      reads and repairs a node's files: dump, migration, quorum recovery

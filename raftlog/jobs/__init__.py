@@ -1,4 +1,4 @@
-"""The runtime of long-running tools: captures, mirrors and sinks.
+"""The runtime of long-running tools: captures, mirrors, sinks and queries.
 
 Start with work.py, then runner.py.
 

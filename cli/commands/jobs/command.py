@@ -1,4 +1,4 @@
-"""`raftlog jobs`: run captures, mirrors and sinks from a file, and show how they are doing."""
+"""`raftlog jobs`: run captures, mirrors, sinks and queries from a file, and show their state."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _PRINTING: Final = threading.Lock()
 
 @app.callback(invoke_without_command=True)
 def list_by_default(context: typer.Context) -> None:
-    """Run captures, mirrors and sinks from a file, and show how they are doing.
+    """Run captures, mirrors, sinks and queries from a file, and show how they are doing.
 
     Without a command, list the jobs.
     """

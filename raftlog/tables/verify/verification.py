@@ -100,7 +100,8 @@ def _destination_of(brokers: Brokers, name: str) -> Destination:
     if status.kind == UNKNOWN:
         raise ClientError(f"job {name}: {status.last_error}")
     if status.kind != "sink":
-        raise InvalidArgument(f"the job {name} is a {status.kind}; name a sink")
+        kind = "query" if status.kind == "sql" else status.kind
+        raise InvalidArgument(f"the job {name} is a {kind}; name a sink")
     if status.destination is None:
         raise ClientError(f"the job {name} has not reported its tables; start it with this release")
     return status.destination
