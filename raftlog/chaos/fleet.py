@@ -101,6 +101,16 @@ class Fleet:
         self._running: dict[Spec, NodeProcess] = {}
         self._count = 0
 
+    @property
+    def librdkafka_groups(self) -> set[str]:
+        """The groups that must have committed offsets before the first fault.
+
+        Until then, librdkafka asks the leader where a partition begins. If a former leader answers
+        late, it goes back to the beginning once more, which would look like a fault of the cluster.
+        """
+        members = (kind for kind in self._kinds if kind.role in ("member", COPIER))
+        return {kind.group for kind in members if kind.library == LIBRDKAFKA}
+
     def start(self) -> None:
         for kind in self._kinds:
             self._running[kind] = self._start(kind)

@@ -179,7 +179,7 @@ def poll(
 
     `details` returns more fields for each recorded poll.
     """
-    from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
+    from confluent_kafka import Consumer, TopicPartition
 
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
     group = {
@@ -188,12 +188,8 @@ def poll(
         "auto.offset.reset": "earliest",
     }
     consumer = Consumer({**client_settings(spec), **group, **extra_settings})
-    consumer.assign(
-        [
-            TopicPartition(spec.topic, partition, OFFSET_BEGINNING)
-            for partition in range(spec.partitions)
-        ]
-    )
+    # With OFFSET_BEGINNING, librdkafka could start again later: see `Fleet.librdkafka_groups`.
+    consumer.assign([TopicPartition(spec.topic, number, 0) for number in range(spec.partitions)])
     while not stop:
         record_poll(spec, recorder, consumer, details=details)
     consumer.close()

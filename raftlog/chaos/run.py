@@ -16,12 +16,14 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.connected import connect
 from raftlog.admin.elections import ElectionAdmin
+from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -178,7 +180,7 @@ class ChaosRun:
         return servers
 
     def _start_clients(self, servers: str) -> None:
-        """Start the clients, and wait until each partition has acknowledged a write."""
+        """Start the clients, and wait until each partition is being written and read."""
         options = self.options
         self.fleet = Fleet(
             bootstrap_servers=servers,
@@ -203,6 +205,19 @@ class ChaosRun:
             what="a first write to each partition",
             timeout_s=WARM_UP_TIMEOUT_S,
         )
+        if self.cluster is not None:
+            self._wait_for_commits(servers, self.fleet.librdkafka_groups)
+
+    def _wait_for_commits(self, servers: str, groups: set[str]) -> None:
+        def have_committed() -> bool:
+            with suppress(ClientError):
+                return all(len(commits_of(brokers, group)) >= PARTITIONS for group in groups)
+            return False
+
+        with Brokers(Session(servers, timeout_s=ADMIN_TIMEOUT_S)) as brokers:
+            self._wait_until(
+                have_committed, what="a first commit of each group", timeout_s=WARM_UP_TIMEOUT_S
+            )
 
     def _make_faults(self, cluster: ChaosCluster, servers: str) -> Faults:
         assert self.watch is not None
