@@ -17,7 +17,7 @@ import pytest
 from confluent_kafka import Producer
 
 import raftlog
-from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Reject
+from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Reject
 from raftlog.codes import ApiKey
 from raftlog.records.working import worker
 from raftlog.testing import Cluster
@@ -167,6 +167,14 @@ def test_an_awaitable_value_is_not_awaited(cluster, servers, admin, name) -> Non
     with working(servers, name, handle):
         cluster.wait_until_consumed(name, timeout=WAIT_S)
     assert awaited == []
+
+
+def test_a_consumer_group_is_refused_and_left_alone(servers: str, admin: Admin, name: str) -> None:
+    admin.alter_offsets(name, offsets={(name, 0): 0})
+    with pytest.raises(NotFound, match="a worker needs a share group"):
+        raftlog.work(name, print, group=name, bootstrap_servers=servers)
+    assert all(each.source != "group" for each in admin.describe_configs("group", name).values())
+    assert f"dlq.{name}" not in {topic.name for topic in admin.list_topics()}
 
 
 def test_a_slow_suspect_holds_up_no_other_job(servers, admin, name, monkeypatch) -> None:

@@ -23,9 +23,10 @@ from raftlog.admin.dead_letter_topics import (
 )
 from raftlog.admin.queries.configs import RESOURCE_TYPES
 from raftlog.admin.queries.features import list_features
+from raftlog.admin.queries.groups import describe_group
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
-from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
@@ -75,6 +76,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         level = self._share_level()
         retry_topics = self._check_topics(group, topics)
         try:
+            self._refuse_other_type(group)
             return self._set_up(group, topics, retry_topics, level)
         except NotAuthorized as error:
             if error.code == Code.GROUP_AUTHORIZATION_FAILED:
@@ -84,6 +86,17 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                     f"this user may not set up group {group}, so jobs could be skipped. {allow}",
                 ) from None
             raise
+
+    def _refuse_other_type(self, group: str) -> None:
+        """The broker would refuse the worker too, but only after the group was set up."""
+        found = describe_group(self._brokers, group)
+        if found is not None and found.type != "share":
+            delete = shell_command("raftlog", "groups", "delete", names=[group])
+            raise NotFound(
+                Code.GROUP_ID_NOT_FOUND,
+                f"group {group} is a {found.type} group, but a worker needs a share group. "
+                f"Choose another name, or give up its offsets with `{delete}`",
+            )
 
     def _set_up(
         self, group: str, topics: Sequence[str], retry_topics: Sequence[str], level: int
