@@ -25,6 +25,7 @@ PROGRAM_PERMISSIONS: Final = (
     (ResourceType.TOPIC, Operation.CREATE),
     (ResourceType.TOPIC, Operation.READ),
     (ResourceType.TOPIC, Operation.WRITE),
+    (ResourceType.TOPIC, Operation.DESCRIBE_CONFIGS),  # For continuous queries and mirrors.
     (ResourceType.GROUP, Operation.READ),
     (ResourceType.GROUP, Operation.ALTER_CONFIGS),  # For `raftlog.work`. It implies describing.
     (ResourceType.TRANSACTIONAL_ID, Operation.WRITE),

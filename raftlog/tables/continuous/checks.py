@@ -11,7 +11,7 @@ from raftlog.jobs.rights import may_use_topic
 
 from ..client import TableClient
 from ..scan import Scanner
-from .options import Options, errors_topic_of, group_of
+from .options import Options, errors_topic_of, group_of, rights_text
 from .query import Query
 from .source import Source, choose_types
 from .steps import Signals
@@ -45,11 +45,18 @@ def problems_of(client: TableClient, options: Options) -> list[str]:
 
     signals = Signals(lambda _text: None)
     with closing(Query(options, client.topic_names(), warn=signals.warn)) as query:
-        topic = client.find(query.topic)
-        position = Target(client, options, signals, signals.warn).start(topic, query.fingerprint)
-        with closing(Scanner(client.session(), topic, signals)) as scanner:
-            types = position.facts.types if position else None
-            types = types or choose_types(client, scanner, topic, query, options, signals.warn)
-        if types is not None:
-            Source(client, topic, query, options, types)
+        try:
+            _try_start(client, query, options, signals)
+        except NotAuthorized as error:
+            return [f"{error}. {rights_text(query.topic, options.target)}"]
     return []
+
+
+def _try_start(client: TableClient, query: Query, options: Options, signals: Signals) -> None:
+    topic = client.find(query.topic)
+    position = Target(client, options, signals, signals.warn).start(topic, query.fingerprint)
+    with closing(Scanner(client.session(), topic, signals)) as scanner:
+        types = position.facts.types if position else None
+        types = types or choose_types(client, scanner, topic, query, options, signals.warn)
+    if types is not None:
+        Source(client, topic, query, options, types)

@@ -285,6 +285,7 @@ def test_a_secure_cluster(tmp_path: Path) -> None:
             jobs: list[object] = []
             with working(ready["bootstrap_servers"], "orders", jobs.append, client_config=settings):
                 eventually(lambda: jobs)
+            assert library.describe_configs("topic", "orders"), "queries and mirrors need these"
         cli(security / "admin.conf", "users", "set", "anna", "--out", str(anna))
         assert "orders" not in cli(anna, "topics", "list"), "a new user has no rights"
         as_process(admin, "users", "set", "x²😀", stdin="ﬁ 😀\n")

@@ -131,7 +131,7 @@ def test_missing_rights_are_named(tmp_path: Path) -> None:
         cluster.create_topic("clicks", partitions=1)
         admin.produce("clicks", [at(0, id="one")])
         admin.create_acls("ANONYMOUS", operations=["read", "write"], topics="out_errors")
-        admin.create_acls("ANONYMOUS", operations=["cluster-action"], cluster=True)
+        admin.create_acls("ANONYMOUS", operations=["cluster-action", "alter"], cluster=True)
         connection = ("-b", cluster.bootstrap_servers)
         query = "select id::int id from clicks"
         jobs = tmp_path / "jobs.toml"
@@ -141,3 +141,8 @@ def test_missing_rights_are_named(tmp_path: Path) -> None:
         assert "can't create the topic out_errors" in checked
         error = sql(query, "--into", "out", *connection, status=1)
         assert "CREATE, READ, WRITE and DESCRIBE_CONFIGS on the topics out and out_errors" in error
+
+        admin.create_acls("ANONYMOUS", operations=["all"], topics="out_errors")
+        admin.create_acls("ANONYMOUS", operations=["read"], topics="clicks")
+        checked = "".join(run_here("jobs", "check", str(jobs), *connection, status=1))
+        assert "READ and DESCRIBE_CONFIGS on the topic clicks" in " ".join(checked.split())
