@@ -297,3 +297,5 @@ def test_a_plain_sink_gets_the_sql_for_its_rights(target: Target, database: Data
     where = ("--postgres", database.server.url(database.name, user), "--until-end")
     _, error = run_here("sink", target.topic, *where, status=1)
     assert f'GRANT USAGE, CREATE ON SCHEMA "public" TO "{user}";' in error
+    _, error = run_here("sink", target.topic, *where, "--table", "web.clicks", status=1)
+    assert f'CREATE SCHEMA "web" AUTHORIZATION "{user}";' in error

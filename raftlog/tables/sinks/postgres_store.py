@@ -59,7 +59,8 @@ ERROR_COLUMNS: Final = {
     RAW_VALUE: "bytea",
     TOPIC_ID: "text",
 }
-
+# `problems` names the statement that fixes these.
+SET_UP_ERRORS: Final = (psycopg.errors.InsufficientPrivilege, psycopg.errors.InvalidSchemaName)
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
@@ -141,7 +142,7 @@ class PostgresStore(Store):
                 self.database.close()
             raise
         except ClientError as error:
-            if not isinstance(error.__context__, psycopg.errors.InsufficientPrivilege):
+            if not isinstance(error.__context__, SET_UP_ERRORS):
                 raise
             # Within a transaction, no query works until the outer block has rolled it back.
             if self.database.is_in_transaction:
