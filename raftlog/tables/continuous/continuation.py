@@ -37,7 +37,8 @@ def position_to_continue(
             f"{target} has had records, but the group {group_of(target)} has no offsets of this "
             "query: they have expired or were reset, the source was deleted and created again, "
             f"or another program has written those records. {advice}. If this query has "
-            f"written them, --accept-loss reads the source again from its start{again}"
+            f"written them, --accept-loss reads the source again from its start{again}. If a "
+            "mirror is bringing the source back, restart the query after the promotion instead"
         )
     return stored
 
