@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.brokers import Brokers
@@ -294,8 +295,8 @@ class NewOffsets:
             add_partitions(self._brokers, target, topic.partition_count)
             count = max(count, topic.partition_count)
             if self._options.follows_configs:
-                wanted = self._wanted_configs(topic)
-                warning = self._configs.follow(target.name, present=present, source=wanted)
+                wanted = replace(topic, configs=self._wanted_configs(topic))
+                warning = self._configs.follow(target.name, wanted, present)
         if warning is None and values.get(TIME_TYPE) == "LogAppendTime":
             warning = f"{target.name} has {TIME_TYPE}=LogAppendTime, so records get new times"
 

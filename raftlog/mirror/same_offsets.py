@@ -152,9 +152,7 @@ class SameOffsets:
         add_partitions(self._brokers, target, topic.partition_count)
         warning = None
         if self._options.follows_configs:
-            warning = self._configs.follow(
-                name, present=present, source=topic.configs, is_moved=is_moved
-            )
+            warning = self._configs.follow(name, topic, present)
         follows = self._configs.follows_retention(name)
         stop = Stop.parse(values.get(MIRROR_STOP_CONFIG))
         return TargetTopic(

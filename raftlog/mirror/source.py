@@ -20,6 +20,7 @@ from raftlog.ids import (
     BROKERS_TOPICS,
     MIRROR_CONFIGS,
     MIRROR_POSITIONS_PREFIX,
+    MIRROR_RETENTION_CONFIG,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
     NO_UUID,
@@ -79,6 +80,7 @@ class SourceTopic:
     mirrored_from: Origin | None = None  # Set if the topic is itself a mirror.
     stop: Stop | None = None  # Set if that mirror has stopped.
     moves: Sequence[Move] = ()  # The topics that it continues, oldest first.
+    stored_retention: str = ""  # Its `mirror.retention`: see target_configs.py.
     may_be_restored: bool = False
 
     @property
@@ -176,6 +178,7 @@ def describe_topics(
             min_isr=int(values.get(MIN_ISR, 1)),
             mirrored_from=moves[-1].origin if values.get(MIRROR_SOURCE_CONFIG) else None,
             moves=moves,
+            stored_retention=values.get(MIRROR_RETENTION_CONFIG, ""),
             # A restore skips leader epochs, and leaves no other trace of the lost cluster.
             may_be_restored=wanted[name].partitions[0].leader_epoch >= EPOCHS_SKIPPED,
             stop=Stop.parse(values.get(MIRROR_STOP_CONFIG)),

@@ -6,6 +6,10 @@ not the one that was copied. Otherwise a config keeps less only if a mirror sees
 
 The config `mirror.retention` keeps this between runs: `1 MS BYTES` has the copied limits, and
 `1 own` the choice, where 1 is the version. Without it, a target that keeps more has chosen.
+
+A choice moves with its topic. The copy of a chosen retention is `1 MS BYTES SOURCE`. It follows
+only that source and the topics that continue it. For any other, such as the edge of a centre that
+has moved, it is the target's own.
 """
 
 from __future__ import annotations
@@ -19,8 +23,9 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.config.successors import RETENTION_LIMITS
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
+from raftlog.jobs.identity import Origin
 
-from .source import TUNING_CONFIGS, Config, values_of
+from .source import TUNING_CONFIGS, Config, SourceTopic, values_of
 from .target_topics import set_configs
 
 POLICY: Final = "cleanup.policy"
@@ -28,7 +33,7 @@ UNLIMITED: Final = dict.fromkeys(RETENTION_LIMITS, "-1")
 # A higher value keeps more records, and a negative one keeps all.
 KEEPING_CONFIGS: Final = (*RETENTION_LIMITS, "delete.retention.ms", "min.compaction.lag.ms")
 OWN: Final = "1 own"
-COPIED: Final = re.compile(r"1 (-?\d+) (-?\d+)")
+COPIED: Final = re.compile(r"1 (-?\d+) (-?\d+)(?: (.+))?")
 ADVICE: Final = "Choose what it keeps with --topic-config"
 
 
@@ -55,27 +60,21 @@ class TargetConfigs:
         return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides}
 
     def follow(
-        self,
-        name: TopicName,
-        *,
-        present: Mapping[str, Config],
-        source: Mapping[str, str],
-        is_moved: bool = False,
+        self, name: TopicName, topic: SourceTopic, present: Mapping[str, Config]
     ) -> str | None:
         """Set the configs that differ. Return a warning, or None. Raises ClientError."""
         values = UNLIMITED | values_of(present)
-        if is_moved and COPIED.fullmatch(values.get(MIRROR_RETENTION_CONFIG, "")):
-            # These are copies from another source, such as the choice of an old centre.
-            values[MIRROR_RETENTION_CONFIG] = ""
-        source = {**UNLIMITED, **source}
-        own = self._own_limits(name, values, source)
+        source = {**UNLIMITED, **topic.configs}
+        own = self._own_limits(name, values, topic)
         wanted = {**source, **own, **self._overrides}
         kept = self._kept(name, values, wanted, follows_source=not own)
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}
         changed = {key: new for key, new in new_values.items() if values.get(key) != new}
         limits = {key: kept.get(key, wanted[key]) for key in RETENTION_LIMITS}
-        stored = OWN if own else " ".join(["1", *limits.values()])
+        stored = OWN if own else _encode_copied(limits)
+        if not own and _has_chosen(topic):
+            stored += f" {topic.origin}"
         if error := self._set(name, changed, stored, values):
             return f"{name} does not have the configs of its source: {error}"
 
@@ -121,15 +120,18 @@ class TargetConfigs:
         return set_configs(self._brokers, name, changed)
 
     def _own_limits(
-        self, name: TopicName, values: Mapping[str, str], source: Mapping[str, str]
+        self, name: TopicName, values: Mapping[str, str], topic: SourceTopic
     ) -> dict[str, str]:
         """Return both limits if the target's operator has chosen one, and else none."""
+        source = {**UNLIMITED, **topic.configs}
         stored = values.get(MIRROR_RETENTION_CONFIG, "")
         found = COPIED.fullmatch(stored)
-        if name in self._own or (stored and not found):
+        chosen_for = Origin.parse(found[3]) if found else None
+        is_inherited = chosen_for is not None and not topic.continues(chosen_for)
+        if name in self._own or (stored and not found) or is_inherited:
             return {key: values[key] for key in RETENTION_LIMITS}
         copied = (
-            dict(zip(RETENTION_LIMITS, found.groups(), strict=True))
+            dict(zip(RETENTION_LIMITS, found.group(1, 2), strict=True))
             if found
             else self._followed.get(name)
         )
@@ -161,6 +163,15 @@ class TargetConfigs:
             if not may_keep_less and (value := keeping_most(key, old, new)) != new:
                 kept[key] = value
         return kept
+
+
+def _encode_copied(limits: Mapping[str, str]) -> str:
+    return " ".join(["1", *(limits.get(key, "-1") for key in RETENTION_LIMITS)])
+
+
+def _has_chosen(topic: SourceTopic) -> bool:
+    """True if a source is or was a mirror topic, and its limits are not stored as mere copies."""
+    return bool(topic.moves) and topic.stored_retention != _encode_copied(topic.configs)
 
 
 def _listed(configs: Mapping[str, str]) -> str:

@@ -10,11 +10,12 @@ from contextlib import contextmanager
 import pytest
 from mirror_helpers import Pair, commit, committed, create, delete_records, read, send
 from test_mirroring import COMPACTED, compact_until
-from test_target_retention import DAY, YEAR, alter, config, limits, wait_for_line
+from test_target_retention import DAY, MEGABYTE, YEAR, alter, config, limits, wait_for_line
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.mirror import promotion
+from raftlog.client.errors import Unreachable
+from raftlog.mirror import promotion, target_configs
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
@@ -203,18 +204,81 @@ def test_workers_continue_after_a_move(pair: Pair, topic: str) -> None:
     assert work(pair.target, 4) == [3, 4]
 
 
-def test_a_moved_centre_keeps_its_history(pair: Pair, topic: str) -> None:
-    collected = f"site1.{topic}"
+def choose_a_year(pair: Pair, topic: str) -> str:
+    """Give the centre's copy of an edge's topic its own retention, and return its name."""
     create(pair.source, topic, **{"retention.ms": DAY})
     pair.copy(topic, "--prefix", "site1.")
-    alter(pair.target, collected, f"retention.ms={YEAR}")
+    alter(pair.target, f"site1.{topic}", f"retention.ms={YEAR}")
+    return f"site1.{topic}"
+
+
+def limits_after_a_size_limit(edge: Pair, topic: str) -> tuple[str, str]:
+    """Limit the size of the edge's topic while its mirror runs, and return the centre's limits."""
+    collected = f"site1.{topic}"
+    with edge.running(topic, prefix="site1.") as mirror:
+        wait_for_line(mirror, "mirroring")
+        alter(edge.source, topic, "retention.bytes=1000", "segment.ms=7654321")
+        eventually(lambda: config(edge.target, collected, "segment.ms") == "7654321")
+    return limits(edge.target, collected)
+
+
+def test_a_moved_centre_keeps_its_history(pair: Pair, topic: str, monkeypatch) -> None:
+    """No mirror has stored the choice on the old centre, and the first attempt on the new fails."""
+    collected = choose_a_year(pair, topic)
     with new_centre(pair) as (move, edge):
         move.copy(collected)
-        with edge.running(topic, prefix="site1.") as mirror:
-            wait_for_line(mirror, "mirroring")
-            alter(pair.source, topic, "retention.bytes=1000", "segment.ms=7654321")
-            eventually(lambda: config(edge.target, collected, "segment.ms") == "7654321")
-        assert limits(edge.target, collected) == (YEAR, "-1")
+        with monkeypatch.context() as patch:
+            patch.setattr(target_configs, "set_configs", lambda *_: Unreachable("no answer"))
+            edge.copy(topic, "--prefix", "site1.")
+        assert limits_after_a_size_limit(edge, topic) == (YEAR, "-1")
+
+
+@pytest.mark.parametrize(("edge_ms", "how"), [(YEAR, ()), ("-1", ("--force", "--yes"))])
+def test_a_choice_moves_even_if_the_edge_keeps_as_much(pair: Pair, topic, edge_ms, how) -> None:
+    collected = choose_a_year(pair, topic)
+    pair.copy(topic, "--prefix", "site1.")
+    alter(pair.source, topic, f"retention.ms={edge_ms}")
+    with new_centre(pair) as (move, edge):
+        move.copy(collected)
+        move.command("promote", *how)
+        assert limits_after_a_size_limit(edge, topic) == (YEAR, "-1")
+
+
+def test_a_moved_centre_without_a_choice_follows_its_edge(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"retention.ms": DAY})
+    pair.copy(topic, "--prefix", "site1.")
+    with new_centre(pair) as (move, edge):
+        move.copy(f"site1.{topic}")
+        move.command("promote")
+        assert limits_after_a_size_limit(edge, topic) == (DAY, "1000")
+
+
+def test_a_standby_follows_the_choices_of_its_centre(pair: Pair, topic: str) -> None:
+    collected = choose_a_year(pair, topic)
+    pair.copy(topic, "--prefix", "site1.")
+    with new_centre(pair) as (standby, _):
+        standby.copy(collected)
+        alter(pair.target, collected, "retention.ms=-1")
+        assert "follows the retention of its source" in standby.copy(collected)
+        assert limits(standby.target, collected) == ("-1", "-1")
+
+        alter(pair.source, topic, "retention.ms=-1")
+        alter(pair.target, collected, "mirror.retention=")
+        pair.copy(topic, "--prefix", "site1.")
+        standby.copy(collected)
+        assert config(standby.target, collected, "mirror.retention") == "1 -1 -1"
+
+
+def test_a_standby_keeps_its_size_limit_when_its_source_moves(pair: Pair, topic: str) -> None:
+    within = Pair(pair.source, pair.source)
+    moved = f"moved.{topic}"
+    create(pair.source, topic, **{"retention.ms": YEAR, "retention.bytes": MEGABYTE})
+    pair.copy(topic)
+    within.copy(topic, "--as", moved)
+    within.command("promote", moved)
+    alter(pair.source, moved, f"retention.ms={DAY}")
+    assert "follows the retention of its source" in pair.copy(moved, "--as", topic)
+    assert limits(pair.target, topic) == (YEAR, MEGABYTE)
 
 
 def test_an_edge_may_compact_while_its_centre_moves(pair: Pair, topic: str) -> None:
