@@ -139,8 +139,9 @@ class SameOffsets:
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
         is_moved = check_origin(topic, name, values)
         self._topic_ids[topic.name] = target.topic_id
-        # The records of a moved centre came from its edge, so the usual check at a start is enough.
-        if is_moved and Move(topic.origin) not in moves_in(values):
+        # A move has no ends until a promotion, so all records came from these, as from an edge.
+        upstream = {move.origin for move in moves_in(values) if move.ends is None}
+        if is_moved and topic.origin not in upstream:  # Otherwise the check at a start is enough.
             self._require_prefix(topic, target)
         moves = encode_moves(
             (*self._detours(topic, target, values), *topic.moves, Move(topic.origin))
