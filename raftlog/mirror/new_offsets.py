@@ -25,7 +25,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.identity import Origin, mirror_configs, moves_in
+from raftlog.jobs.identity import Move, Origin, moves_in
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.request_size import RequestSize
 
@@ -39,6 +39,7 @@ from .source import (
     SourceTopic,
     bounds_in,
     cluster_id_of,
+    describe_topics,
     or_raise,
     values_of,
 )
@@ -197,11 +198,11 @@ class NewOffsets:
             target, self._stored.claim(writer.copy)
         )
         writer.inherited = None
-        earlier_ids = [move.origin.topic_id for move in moves_in(values)]
+        moves = moves_in(values)
         if claim is None or claim.ids.source_topic_id != topic.topic_id.hex:
             writer.inherited = self._earlier_copy(topic, [target.topic_id.hex])
-        if claim is None and writer.inherited is None and earlier_ids:
-            writer.inherited = self._moved_copy(topic, target, earlier_ids)
+        if claim is None and writer.inherited is None and moves:
+            writer.inherited = self._moved_copy(topic, target, moves)
         if writer.inherited is not None:
             return
         if claim is None and self._options.into is None and self._has_records(target):
@@ -221,12 +222,11 @@ class NewOffsets:
             )
 
     def _moved_copy(
-        self, topic: SourceTopic, target: Fields, earlier_ids: Collection[str]
+        self, topic: SourceTopic, target: Fields, moves: Sequence[Move]
     ) -> Inherited | None:
         """Return the copy from before a move of the target, if its records have moved, too."""
+        earlier_ids = {move.origin.topic_id for move in moves}
         found = self._earlier_copy(topic, earlier_ids)
-        if found is None and moves_in(mirror_configs(self._brokers, self._stored.topic)):
-            return None  # The positions have moved, too, so this topic is new.
         count = len(target.partitions)
         # After a failover, the positions may be ahead of the records.
         if found is not None and all(
@@ -238,12 +238,29 @@ class NewOffsets:
             return found
         if self._options.accepts_loss:
             return None
-        problem = f"{self._stored.topic} is ahead of it"
-        if found is None:
+        positions = (self._stored, *self._earlier.values())
+        if found is not None:
+            problem = f"{self._stored.topic} is ahead of it"
+        elif any(each.target_ids(topic.name) & earlier_ids for each in positions):
+            problem = f"it had another name, or {topic.name} was deleted and created again"
+        elif not self._has_positions_from(moves[-1].origin.cluster_id):
             problem = f"{self._stored.topic} has no position of {topic.name}"
+        else:
+            self._say(f"{target.name} has moved here; no position names {topic.name}, so it is new")
+            return None
         raise PossibleLoss(
             f"{target.name} has moved here, but {problem}. To copy all that the source has, "
             f"which repeats records unless this source is new, {accepting(topic.name)}"
+        )
+
+    def _has_positions_from(self, cluster_id: str) -> bool:
+        """True if the positions of any site have moved here from that cluster, and are promoted."""
+        found = describe_topics(self._brokers, lambda at: at.startswith(MIRROR_POSITIONS_PREFIX))
+        return any(
+            move.origin.cluster_id == cluster_id and move.ends is not None
+            for topic in found.values()
+            if isinstance(topic, SourceTopic)
+            for move in topic.moves
         )
 
     def _earlier_copy(self, topic: SourceTopic, target_ids: Collection[str]) -> Inherited | None:

@@ -108,6 +108,12 @@ class StoredPositions:
 
         return self._decode(copy, parse)
 
+    def target_ids(self, source: TopicName) -> set[str]:
+        """Return the ids of the targets in all claims of a source topic. Raises like `claim`."""
+        keys = (key.decode(errors="replace") for key in self.values)
+        claims = (self.claim(key) for key in keys if key.rpartition("/")[0] == source)
+        return {claim.ids.target_topic_id for claim in claims if claim is not None}
+
     def stop_of(self, claim: Claim) -> str:
         """Return the stop that applies to a copy, or an empty string."""
         return claim.stop or ("" if self.restore == claim.restore else self.restore)

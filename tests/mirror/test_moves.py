@@ -297,7 +297,7 @@ def test_an_edge_may_compact_while_its_centre_moves(pair: Pair, topic: str) -> N
         assert "stop this mirror" in move.copy(collected, status=1)
 
 
-def test_a_new_topic_of_a_site_begins_in_a_moved_target(pair: Pair, topic: str) -> None:
+def test_new_topics_and_sites_begin_in_a_moved_target(pair: Pair, topic: str) -> None:
     into = (f"{topic}*", "--into", f"all.{topic}")
     send(pair.source, topic, 2)
     pair.copy(*into)
@@ -307,3 +307,47 @@ def test_a_new_topic_of_a_site_begins_in_a_moved_target(pair: Pair, topic: str) 
         create(pair.source, f"{topic}.later")
         send(pair.source, f"{topic}.later", 3)
         assert "copied 3 records" in edge.copy(*into)
+
+        # The cluster of the old centre serves as a new site.
+        for name in (topic, f"{topic}.later"):
+            send(move.source, name, 1)
+            printed = move.copy(*into)
+            assert f"no position names {name}, so it is new" in printed
+            assert "copied 1 record" in printed
+
+
+def test_a_moved_target_with_another_name_repeats_nothing(pair: Pair, topic: str) -> None:
+    send(pair.source, topic, 3)
+    pair.copy(topic, "--into", f"all.{topic}")
+    with new_centre(pair) as (move, edge):
+        move.copy(f"all.{topic}", "--as", "readings")
+        move.copy("_mirror.*")
+        move.command("promote")
+        assert "had another name" in edge.copy(topic, "--into", "readings", status=1)
+        assert len(read(edge.target, "readings")) == 3
+
+
+def test_a_recreated_source_still_stops_in_a_moved_target(pair: Pair, topic: str) -> None:
+    into = (topic, "--into", f"all.{topic}")
+    send(pair.source, topic, 3)
+    pair.copy(*into)
+    run_here("topics", "delete", topic, "-y", "-b", pair.source)
+    create(pair.source, topic)
+    send(pair.source, topic, 1, value="new")
+    with new_centre(pair) as (move, edge):
+        move.copy(f"all.{topic}", "_mirror.*")
+        move.command("promote")
+        assert "created again" in edge.copy(*into, status=1)
+        assert "copied 1 record" in edge.copy(*into, "--accept-loss")
+
+
+def test_a_site_is_not_new_until_the_positions_are_promoted(pair: Pair, topic: str) -> None:
+    """Until then, its own positions may still be on their way."""
+    into = (topic, "--into", f"all.{topic}")
+    send(pair.source, topic, 1)
+    pair.copy(*into)
+    with new_centre(pair) as (move, _):
+        move.copy(f"all.{topic}", "_mirror.*")
+        move.command("promote", f"all.{topic}")
+        send(move.source, topic, 1)
+        assert "has no position" in move.copy(*into, status=1)
