@@ -158,6 +158,26 @@ def test_deletions_wait_for_the_moment(pair: Pair, topic: str, invoices: str) ->
     assert (offsets(pair.target, topic).start, committed(pair.target, topic).offset) == (9, 9)
 
 
+def test_deletions_follow_a_moment_of_the_last_survey(pair, topic, invoices, monkeypatch) -> None:
+    """The record of the moment arrives after the two surveys with which each run begins."""
+    options = (topic, invoices, "--groups", "--deletions", "--interval", "1h")
+    pair.copy(*options)
+    send(pair.source, invoices, 1)
+    delete_records(pair.source, topic, 4)
+    surveys = []
+    after_records = followers.Followers.after_records
+
+    def count_survey(*arguments) -> None:
+        surveys.append(after_records(*arguments))
+
+    monkeypatch.setattr(followers.Followers, "after_records", count_survey)
+    monkeypatch.setattr(
+        followers.Followers, "before_write", lambda _: eventually(lambda: len(surveys) >= 2)
+    )
+    pair.copy(*options)
+    assert offsets(pair.target, topic).start == 4
+
+
 @pytest.mark.usefixtures("impatient")
 def test_a_mirror_does_not_undo_a_later_moment(pair: Pair, topic: str, invoices: str) -> None:
     with pair.running(topic, invoices, copies_groups=True) as mirror:
