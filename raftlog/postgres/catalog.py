@@ -262,6 +262,7 @@ def _table_of(
         root.relnatts,
         {each.oid: tuple(each.attributes) for each in types if each.attributes},
         root.reltoastrelid,
+        {part.oid: part.reltoastrelid for part in with_rows if part is not root},
     )
     return Table(
         schema=root.nspname,

@@ -27,8 +27,8 @@ def silent_changes(
 ) -> Iterator[SilentChange]:
     """Yield what has happened since a table had the shape `old`.
 
-    `was_truncated` means that a TRUNCATE with an event explains new files. `is_empty` gets the OID
-    of a partition.
+    `was_truncated` means that a TRUNCATE had an event. That explains a new file, but not a new
+    TOAST table. `is_empty` gets the OID of a partition.
     """
     new = table.shape
     # A new partition's `relfilenode` equals its OID until it is rewritten.
@@ -37,11 +37,14 @@ def silent_changes(
     column_changes = list(_column_changes(old, table, hidden, is_rewritten=bool(rewritten)))
     yield from column_changes
     if was_truncated:
-        rewritten = set()
+        rewritten = {oid for oid in rewritten if _has_new_toast_table(oid, old, new)}
+    if old.toast_oid:
+        may_have_been_unlogged = _has_new_toast_table(table.root.oid, old, new)
+    else:
+        # The table had no TOAST table, so only its file shows SET UNLOGGED, like any other rewrite.
+        may_have_been_unlogged = table.root.oid in rewritten
     # PostgreSQL refuses SET UNLOGGED only for a table that a publication names itself.
-    # That replaces the TOAST table, whereas TRUNCATE, VACUUM FULL and CLUSTER keep its OID.
-    is_replaced = old.toast_oid != new.toast_oid if old.toast_oid else table.root.oid in rewritten
-    if is_replaced and not table.is_listed and not column_changes:
+    if may_have_been_unlogged and not table.is_listed and not column_changes:
         yield SilentChange("it was rewritten or unlogged for a time", removes_keys=True)
 
     for oid, label in old.labels.items():
@@ -63,6 +66,15 @@ def silent_changes(
 
 def renamed_label(label: str, table: Table) -> SilentChange:
     return SilentChange(f"the enum value {label} was renamed", _has_alterable_key(table))
+
+
+def _has_new_toast_table(oid: int, old: Shape, new: Shape) -> bool:
+    """SET UNLOGGED and SET LOGGED replace it. TRUNCATE, VACUUM FULL and CLUSTER keep its OID."""
+    if old.toast_oid_of(oid):
+        return new.toast_oid_of(oid) != old.toast_oid_of(oid)
+    # No earlier one is known, as in a new partition. Files and tables get their numbers from one
+    # counter, so a TOAST table that a TRUNCATE has kept has a lower number than the file.
+    return new.toast_oid_of(oid) > new.files[oid]
 
 
 def _has_alterable_key(table: Table) -> bool:

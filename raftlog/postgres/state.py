@@ -78,6 +78,11 @@ class Shape(Struct, frozen=True):
     last_number: int = 0  # The highest `attnum`, even if it was dropped. 0.3.0 did not store it.
     attributes: dict[int, tuple[int, ...]] = {}  # The `attnum`s of its composite types, by OID.
     toast_oid: int = 0  # Its TOAST table. It is 0 if there is none, or if that was not stored.
+    partition_toast_oids: dict[int, int] = {}  # The same for each partition, by OID.
+
+    def toast_oid_of(self, oid: int) -> int:
+        """Return the TOAST table of an entry of `files`, or 0. A partitioned table has none."""
+        return self.partition_toast_oids.get(oid, self.toast_oid)
 
 
 class Description(Struct, frozen=True):

@@ -301,6 +301,36 @@ def test_rows_that_the_stream_never_had(pipeline: Pipeline) -> None:
     assert "r" not in pipeline.ops("emptied")
 
 
+def test_an_unlogged_load_of_a_partition_after_a_truncate(pipeline: Pipeline) -> None:
+    """Each table is in a schema of its own. Only an unlogged load may cost a snapshot."""
+    database = pipeline.database
+    add_high = "TABLE high PARTITION OF t DEFAULT"
+    load = "INSERT INTO t VALUES (2), (12)"
+    unlogged = {
+        "known": [
+            f"CREATE {add_high}; TRUNCATE t; ALTER TABLE low SET UNLOGGED",
+            f"{load}; ALTER TABLE low SET LOGGED",
+            "VACUUM FULL low",
+        ],
+        "added": ["TRUNCATE t", f"CREATE UNLOGGED {add_high}", load, "ALTER TABLE high SET LOGGED"],
+    }
+    logged = dict.fromkeys(["nightly", "short"], (f"CREATE {add_high}", "TRUNCATE t", load))
+    for schema in unlogged | logged:
+        database.run(
+            f"CREATE SCHEMA {schema}; SET search_path = {schema}",
+            f"CREATE TABLE t (id int PRIMARY KEY, body {'int' if schema == 'short' else 'text'}) "
+            "PARTITION BY RANGE (id)",
+            "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10); INSERT INTO t VALUES (1)",
+        )
+    pipeline.capture("*.t")
+    for schema, transactions in (unlogged | logged).items():
+        database.run(f"SET search_path = {schema}", *transactions)
+    pipeline.capture("*.t")
+    for schema in unlogged | logged:
+        assert pipeline.is_equal(f"{schema}.t"), schema
+    assert [pipeline.ops(f"{schema}.t") for schema in logged] == ["rtcc", "rtcc"]
+
+
 def test_types_that_change_within_a_column(pipeline: Pipeline) -> None:
     pipeline.database.run(
         "CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN feeling AS mood; "
