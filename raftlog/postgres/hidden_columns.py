@@ -1,12 +1,17 @@
-"""PURE: decides which columns are left out of events. One that was stays so under any name."""
+"""PURE: decides which columns are left out of events.
+
+One that was stays so under any name of the column or its table, until the user asks for a snapshot.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from .options import CaptureOptions
-from .state import TableState
+from .state import HiddenColumns, Shape, State, TableState
 
 
 class Hidden(NamedTuple):
@@ -56,3 +61,36 @@ def _later_names(
         if column.name in known.hidden or options.excludes(known.name, column.name)
         if catalog_names.get(number) != column.name
     ]
+
+
+def remember(state: State, oid: int, shape: Shape, names: Iterable[str]) -> None:
+    """Add to the hidden columns of the table with this OID."""
+    old = state.hidden_columns.get(oid, HiddenColumns())
+    all_names = old.names.union(names)
+    numbers = (number for number, column in shape.columns.items() if column.name in all_names)
+    new = HiddenColumns(all_names, old.numbers.union(numbers))
+    if new != old:
+        state.hidden_columns = state.hidden_columns | {oid: new}
+
+
+def remembered(state: State, oid: int, shape: Shape) -> set[str]:
+    """Return the earlier and the present names of the hidden columns of the table with this OID."""
+    hidden = state.hidden_columns.get(oid, HiddenColumns())
+    present = (column.name for number, column in shape.columns.items() if number in hidden.numbers)
+    return {*hidden.names, *present}
+
+
+def release(state: State, oid: int) -> None:
+    """Forget the hidden columns of a table.
+
+    The empty entry keeps the state of an earlier name of the table from bringing them back.
+    """
+    if oid in state.hidden_columns:
+        state.hidden_columns = state.hidden_columns | {oid: HiddenColumns()}
+
+
+def with_doubted(options: CaptureOptions, known: TableState, names: Iterable[str]) -> TableState:
+    """Return the state with these columns hidden and doubted, unless they are left out anyway."""
+    unnamed = {name for name in names if not options.excludes(known.name, name)}
+    added = sorted(unnamed.difference(known.hidden, known.key))
+    return replace(known, hidden=(*known.hidden, *added), doubted=(*known.doubted, *added))

@@ -51,6 +51,7 @@ class Relation(NamedTuple):
     """The columns that the next changes of a table have."""
 
     oid: int
+    name: str  # SCHEMA.TABLE, at the time of the changes.
     columns: tuple[Column, ...]
     identity: frozenset[str]  # The columns that are sent for an old row.
     has_full_identity: bool
@@ -100,8 +101,8 @@ def parse_commit(data: bytes) -> Lsn:
 
 def parse_relation(data: bytes) -> Relation:
     (oid,) = _read_size(data, BODY_POSITION)
-    _schema, at = _read_name(data, BODY_POSITION + 4)
-    _table, at = _read_name(data, at)
+    schema, at = _read_name(data, BODY_POSITION + 4)
+    table, at = _read_name(data, at)
     identity_kind, count = struct.unpack_from(">cH", data, at)
     at += 3
     columns = []
@@ -113,7 +114,10 @@ def parse_relation(data: bytes) -> Relation:
         at += 8
         if is_identity:
             identity.add(name)
-    return Relation(oid, tuple(columns), frozenset(identity), identity_kind == b"f")
+    has_full_identity = identity_kind == b"f"
+    return Relation(
+        oid, f"{schema}.{table}", tuple(columns), frozenset(identity), has_full_identity
+    )
 
 
 def parse_truncate(data: bytes) -> tuple[Lsn, tuple[int, ...]]:

@@ -214,6 +214,8 @@ class Starter:
             database.create_publication()
         publication = database.publication()
         history = database.history()
+        if history.system_id != identity.system_id:
+            state.forget_oids()
         state.identity = replace(
             identity,
             generation=self._claimed.generation if self._claimed else identity.generation + 1,

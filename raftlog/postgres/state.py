@@ -132,6 +132,13 @@ class TableState(Struct, frozen=True):
         return f"{self.schema}.{self.table}"
 
 
+class HiddenColumns(Struct, frozen=True):
+    """The columns that stay out of a table's events, whatever name the table gets."""
+
+    names: frozenset[str] = frozenset()
+    numbers: frozenset[int] = frozenset()  # Their `attnum`s, which a rename of a column keeps.
+
+
 class LastRecord(Struct, frozen=True):
     """The last committed record of a partition. If it is gone, the log has lost records."""
 
@@ -151,11 +158,14 @@ class State:
     position: Position = field(default_factory=Position)
     tables: dict[str, TableState] = field(default_factory=dict)  # By SCHEMA.TABLE.
     last_records: dict[TopicName, dict[int, LastRecord]] = field(default_factory=dict)
+    # By the OID of the table, because another table can take over its name and its `TableState`.
+    hidden_columns: dict[int, HiddenColumns] = field(default_factory=dict)
 
     def records(self) -> dict[str, Any]:
         return {
             "identity": self.identity,
             "position": self.position,
+            "hidden_columns": self.hidden_columns,
             **{f"table/{name}": table for name, table in self.tables.items()},
             **{f"last/{topic}": last for topic, last in self.last_records.items()},
         }
@@ -172,6 +182,12 @@ class State:
 
     def change_table(self, name: str, **changes: Any) -> None:
         self.tables[name] = msgspec.structs.replace(self.tables[name], **changes)
+
+    def forget_oids(self) -> None:
+        """Call this on another server, where the same OIDs may belong to other tables."""
+        self.hidden_columns = {}
+        for name in self.tables:
+            self.change_table(name, oid=0)
 
     @property
     def follows_migrations(self) -> bool:
@@ -245,6 +261,8 @@ def _decode_into(state: State, key: str, value: bytes) -> None:
         state.identity = msgspec.json.decode(value, type=Identity)
     elif kind == "position":
         state.position = msgspec.json.decode(value, type=Position)
+    elif kind == "hidden_columns":
+        state.hidden_columns = msgspec.json.decode(value, type=dict[int, HiddenColumns])
     elif kind == "table":
         state.tables[name] = msgspec.json.decode(value, type=TableState)
     elif kind == "last":

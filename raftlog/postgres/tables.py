@@ -20,13 +20,13 @@ from .database import Database, Survey
 from .descriptions import Descriptions
 from .encodings import Encodings
 from .events import Batch, TableEvents
-from .hidden_columns import hidden_among
+from .hidden_columns import hidden_among, release, remember, remembered, with_doubted
 from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
 from .requirements import Requirements, lacks_identity
 from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
-from .state import State, TableState
+from .state import ColumnShape, State, TableState
 from .verdicts import NEEDS_SNAPSHOT, OTHER_COLUMNS, Verdict, judge_followed, judge_unfollowed
 from .visibility import wait_until_visible
 
@@ -93,6 +93,7 @@ class FollowedTables:
         """Return the tables that need a snapshot. The stream must be at the survey's LSN."""
         self.note_survey(survey)
         self.problems = self._requirements.problems(survey)
+        self._remember_hidden_columns(survey)
         self._hide_renamed_columns(survey)
         for name, known in self._state.tables.items():
             if known.is_followed:
@@ -104,7 +105,6 @@ class FollowedTables:
             for name, table in survey.tables.items()
             if name not in self.problems and self._needs_snapshot(table)
         ]
-        pending.sort(key=self._takes_over_name)
         for name, known in self._state.tables.items():
             if known.is_followed:
                 self._judge(name)
@@ -113,12 +113,30 @@ class FollowedTables:
                 self._note_verdict(name, judge_unfollowed(known, survey, problem=problem))
         return pending
 
+    def _remember_hidden_columns(self, survey: Survey) -> None:
+        """Note by OID what is left out under the last name and the present name of each table."""
+        state = self._state
+        for name, known in state.tables.items():
+            # An earlier release has left the hidden columns only in the state of a name.
+            if known.is_followed or known.oid not in state.hidden_columns:
+                excluded = self._excluded(name, known.shape.columns.values())
+                remember(state, known.oid, known.shape, (*known.hidden, *excluded))
+        for name, table in survey.tables.items():
+            remember(state, table.root.oid, table.shape, self._excluded(name, table.columns))
+        existing = set(survey.all_names.values())
+        state.hidden_columns = {
+            oid: hidden for oid, hidden in state.hidden_columns.items() if oid in existing
+        }
+
+    def _excluded(self, name: str, columns: Iterable[Column | ColumnShape]) -> list[str]:
+        return [each.name for each in columns if self._options.excludes(name, each.name)]
+
     def _hide_renamed_columns(self, survey: Survey) -> None:
         """Call this before the survey replaces the shapes, which have the earlier names."""
         by_oid = {table.root.oid: table for table in survey.tables.values()}
         for name, known in self._state.tables.items():
             table = by_oid.get(known.oid)
-            if table is not None and known.shape != table.shape:
+            if known.is_followed and table is not None and known.shape != table.shape:
                 names = {number: each.name for number, each in table.shape.columns.items()}
                 self._note_columns(name, known.columns, names)
 
@@ -138,14 +156,6 @@ class FollowedTables:
             for name in self.problems
             if name not in self._state.tables and name not in self._options.tables
         }
-
-    def _takes_over_name(self, table: Table) -> bool:
-        """True if its snapshot replaces the state of another table, so that it must come last.
-
-        That table may have a new name, and needs this state to find its excluded columns.
-        """
-        known = self._state.tables.get(table.name)
-        return known is not None and known.oid != table.root.oid
 
     def _needs_snapshot(self, table: Table) -> bool:
         known = self._state.tables.get(table.name)
@@ -199,8 +209,7 @@ class FollowedTables:
             self._state.warn(table.name, "its earlier events may lack large values")
 
     def _compare(self, name: str, known: TableState, table: Table, survey: Survey) -> None:
-        names = [each.name for each in table.columns]
-        hidden = {*known.hidden, *filter(partial(self._options.excludes, name), names)}
+        hidden = {*known.hidden, *self._excluded(name, table.columns)}
         for change in silent_changes(
             known.shape,
             table,
@@ -286,8 +295,11 @@ class FollowedTables:
             begun = msgspec.structs.replace(
                 begun, columns=known.columns, hidden=hidden, doubted=known.doubted
             )
-        if known is None or known.oid != begun.oid:
-            begun = self._with_former_exclusions(begun)
+        elif known is not None and known.oid == begun.oid:
+            release(self._state, begun.oid)
+        if known is None or not known.is_followed:
+            names = remembered(self._state, begun.oid, table.shape)
+            begun = with_doubted(self._options, begun, names)
         self._state.tables[table.name] = begun
         events = self._events(table.name, table.columns)
         self._state.change_table(table.name, key_form=events.key_form)
@@ -299,15 +311,6 @@ class FollowedTables:
         number = self._descriptions.begin_snapshot(table, truncates=truncates)
         self._judge(table.name)
         return BegunSnapshot(events, truncates, number)
-
-    def _with_former_exclusions(self, begun: TableState) -> TableState:
-        """Hide what was hidden under an earlier name of the table, which the options may use."""
-        former = [each for each in self._state.tables.values() if each.oid == begun.oid]
-        names = {name for each in former for name in each.hidden}
-        added = sorted(names.difference(begun.hidden, begun.key))
-        return msgspec.structs.replace(
-            begun, hidden=(*begun.hidden, *added), doubted=(*begun.doubted, *added)
-        )
 
     def complete_snapshot(self, name: str) -> None:
         self._state.change_table(name, last_key=None, snapshot="done", is_repair=False)
@@ -328,6 +331,10 @@ class FollowedTables:
         if name is None:
             return None
         known = self._state.tables[name]
+        if relation.name != name:  # Its changes go to the old topic until the next survey.
+            excluded = self._excluded(relation.name, relation.columns)
+            known = with_doubted(self._options, known, excluded)
+            self._state.tables[name] = known
         has_key = relation.has_full_identity or bool(known.key)
         if has_key and relation.identity.issuperset(known.key):
             events = self._events(name, relation.columns, self._catalog_names(known, xid))
@@ -339,8 +346,7 @@ class FollowedTables:
 
     def _catalog_names(self, known: TableState, xid: int) -> dict[int, str] | None:
         """Return the names of the columns after a transaction, if it may rename a hidden one."""
-        names = (column.name for column in known.shape.columns.values())
-        if not known.hidden and not any(self._options.excludes(known.name, each) for each in names):
+        if not known.hidden and not self._excluded(known.name, known.shape.columns.values()):
             return None
         wait_until_visible(self._database.connection, [xid])
         return self._database.column_names(known.oid)
@@ -399,6 +405,7 @@ class FollowedTables:
         self._state.change_table(
             name, columns=columns, hidden=tuple(sorted(hidden)), doubted=doubted
         )
+        remember(self._state, known.oid, known.shape, hidden)
 
     def _note_placeholder(self, name: str, is_new_key: bool) -> None:
         if is_new_key:

@@ -302,18 +302,82 @@ def test_an_excluded_column_stays_out_when_its_table_is_renamed(
     assert replay(pipeline.events("people")) == [{"id": 1}, {"id": 2}]
 
 
+def renames(*pairs: str) -> str:
+    """Return one transaction that renames tables. Each pair is "OLD NEW"."""
+    return "; ".join("ALTER TABLE {} RENAME TO {}".format(*pair.split()) for pair in pairs)
+
+
+# The migrations, with a check after each, and the last name of the table `users`.
+REPLACEMENTS = {
+    "new name": ([renames("users people", "spare users")], "people"),
+    "swap": ([renames("users tmp", "spare users", "tmp spare")], "spare"),
+    "known name": (["DROP TABLE old; " + renames("users old", "spare users")], "old"),
+    "unwanted for a time": (
+        [
+            renames("users unwanted", "spare users"),
+            "ALTER TABLE unwanted RENAME secret TO token; " + renames("unwanted people"),
+        ],
+        "people",
+    ),
+    "old name again": (
+        [
+            renames("users people"),
+            "ALTER TABLE people RENAME secret TO token; ALTER TABLE people ADD secret text",
+            renames("people users"),
+        ],
+        "users",
+    ),
+}
+
+
 @pytest.mark.long
-def test_an_excluded_column_stays_out_when_its_table_is_replaced(pipeline: Pipeline) -> None:
+@pytest.mark.parametrize("replacement", REPLACEMENTS)
+def test_an_excluded_column_stays_out_when_its_table_is_replaced(
+    pipeline: Pipeline, replacement: str
+) -> None:
     database = pipeline.database
-    capture = ("*", "--exclude-column", "users.secret")
+    migrations, name = REPLACEMENTS[replacement]
+    capture = ("*", "--exclude", "unwanted", "--exclude-column", "users.secret")
     database.run(
         "CREATE TABLE spare (id int PRIMARY KEY, secret text)",  # Its OID is the lower one.
         "CREATE TABLE users (LIKE spare INCLUDING ALL); INSERT INTO users VALUES (1, 'hunter2')",
+        "CREATE TABLE old (id int PRIMARY KEY)",
     )
     pipeline.capture(*capture)
-    database.run("ALTER TABLE users RENAME TO users_old; ALTER TABLE spare RENAME TO users")
+    for migration in migrations:
+        database.run(migration)
+        pipeline.capture(*capture)
+    assert replay(pipeline.events(name)) == [{"id": 1}]
+    assert "is left out" in pipeline.definition(name).difference
+
+
+@pytest.mark.long
+def test_a_column_is_excluded_as_soon_as_its_table_has_the_name(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    capture = ("*", "--exclude-column", "users.secret")
+    database.run(
+        "CREATE TABLE users (id int PRIMARY KEY, secret text)",
+        "CREATE TABLE spare (LIKE users INCLUDING ALL)",
+    )
     pipeline.capture(*capture)
-    assert replay(pipeline.events("users_old")) == [{"id": 1}]
+    database.run(renames("users old", "spare users"), "INSERT INTO users VALUES (1, 'hunter2')")
+    pipeline.capture(*capture)
+    assert replay(pipeline.events("spare")) == replay(pipeline.events("users")) == [{"id": 1}]
+
+
+@pytest.mark.long
+def test_a_snapshot_brings_a_column_of_a_renamed_table_back(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run("CREATE TABLE a (id int PRIMARY KEY, note text); INSERT INTO a VALUES (1, 'x')")
+    pipeline.capture("*", "--exclude-column", "a.note")
+    database.run(renames("a b"))
+    assert "the column note is left out" in pipeline.capture("*")
+    pipeline.command("jobs", "snapshot", database.name, "public.b")
+    pipeline.capture("*")
+    assert pipeline.is_equal("b")
+    database.run(renames("b c"))
+    pipeline.capture("*")
+    assert pipeline.is_equal("c")
 
 
 @pytest.mark.long

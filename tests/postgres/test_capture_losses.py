@@ -242,6 +242,20 @@ def test_another_server_that_was_set_up_in_the_same_way(pipeline: Pipeline) -> N
 
 
 @pytest.mark.long
+def test_another_server_has_the_oid_of_a_table_with_an_excluded_column(pipeline: Pipeline) -> None:
+    name = pipeline.database.name
+    oid = "SELECT '{}'::regclass::oid"
+    with own_server(pipeline) as own, PostgresServer(pipeline.database.server.version) as server:
+        own.capture("orders", "--exclude-column", "orders.n")
+        server.create_database(name)
+        other = Pipeline(Database(server, name), pipeline.servers)
+        other.database.run(ORDERS.replace("orders", "items"))
+        assert other.database.run(oid.format("items")) == own.database.run(oid.format("orders"))
+        other.capture("*", "--accept-loss")
+        assert other.is_equal("items")
+
+
+@pytest.mark.long
 def test_it_continues_after_pg_upgrade(pipeline: Pipeline) -> None:
     version = pipeline.database.server.version
     if version < 17:

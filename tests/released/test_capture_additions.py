@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog.postgres.placeholders import LITERALS_HEADER
-from raftlog.postgres.state import Shape, decode_state
+from raftlog.postgres.state import HiddenColumns, Shape, decode_state
 
 
 def values_in(path: str) -> dict[bytes, bytes]:
@@ -22,6 +22,14 @@ def test_the_shape_of_a_table():
     assert shape_in(first).toast_oid == 0
     shape = shape_in(first | values_in("capture-additions-1/state.tsv"))
     assert (shape.last_number, shape.attributes, shape.toast_oid) == (2, {16394: (1, 3)}, 16388)
+
+
+def test_the_toast_tables_of_partitions_and_the_hidden_columns():
+    first = values_in("capture-1/records.tsv")
+    assert decode_state("_capture.shop", first).hidden_columns == {}
+    state = decode_state("_capture.shop", first | values_in("capture-additions-2/state.tsv"))
+    assert state.tables["public.parts"].shape.toast_oid_of(16410) == 16415
+    assert state.hidden_columns == {16385: HiddenColumns(frozenset({"card"}), frozenset({2}))}
 
 
 def test_the_header_for_values_that_equal_a_placeholder():
