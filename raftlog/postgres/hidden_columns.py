@@ -73,6 +73,21 @@ def remember(state: State, oid: int, shape: Shape, names: Iterable[str]) -> None
         state.hidden_columns = state.hidden_columns | {oid: new}
 
 
+def pass_to_partitions(state: State, oid: int, shape: Shape) -> None:
+    """Give a table's hidden columns to its partitions, which become tables if they are detached.
+
+    A partition has the same names of columns, but may have other `attnum`s.
+    """
+    hidden = HiddenColumns(frozenset(remembered(state, oid, shape)))
+    changed = {
+        partition: hidden
+        for partition in shape.files.keys() - {oid}
+        if state.hidden_columns.get(partition, HiddenColumns()) != hidden
+    }
+    if changed:
+        state.hidden_columns = state.hidden_columns | changed
+
+
 def remembered(state: State, oid: int, shape: Shape) -> set[str]:
     """Return the earlier and the present names of the hidden columns of the table with this OID."""
     hidden = state.hidden_columns.get(oid, HiddenColumns())

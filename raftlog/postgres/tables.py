@@ -20,7 +20,14 @@ from .database import Database, Survey
 from .descriptions import Descriptions
 from .encodings import Encodings
 from .events import Batch, TableEvents
-from .hidden_columns import hidden_among, release, remember, remembered, with_doubted
+from .hidden_columns import (
+    hidden_among,
+    pass_to_partitions,
+    release,
+    remember,
+    remembered,
+    with_doubted,
+)
 from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
 from .requirements import Requirements, lacks_identity
@@ -123,6 +130,7 @@ class FollowedTables:
                 remember(state, known.oid, known.shape, (*known.hidden, *excluded))
         for name, table in survey.tables.items():
             remember(state, table.root.oid, table.shape, self._excluded(name, table.columns))
+            pass_to_partitions(state, table.root.oid, table.shape)
         existing = set(survey.all_names.values())
         state.hidden_columns = {
             oid: hidden for oid, hidden in state.hidden_columns.items() if oid in existing

@@ -366,6 +366,23 @@ def test_a_column_is_excluded_as_soon_as_its_table_has_the_name(pipeline: Pipeli
 
 
 @pytest.mark.long
+def test_an_excluded_column_stays_out_of_a_detached_partition(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    capture = ("*", "--exclude-column", "users.secret")
+    database.run(
+        "CREATE TABLE users (id int PRIMARY KEY, secret text) PARTITION BY RANGE (id)",
+        "CREATE TABLE early PARTITION OF users FOR VALUES FROM (0) TO (10)",
+        "INSERT INTO users VALUES (1, 'hunter2')",
+    )
+    pipeline.capture(*capture)
+    database.run("ALTER TABLE users DETACH PARTITION early")
+    pipeline.capture(*capture)
+    database.run("INSERT INTO early VALUES (2, 'hunter3')")
+    pipeline.capture(*capture)
+    assert replay(pipeline.events("early")) == [{"id": 1}, {"id": 2}]
+
+
+@pytest.mark.long
 def test_a_snapshot_brings_a_column_of_a_renamed_table_back(pipeline: Pipeline) -> None:
     database = pipeline.database
     database.run("CREATE TABLE a (id int PRIMARY KEY, note text); INSERT INTO a VALUES (1, 'x')")
