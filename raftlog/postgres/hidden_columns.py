@@ -81,7 +81,7 @@ def pass_to_partitions(state: State, oid: int, shape: Shape) -> None:
     hidden = HiddenColumns(frozenset(remembered(state, oid, shape)))
     changed = {
         partition: hidden
-        for partition in shape.files.keys() - {oid}
+        for partition in shape.links
         if state.hidden_columns.get(partition, HiddenColumns()) != hidden
     }
     if changed:

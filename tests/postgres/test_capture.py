@@ -366,12 +366,19 @@ def test_a_column_is_excluded_as_soon_as_its_table_has_the_name(pipeline: Pipeli
 
 
 @pytest.mark.long
-def test_an_excluded_column_stays_out_of_a_detached_partition(pipeline: Pipeline) -> None:
+@pytest.mark.parametrize(
+    "parts",
+    ["", "PARTITION BY LIST (id); CREATE TABLE leaf PARTITION OF early DEFAULT"],
+    ids=["plain", "partitioned"],
+)
+def test_an_excluded_column_stays_out_of_a_detached_partition(
+    pipeline: Pipeline, parts: str
+) -> None:
     database = pipeline.database
     capture = ("*", "--exclude-column", "users.secret")
     database.run(
         "CREATE TABLE users (id int PRIMARY KEY, secret text) PARTITION BY RANGE (id)",
-        "CREATE TABLE early PARTITION OF users FOR VALUES FROM (0) TO (10)",
+        f"CREATE TABLE early PARTITION OF users FOR VALUES FROM (0) TO (10) {parts}",
         "INSERT INTO users VALUES (1, 'hunter2')",
     )
     pipeline.capture(*capture)
