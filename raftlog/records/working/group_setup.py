@@ -89,7 +89,10 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
 
     def _refuse_other_type(self, group: str) -> None:
         """The broker would refuse the worker too, but only after the group was set up."""
-        found = describe_group(self._brokers, group)
+        try:
+            found = describe_group(self._brokers, group)
+        except NotAuthorized:  # Another member may read a topic that this user must not see.
+            return
         if found is not None and found.type != "share":
             delete = shell_command("raftlog", "groups", "delete", names=[group])
             raise NotFound(
