@@ -137,7 +137,7 @@ class ColumnUses:
         function = function_of(node)
         is_numeric = NUMBER_FUNCTION.fullmatch(function) or BY_SIZE.fullmatch(str(node.get("type")))
         if ARITHMETIC.fullmatch(function):
-            self._in_arithmetic.update(_names_within(operands))
+            self._in_arithmetic.update(names_within(operands))
         if function in BY_SECOND_ARGUMENT:
             self._add_compared(operands[1:2])
         elif is_numeric and not any(map(is_word, operands)):
@@ -159,7 +159,7 @@ class ColumnUses:
             if node.get("class") == "COLUMN_REF":
                 self._originals[alias].add(_reference_of(node).name)
             self._choices[alias].update(each.name for each in _references_of([node]))
-            self._inputs[alias].update(_names_within([node]))
+            self._inputs[alias].update(names_within([node]))
 
     def _add_shapes(self, node: Node) -> None:
         qualifiers = [*node.get("column_names", ())[:-1], node.get("relation_name")]
@@ -297,13 +297,13 @@ def _shapes_of(expressions: list[Node]) -> Iterator[str]:
             yield from _shapes_of(operands_of(expression))
 
 
-def _names_within(expressions: list[Node]) -> Iterator[str]:
+def names_within(expressions: list[Node]) -> Iterator[str]:
     """Yield the columns in these expressions. Those in further arithmetic are known already."""
     for expression in expressions:
         if expression.get("class") == "COLUMN_REF":
             yield _reference_of(expression).name
         elif not ARITHMETIC.fullmatch(function_of(expression)):
-            yield from _names_within(operands_of(expression))
+            yield from names_within(operands_of(expression))
 
 
 def constant_of(expression: Node, kind: str) -> str | None:

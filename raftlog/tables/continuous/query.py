@@ -47,6 +47,8 @@ from .plans import check_per_record, may_reorder
 # text that is cast to a number. The others are those of the machine.
 RECORD_ERRORS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
 NEW_FIELD: Final = pa.field("raftlog_new", pa.string())  # It tests what a later field would change.
+# A query works with these types as with the usual ones. They test where a column comes from.
+OTHER_TYPES: Final = pa.schema({OFFSET: pa.int32(), TIMESTAMP: pa.timestamp("us")})
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
 
@@ -128,15 +130,16 @@ class Query:
     def may_mean(self, field: Place) -> bool:
         """True if a word of the query may stand for this field.
 
-        A string can't stand for a column. For `user.id`, a bare `id` can only after `unnest`.
+        A string never stands for a column. A bare `id` stands for `user.id` only after `unnest`.
         """
         if field[0].lower() not in self._identifiers:
             return False
         name = name_in_query(field)
         if self._may_be_column(field) and name in self._identifiers:
             return True
+        # These are `user.id` and `user['id']`.
         return any(
-            token.name.lower() == name and (before.text == "." or token.is_string)
+            token.name.lower() == name and before.text == ("[" if token.is_string else ".")
             for before, token in pairwise(self._tokens)
         )
 
@@ -148,7 +151,9 @@ class Query:
     def _may_be_column(self, field: Place) -> bool:
         if set(field[1:]) <= {ITEM}:
             return True
-        return field[0].lower() in self._identifiers and syntax.expands_objects(self._tables.nodes)
+        return field[0].lower() in self._identifiers and syntax.may_expand(
+            self._tables.nodes, field
+        )
 
     @property
     def _keeps_times(self) -> bool:
@@ -224,7 +229,7 @@ class Query:
                 plan = json.loads(plans["logical_plan"])[0]
                 check_per_record(plan, self.topic)
                 if may_reorder(plan):
-                    self._keep_order()
+                    self._keep_order(columns)
             names = distinct(map(sql_text.as_written, result.columns))
             # The limit keeps it from running. Without records, `1 // count(*)` would fail.
             kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
@@ -237,9 +242,9 @@ class Query:
                 self._select_timestamp(columns)
         return skips
 
-    def _keep_order(self) -> None:
+    def _keep_order(self, columns: pa.Schema) -> None:
         """Sort the rows like their records, so that the last row of a key is its newest."""
-        for column in self._spellings_of(OFFSET):
+        for column in self._spellings_of(OFFSET, columns):
             order_by = f" order by {column}"
             with suppress(duckdb.BinderException):
                 self._database.sql(self._text + order_by)
@@ -250,18 +255,34 @@ class Query:
             f"the rows may be written in another order than their records; {advice} to keep it"
         )
 
-    def _spellings_of(self, column: str) -> list[str]:
+    def _spellings_of(self, column: str, columns: pa.Schema) -> list[str]:
         """Return the ways to name a column of the topic, the most exact first.
 
         A file that was exported from a topic has such columns, too. The bare name may then be the
-        file's, so it counts only if the user has selected it.
+        file's, so it counts only if it is the topic's, or if the user has selected it.
         """
         nodes = self._tables.nodes
         aliases = syntax.aliases_of(nodes, self.topic)
         spellings = [f"{sql_text.quoted_name(alias)}.{column}" for alias in aliases]
-        if not self._file_with(column) or column in syntax.selected_names(nodes):
+        may_be_of_file = self._file_with(column) and column not in syntax.selected_names(nodes)
+        if not may_be_of_file or self._is_of_topic(column, columns):
             spellings.append(column)
         return spellings
+
+    def _is_of_topic(self, column: str, columns: pa.Schema) -> bool:
+        """True if the bare name gets another type when the topic's column does."""
+        text = sql_text.with_first_column(self._text, column)
+        changed = columns.set(columns.get_field_index(column), OTHER_TYPES.field(column))
+        try:
+            return self._types_of(text, changed)[0] != self._types_of(text, columns)[0]
+        except duckdb.Error:
+            return False
+        finally:
+            self._database.register(self.topic, empty_table(columns))
+
+    def _types_of(self, text: str, columns: pa.Schema) -> list[str]:
+        self._database.register(self.topic, empty_table(columns))
+        return list(map(str, self._database.sql(text).types))
 
     def _file_with(self, column: str) -> str | None:
         views = (view for view in self._views if column in map(str.lower, view.names))
@@ -286,13 +307,9 @@ class Query:
 
     def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
         """True if the result would have other types if the topic had the wider columns."""
-
-        def types_with(schema: pa.Schema) -> list[str]:
-            self._database.register(self.topic, empty_table(schema))
-            return list(map(str, self._database.sql(self._text).types))
-
+        text = self._text
         try:
-            return columns != wider and types_with(columns) != types_with(wider)
+            return columns != wider and self._types_of(text, columns) != self._types_of(text, wider)
         except duckdb.Error:
             return True
 
@@ -302,7 +319,7 @@ class Query:
         With the time of writing, a query that follows would put a whole backlog into one window.
         """
         self._database.register(self.topic, empty_table(columns))
-        for column in self._spellings_of(TIMESTAMP):
+        for column in self._spellings_of(TIMESTAMP, columns):
             text = sql_text.with_first_column(self._text, column)
             with suppress(duckdb.Error):
                 kinds = self._database.sql(text).types
@@ -350,7 +367,7 @@ class Query:
                 )
                 if name in asked or not has_star:
                     raise InvalidArgument(problem)
-                if name in in_subqueries and not keeps_order:  # It may only serve the subquery.
+                if name in in_subqueries and not keeps_order:  # Perhaps only the subquery needs it.
                     self._warn(f"{problem}, or the rows lack it")
             # A cast fails for one record only, which is then set aside.
             if name == TIMESTAMP and name in written and pa.types.is_string(field.type):

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.records.schemas.declared_types import Place
 
-from ..sql_uses import select_lists
+from ..sql_uses import Node, function_of, names_within, operands_of, select_lists
 
-Nodes: TypeAlias = Sequence[Mapping[str, Any]]
+Nodes: TypeAlias = Sequence[Node]
 
 # These functions do not look at all fields of an object.
 IGNORING_FIELDS: Final = frozenset({"unnest", "struct_extract", "len", "length", "array_length"})
@@ -27,13 +28,17 @@ def has_star(nodes: Nodes) -> bool:
     return any(node.get("class") == "STAR" for node in nodes)
 
 
-def expands_objects(nodes: Nodes) -> bool:
-    """True if fields of objects may become columns, as with `unnest(user)` and `user.*`."""
-    return any(
-        str(node.get("function_name")).lower() in ("unnest", "unlist")
-        or (node.get("class") == "STAR" and (node.get("relation_name") or node.get("expr")))
-        for node in nodes
-    )
+def may_expand(nodes: Nodes, field: Place) -> bool:
+    """True if a nested field may become a column, as with `unnest(user)` and `user.*`."""
+    expanded = set()
+    for node in nodes:
+        if function_of(node) in ("unnest", "unlist"):
+            expanded |= {*names_within(operands_of(node)), _receiver_of(node)}
+        elif node.get("class") == "STAR":
+            expanded.add(node.get("relation_name", "").lower())
+    # An alias may stand for any object.
+    aliases = {node["alias"].lower() for node in nodes if "class" in node and node.get("alias")}
+    return not expanded.isdisjoint([*aliases, *map(str.lower, field[:-1])])
 
 
 def selected_names(nodes: Nodes) -> set[str]:

@@ -82,12 +82,21 @@ def test_a_query_that_hides_the_order_gets_a_warning(bind: Bind, warnings: list[
     assert any("select _offset in each subquery" in text for text in warnings)
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select id from clicks c join 'exported.csv' using (page)",
+        "select id from (from clicks) where page in (select page from 'exported.csv')",
+        "select id from "
+        "(select id, c._timestamp, c._offset from clicks c join 'exported.csv' using (page))",
+    ],
+)
 def test_a_file_that_was_exported_from_a_topic_changes_neither_order_nor_time(
-    bind: Bind, warnings: list[str]
+    bind: Bind, warnings: list[str], text: str
 ) -> None:
     lines = [f"p{number},{-number},2020-01-01 00:00:00\n" for number in range(500)]
     Path("exported.csv").write_text("page,_offset,_timestamp\n" + "".join(lines))
-    query, clicks = bind("select id from clicks c join 'exported.csv' using (page)")
+    query, clicks = bind(text)
     assert query.run(clicks).rows == clicks.select(["_timestamp", "id"])
     assert not warnings
 
@@ -133,7 +142,10 @@ def test_a_lost_column_of_a_subquery_gives_a_warning(bind: Bind, warnings: list[
         ("select *, 2 * id as 'twice' from clicks", "twice", True),
         ("select * from clicks where page != 'coupon'", "coupon", False),
         ("select * from clicks where id > 0 and person.name != 'bot'", "person.id", False),
-        ("select c.* from clicks c", "person.id", False),
+        ("select c.* from clicks c where person.name != 'bot'", "person.id", False),
+        ("select *, unnest([id]) n from clicks where person.name != 'bot'", "person.id", False),
+        ("select * from clicks where person.name != 'coupon'", "person.coupon", False),
+        ("select id, p.* from (select id, person p from clicks)", "person.id", True),
         ("select id, unnest(person) from clicks", "person.id", True),
         ("select clicks.id, person.* from clicks", "person.id", True),
     ],
