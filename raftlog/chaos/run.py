@@ -180,7 +180,7 @@ class ChaosRun:
         return servers
 
     def _start_clients(self, servers: str) -> None:
-        """Start the clients, and wait until each partition is being written and read."""
+        """Start the clients, and wait for their first writes. Faults also wait for commits."""
         options = self.options
         self.fleet = Fleet(
             bootstrap_servers=servers,

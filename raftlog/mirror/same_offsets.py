@@ -139,7 +139,7 @@ class SameOffsets:
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
         is_moved = check_origin(topic, name, values)
         self._topic_ids[topic.name] = target.topic_id
-        # A move has no ends until a promotion, so all records came from these, as from an edge.
+        # The target was never promoted after it copied these topics, so it has only their records.
         upstream = {move.origin for move in moves_in(values) if move.ends is None}
         if is_moved and topic.origin not in upstream:  # Otherwise the check at a start is enough.
             self._require_prefix(topic, target)
