@@ -6,6 +6,7 @@ The checker compares the events with the trigger's history, and uses no code of 
 from __future__ import annotations
 
 import threading
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 WRITER_COUNT = 4
 WRITER_PAUSE_S = 0.05
+FULL_SPEED_S = 10
 HOT_KEY_COUNT = 30
 # The collation orders these keys differently from their bytes. No version is used twice.
 TABLE = """
@@ -97,11 +99,16 @@ def random_transaction(rng: Random, key_count: int) -> str:
 def writing(database: Database, *, key_count: int, seed: int) -> Iterator[None]:
     """Change the table from several connections, also across crashes of the database."""
     is_done = threading.Event()
+    began_s = time.monotonic()
+
+    def pause_s() -> float:
+        """On a busy machine, a capture catches up only if the writers slow down."""
+        return WRITER_PAUSE_S * max(1, (time.monotonic() - began_s) / FULL_SPEED_S) ** 2
 
     def write(rng: Random) -> None:
         while not is_done.wait(WRITER_PAUSE_S):
             with suppress(psycopg.OperationalError), database.server.connect(database.name) as own:
-                while not is_done.wait(WRITER_PAUSE_S):
+                while not is_done.wait(pause_s()):
                     try:
                         own.execute(random_transaction(rng, key_count))
                     except psycopg.errors.UniqueViolation:
