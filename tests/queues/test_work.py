@@ -177,6 +177,16 @@ def test_a_consumer_group_is_refused_and_left_alone(servers: str, admin: Admin, 
     assert f"dlq.{name}" not in {topic.name for topic in admin.list_topics()}
 
 
+@pytest.mark.parametrize("api", ["CreateTopics", "IncrementalAlterConfigs"])
+def test_a_lost_response_of_the_set_up_does_not_end_the_worker(
+    cluster: Cluster, servers: str, admin: Admin, name: str, api: str
+) -> None:
+    admin.produce(name, ["a"])
+    jobs = []
+    with cluster.lose_response(api, times=1), working(servers, name, jobs.append):
+        eventually(lambda: jobs)
+
+
 def test_a_slow_suspect_holds_up_no_other_job(servers, admin, name, monkeypatch) -> None:
     monkeypatch.setattr(worker, "ALONE_S_MAX", 0.1)
     monkeypatch.setattr(worker.Worker, "_is_suspect", lambda self, job: True)

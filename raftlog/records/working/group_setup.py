@@ -200,6 +200,11 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             if is_retriable(error, PASSING_CODES):
                 raise
             logger.warning("can't create topic %s. Without it, %s: %s", topic, NO_LETTERS, error)
+        except ClientError as error:
+            # `Admin` leaves a lost response to its caller. This request is safe to repeat.
+            if isinstance(error.__context__, Unreachable):
+                raise Unreachable(str(error)) from None
+            raise
 
     def _await_settings(self, group: str, own: Mapping[str, str | None]) -> None:
         """Wait until all brokers know the settings. One that does not would skip the first jobs."""
