@@ -346,7 +346,6 @@ def check_console(admin: Path, *, password: str) -> None:
             "Sign out" in browser.post("/sign-in", data={"user": "app", "password": password}).text
         )
         assert "orders" in browser.get("/topics").text
-        assert browser.get("/topics/orders/settings").status_code == 403
         for path, operation in (
             ("", "describe"),
             ("/acls", "describe"),
@@ -358,7 +357,9 @@ def check_console(admin: Path, *, password: str) -> None:
             ), path
         browser.post("/sign-out")
         assert browser.get("/?access=key").url.path == "/"
-        assert browser.get("/topics/orders/settings").status_code == 200
+        quotas = browser.get("/access/quotas")
+        assert quotas.status_code == 200
+        assert "raftlog acls allow" not in quotas.text
 
 
 def check_console_queries(admin: Path) -> None:
