@@ -96,7 +96,8 @@ def check_tables(machine: VirtualMachine, shop: Shop) -> int:
 
 def check_archive(machine: VirtualMachine, shop: Shop, directory: Path, *, base_port: int) -> None:
     """Restore a copy of the archive, outside the machine. It must have all records."""
-    _raftlog("-b", shop.settings["bootstrap.servers"], "cluster", "archive")
+    # Uploads begin 75 s after a start, and an emulated clock can be twenty times too slow.
+    _raftlog("-b", shop.settings["bootstrap.servers"], "cluster", "archive", f"--wait={SLOW_S}")
     machine.run("systemctl stop raftlog")
     archive = directory / "archive"
     archive.mkdir()
