@@ -151,9 +151,8 @@ class Query:
     def _may_be_column(self, field: Place) -> bool:
         if set(field[1:]) <= {ITEM}:
             return True
-        return field[0].lower() in self._identifiers and syntax.may_expand(
-            self._tables.nodes, field
-        )
+        is_named = field[0].lower() in self._identifiers
+        return is_named and syntax.may_expand(self._tables.nodes, field)
 
     @property
     def _keeps_times(self) -> bool:
