@@ -57,6 +57,7 @@ class Node:
     is_returning: bool = False  # It has lost its disk and does not vote yet.
     # Before that, all others had met it. Otherwise it had never voted, and may be taken for new.
     was_known: bool = False
+    is_storing_return: bool = False  # It has caught up again, and a crash may interrupt the write.
     is_damaged: bool = False  # A file was damaged, and may not be repaired yet.
     is_full: bool = False  # Its disk takes no data.
     version: int = VERSION
@@ -135,8 +136,9 @@ class World:
         known = identity.VoterIdentity(node.files, DIRECTORY)
 
         def returned() -> None:
+            node.is_storing_return = True
             known.returned()
-            node.is_returning = False
+            node.is_returning = node.is_storing_return = False
 
         listed = VoterSet.of(self.first_voters if node.node_id in self.first_voters else ())
         healing = Healing(
@@ -167,6 +169,9 @@ class World:
         def opened() -> None:
             at_once(healing.run(data_directory="/data"))
             known.open(self.rng)
+            if node.is_storing_return and not known.has_lost_log:
+                node.is_returning = False
+            node.is_storing_return = False
             if node.identity is not None and node.identity.own != known.own:
                 self._has_new_id(node)
             at_once(voter.open())
@@ -276,6 +281,7 @@ class World:
             self.crash(node)
             self._use_disk(node, MemoryFiles())
             node.is_returning = True
+            node.is_storing_return = False
             node.is_damaged = False
             node.identity = None
             others = [other.identity for other in self.nodes.values() if other is not node]
