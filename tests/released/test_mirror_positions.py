@@ -46,8 +46,13 @@ def test_an_unknown_stop_is_never_accepted(text):
 
 def test_the_retention():
     copied, own = STOPPED.with_name("retention.txt").read_text().splitlines()
-    assert COPIED.fullmatch(copied).groups() == ("604800000", "-1")
+    assert COPIED.fullmatch(copied).groups() == ("604800000", "-1", None)
     assert own == OWN
+
+
+def test_a_retention_that_was_chosen_for_the_source():
+    source = "MkU3OEVBNTcwNTJENDM2Qg/orders/7e0102973d74ad0eff38e1ee4892caaa"
+    assert COPIED.fullmatch(f"1 604800000 -1 {source}").groups() == ("604800000", "-1", source)
 
 
 def test_the_moves():
