@@ -437,7 +437,14 @@ class SharePartitionLeader:
         return min(self._record_bytes * record_count + self._spare_bytes, READ_BYTES_MAX)
 
     def acquire(
-        self, fetched: Fetched, member: str, *, offset: Offset, count_max: int, is_strict: bool
+        self,
+        fetched: Fetched,
+        member: str,
+        *,
+        offset: Offset,
+        count_max: int,
+        is_strict: bool,
+        has_others: bool,
     ) -> Acquired:
         """Deliver records to a member.
 
@@ -454,6 +461,7 @@ class SharePartitionLeader:
             now_ms=now_ms,
             count_max=count_max,
             is_strict=is_strict,
+            has_others=has_others,
             aborted=fetched.aborted,
             active=self._active_members(),
         )

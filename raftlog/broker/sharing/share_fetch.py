@@ -136,7 +136,13 @@ async def _take(
             break
         try:
             acquired = await _take_from(
-                partition, fetch, replicas, opened, count_max=count_left, size_bytes_max=bytes_left
+                partition,
+                fetch,
+                replicas,
+                opened,
+                count_max=count_left,
+                size_bytes_max=bytes_left,
+                has_others=count_left < fetch.count_max,
             )
         except ApiError as error:
             results[partition] = Delivered(None, error)
@@ -145,8 +151,8 @@ async def _take(
             results[partition] = Delivered(acquired)
             count_left -= acquired.record_count
             bytes_left -= len(acquired.batches)
-            if fetch.is_strict and _is_nearly_given_up(partition, acquired):
-                break  # If it crashes the member, it must not use up other records' last attempts.
+            if _is_nearly_given_up(partition, acquired):
+                break  # A member may fail a whole response because of one bad record.
     return results
 
 
@@ -164,6 +170,7 @@ async def _take_from(
     *,
     count_max: int,
     size_bytes_max: int,
+    has_others: bool,
 ) -> Acquired | None:
     """Deliver the next records of one share partition, or return None. Raises ApiError."""
     for _ in range(READS_WITHOUT_RECORDS_MAX):
@@ -192,10 +199,17 @@ async def _take_from(
         if fetch.is_strict and not is_kept and opened.keep(partition, fetched, offset, count_max):
             continue  # The next round cuts the records from that batch.
         acquired = partition.acquire(
-            fetched, fetch.member, offset=offset, count_max=count_max, is_strict=fetch.is_strict
+            fetched,
+            fetch.member,
+            offset=offset,
+            count_max=count_max,
+            is_strict=fetch.is_strict,
+            has_others=has_others,
         )
         if acquired.ranges:
             return acquired
+        if has_others:
+            return None  # A late attempt waits for a response in which it is the first.
         # There were only control records and aborted ones, or another fetch was faster.
         await asyncio.sleep(0)
     return None

@@ -223,6 +223,7 @@ class ShareGroups:
                 (partition.key.topic_id, partition.key.partition): one
                 for partition, one in delivered.items()
             }
+        session.note_served(list(results))
         return results
 
     async def _verify(self, session: ShareSession, places: Sequence[Place]) -> None:

@@ -279,6 +279,7 @@ class RecordsInFlight:
         now_ms: int,
         count_max: int,
         is_strict: bool = False,
+        has_others: bool = False,
         aborted: Iterable[tuple[ProducerId, Offset]] = (),
         active: frozenset[str] = frozenset(),
     ) -> Acquired:
@@ -291,6 +292,7 @@ class RecordsInFlight:
             batches: The batches of the log from `offset` on.
             is_strict: Deliver at most `count_max` records. Otherwise the member gets whole batches,
                 and may get more.
+            has_others: The response already has records of other partitions.
             aborted: The producer and the first offset of each aborted transaction in `batches`.
             active: The members that can take the records that this member has failed.
 
@@ -331,7 +333,7 @@ class RecordsInFlight:
                 acquired,
                 rules,
                 take_max,
-                has_others=bool(ranges),
+                has_others=has_others or bool(ranges),
                 active=active,
             )
             if taken:

@@ -8,7 +8,7 @@ notices lost and repeated requests.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
 from raftlog.errors import InvalidShareSessionEpoch, ShareSessionLimitReached, ShareSessionNotFound
@@ -45,11 +45,14 @@ class ShareSession:
             self.partitions.pop(place, None)
             self.new_places.discard(place)
 
-    def take_turns(self) -> list[Place]:
-        """Return the partitions, rotated by the epoch, so that each gets its turn to be first."""
-        places = list(self.partitions)
-        first = self.epoch % len(places) if places else 0
-        return places[first:] + places[:first]
+    def note_served(self, places: Sequence[Place]) -> None:
+        """Move the partitions of a response to the end, so that the others come first next time.
+
+        The first one had the most room in the response, so it becomes the last.
+        """
+        for place in reversed(places):
+            if place in self.partitions:
+                self.partitions[place] = self.partitions.pop(place)
 
 
 class ShareSessions:

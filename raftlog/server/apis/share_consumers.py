@@ -190,7 +190,7 @@ class ShareConsumerHandlers:
         )
         refused: dict[Place, Delivered] = {}
         places = []
-        for place in session.take_turns():
+        for place in session.partitions:
             error = self._problem(context, place)
             if error is None:
                 places.append(place)

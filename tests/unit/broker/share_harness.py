@@ -149,7 +149,7 @@ class Member:
             count_max=count_max,
             is_strict=is_strict,
         )
-        results = await self.world.groups.fetch(self.session, self.session.take_turns(), fetch)
+        results = await self.world.groups.fetch(self.session, list(self.session.partitions), fetch)
         errors = [one.error for one in results.values() if one.error is not None]
         if errors:
             raise errors[0]

@@ -426,7 +426,10 @@ def test_a_backoff_that_has_ended_without_members_does_not_begin_again(
     with_world(tmp_path, test)
 
 
-def test_a_strict_fetch_has_the_last_attempts_of_one_partition(tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("is_strict", [True, False])
+def test_a_fetch_has_the_last_attempts_of_one_partition(
+    tmp_path: pathlib.Path, is_strict: bool
+) -> None:
     async def test(world: World) -> None:
         await world.member("keeps both loaded", 0, 1).fetch(wait_ms=0)
         await until(lambda: all(each.records is not None for each in world.groups.partitions()))
@@ -434,8 +437,33 @@ def test_a_strict_fetch_has_the_last_attempts_of_one_partition(tmp_path: pathlib
         world.produce("b", index=1)
         for count in (2, 2, 2, 1, 1):
             member = world.member("m", 0, 1)
-            assert len(await member.fetch(is_strict=True)) == count
+            assert len(await member.fetch(is_strict=is_strict)) == count
             member.connection.close()
+
+    with_world(tmp_path, test)
+
+
+@pytest.mark.parametrize("late_index", [0, 1])
+def test_late_attempts_come_alone_and_alternate_with_a_busy_partition(
+    tmp_path: pathlib.Path, late_index: int
+) -> None:
+    async def test(world: World) -> None:
+        member = world.member("m", 0, 1)
+        await member.fetch(wait_ms=0)
+        await until(lambda: all(each.records is not None for each in world.groups.partitions()))
+        for _ in range(10):
+            world.produce("late", index=late_index)
+        for _ in range(3):
+            failing = world.member("failing", late_index)
+            assert len(await failing.fetch()) == 10
+            failing.connection.close()
+
+        for _ in range(10):
+            responses = []
+            for _ in range(2):
+                world.produce("new", index=1 - late_index)
+                responses.append(sorted(set(await member.fetch())))
+            assert sorted(responses) == [["late"], ["new"]]
 
     with_world(tmp_path, test)
 
@@ -597,7 +625,7 @@ def test_new_records_at_the_offsets_of_lost_ones_are_delivered(
         world.produce("c", "d", "e")
         acquired = (
             await world.groups.fetch(
-                session := world.member("m").session, session.take_turns(), FETCH
+                session := world.member("m").session, list(session.partitions), FETCH
             )
         )[PLACE].acquired
         assert acquired is not None
