@@ -17,6 +17,7 @@ from .checks.archive import archive_notes
 from .checks.clients import backlog_notes
 from .checks.damage import repair_notes, scrub_notes
 from .checks.power import power_notes
+from .checks.queues import dead_letter_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
@@ -83,6 +84,8 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
         notes += power_notes(facts)
     if "lag" not in ignored:
         notes += backlog_notes(facts)
+    if "dead-letter-topics" not in ignored:
+        notes += dead_letter_notes(facts)
     if "scrubs" not in ignored:
         scrubs = scrub_notes(facts)
         notes += scrubs + repair_notes(facts)

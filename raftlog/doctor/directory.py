@@ -7,6 +7,7 @@ brokers and replicas count as working.
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from raftlog.config.loading import backslash_problem, load
 from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, TopicConfig
 from raftlog.config.types import text_of
+from raftlog.core.metadata.configs import BrokerConfigs
 from raftlog.datadir.disks import losses
 from raftlog.datadir.metadata_damage import damaged_identity_files
 from raftlog.datadir.stored import (
@@ -60,7 +62,7 @@ from .metadata_files import damages_of_controller, repairable
 from .stored_quorum import StoredController, quorum_damages
 from .topic_ids import damaged_topic_ids
 
-# The settings of a node without a usable .properties file. Only the defaults of topics are used.
+# The settings of a node without a usable .properties file. No check takes them for facts.
 UNKNOWN_NODE: Final = (
     "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\n"
     "listeners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
@@ -87,8 +89,8 @@ class _Collected:
     damages: list[Damage] = field(default_factory=list)
     directories: list[Directory] = field(default_factory=list)
     controllers: list[StoredController] = field(default_factory=list)
-    # The newest metadata of each node, with the node's settings.
-    metadata: list[tuple[StoredMetadata, Settings]] = field(default_factory=list)
+    metadata: list[StoredMetadata] = field(default_factory=list)  # The newest of each node.
+    brokers: list[Settings] = field(default_factory=list)  # Of those whose settings are known.
 
 
 def read_directory(path: Path) -> Facts:
@@ -106,7 +108,7 @@ def read_directory(path: Path) -> Facts:
         for node in nodes:
             _read_node(node, facts, found)
 
-        newest, newest_settings = max(found.metadata, key=lambda each: each[0].image.offset)
+        newest = max(found.metadata, key=lambda each: each.image.offset)
         found.damages += _damages_of_brokers(path, found, newest)
         of_controllers = [
             damage
@@ -126,7 +128,7 @@ def read_directory(path: Path) -> Facts:
     except StorageError as error:
         raise ClientError(str(error)) from None
     facts.directories = found.directories
-    add_metadata(facts, newest, newest_settings)
+    add_metadata(facts, newest, next(iter(found.brokers), None))
     return facts
 
 
@@ -180,7 +182,9 @@ def _read_node(node: NodeFiles, facts: Facts, found: _Collected) -> None:
         key=lambda metadata: metadata.image.offset,
         default=StoredMetadata(),
     )
-    found.metadata.append((newest, settings))
+    found.metadata.append(newest)
+    if _is_known(settings) and settings.is_broker:
+        found.brokers.append(settings)
     facts.stored_archive_url = facts.stored_archive_url or settings.archive_url
     found.controllers += controller_of(node, settings, stored)
 
@@ -198,11 +202,7 @@ def _damages_of_brokers(path: Path, found: _Collected, newest: StoredMetadata) -
     if (path / CONFIG_FILE).exists():
         for text in why_not_all_start(path):
             yield Damage(text, "Not all brokers of this machine can start.", path=str(path))
-    unknown = load(UNKNOWN_NODE)
-    brokers = [
-        settings for _, settings in found.metadata if settings.is_broker and settings != unknown
-    ]
-    yield from damages_of_archive(brokers, newest.image)
+    yield from damages_of_archive(found.brokers, newest.image)
 
 
 def nodes_in(path: Path) -> list[NodeFiles]:
@@ -244,6 +244,15 @@ def _has_wrong_paths(node: NodeFiles) -> bool:
     return node.config is not None and backslash_problem(read_text(node.config)) is not None
 
 
+@functools.cache
+def _defaults() -> Settings:
+    return load(UNKNOWN_NODE)
+
+
+def _is_known(settings: Settings) -> bool:
+    return settings != _defaults()
+
+
 def settings_of(node: NodeFiles, facts: Facts, damages: list[Damage]) -> Settings:
     """Return the settings of a node, or the defaults if it has none that raftlog accepts."""
     if node.config is not None:
@@ -273,7 +282,7 @@ def controller_of(
     node: NodeFiles, settings: Settings, stored: Sequence[tuple[Path, StoredMetadata]]
 ) -> list[StoredController]:
     """Return a list with the node if it is a controller or may be one, or else an empty list."""
-    is_known = settings != load(UNKNOWN_NODE)
+    is_known = _is_known(settings)
     if is_known and not settings.is_controller:
         return []
     if is_known and settings.metadata_log_dir:
@@ -317,7 +326,7 @@ def mixed_clusters(nodes: Sequence[NodeFiles]) -> Iterator[Damage]:
 # --- metadata -------------------------------------------------------------------------------------
 
 
-def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings) -> None:
+def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings | None) -> None:
     """Add what the cluster has agreed on: its brokers, its topics and their settings."""
     image = stored.image
     now_ms = time.time_ns() // 1_000_000
@@ -355,6 +364,8 @@ def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings) -> No
         for number, partition in topic.partitions.items()
         if set(partition.replicas) <= image.brokers.keys()
     ]
+    if settings is not None:
+        settings = BrokerConfigs.of(settings, image, settings.node_id).in_force()
     usual = topic_settings(settings, {})
     facts.topic_settings = {
         name: topic_settings(settings, own) if (own := image.topic_configs(name)) else usual
@@ -362,13 +373,15 @@ def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings) -> No
     }
 
 
-def topic_settings(settings: Settings, own: Mapping[str, str]) -> dict[str, Setting]:
-    config = TopicConfig.resolve(settings, own)
+def topic_settings(settings: Settings | None, own: Mapping[str, str]) -> dict[str, Setting]:
+    """Return the settings of a topic. Without those of a broker, only its own are known."""
+    config = TopicConfig.resolve(settings or _defaults(), own)
     return {
         name: Setting(
             text_of(getattr(config, KEYS[name].field)) or "", "topic" if name in own else "default"
         )
         for name in TOPIC_SETTINGS
+        if settings is not None or name in own
     }
 
 
@@ -477,8 +490,9 @@ def directory_of(
     usual = topic_settings(settings, {})
     growth = []
     for each in files:
-        if each.size_bytes:
-            own = metadata.image.topic_configs(each.topic)
+        own = metadata.image.topic_configs(each.topic)
+        is_retention_known = _is_known(settings) or "retention.ms" in own
+        if each.size_bytes and is_retention_known:
             growth += growth_of(
                 each, topic_settings(settings, own) if own else usual, now_s=time.time()
             )

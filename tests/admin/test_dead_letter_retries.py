@@ -258,9 +258,12 @@ def test_deleted_jobs_are_reported_even_if_the_group_wants_no_letters(queue: Que
     queue.admin.alter_configs("group", name, unset=TOPIC_NAME)
     queue.admin.produce(name, ["bad"])
     queue.take(name, 1, "reject")
-    assert queue.findings() == [f"group {name} has given up 1 job without a dead letter"]
+    note = f"group {name} has given up 1 job without a dead letter"
+    assert queue.findings() == []
+    assert note in str(queue.admin.diagnose().notes)
     queue.run("configs", "set", "group", name, f"{TOPIC_NAME}=")
     assert queue.findings() == []
+    assert note not in str(queue.admin.diagnose().notes)
 
     queue.admin.produce(name, ["a", "b", "c"])
     queue.run("topics", "delete-records", name, "--offset", "0=4", "--yes")

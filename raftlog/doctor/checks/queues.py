@@ -40,19 +40,35 @@ def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
                 Fix(_groups("describe", queue), "shows what is left"),
             )
 
-        losses = [report for report in reports if report.lost]
-        last = max(losses, key=lambda report: report.lost_at_ms, default=None)
-        if last is None or not queue.wants_letters or not _is_recent(queue, last.lost_at_ms):
-            continue
-        jobs = counted(sum(report.lost for report in losses), "job")
-        why = printable(last.letter_error) or "it had no dead-letter topic that worked"
-        yield _finding(
-            queue,
-            Level.WARNING,
-            f"group {queue.group} has given up {jobs} without a dead letter",
-            f"The last was at {iso_time(last.lost_at_ms)}: {why}. They can't be retried.",
-            Fix("raftlog docs dead-letters", "shows how to set up dead letters, or to opt out"),
-        )
+        if queue.configs.get(TOPIC_NAME) and (loss := _jobs_without_letters(facts, queue)):
+            yield loss
+
+
+def dead_letter_notes(facts: Facts) -> Iterator[str]:
+    """Name the given-up jobs of groups that have neither asked for dead letters nor opted out.
+
+    This is not a finding, because such a group may reject jobs on purpose.
+    """
+    for queue in facts.queues or ():
+        is_undecided = queue.wants_letters and not queue.configs.get(TOPIC_NAME)
+        if is_undecided and (loss := _jobs_without_letters(facts, queue)):
+            yield f"{loss.text}; `raftlog docs dead-letters` shows how to keep such jobs"
+
+
+def _jobs_without_letters(facts: Facts, queue: Queue) -> Finding | None:
+    losses = [report for report in _reports(facts, queue) if report.lost]
+    last = max(losses, key=lambda report: report.lost_at_ms, default=None)
+    if last is None or not _is_recent(queue, last.lost_at_ms):
+        return None
+    jobs = counted(sum(report.lost for report in losses), "job")
+    why = printable(last.letter_error) or "it had no dead-letter topic that worked"
+    return _finding(
+        queue,
+        Level.WARNING,
+        f"group {queue.group} has given up {jobs} without a dead letter",
+        f"The last was at {iso_time(last.lost_at_ms)}: {why}. They can't be retried.",
+        Fix("raftlog docs dead-letters", "shows how to set up dead letters, or to opt out"),
+    )
 
 
 def check_dead_letters(facts: Facts) -> Iterator[Finding]:

@@ -627,7 +627,6 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
         [
             "no topic",
             "group a has dead letters that can't be written yet",
-            "group without has given up 3 jobs without a dead letter",
             "group just-fixed has given up 3 jobs without a dead letter",
         ],
     ),

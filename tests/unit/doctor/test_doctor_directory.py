@@ -115,6 +115,23 @@ def texts(path: Path) -> list[str]:
 CONTRADICTION = "topic orders has 2 replicas, and min.insync.replicas is 2"
 
 
+def test_defaults_are_not_taken_for_the_settings_of_a_node(node: Path) -> None:
+    assert "a power cut can lose" in str(diagnose_directory(node).notes)
+    assert "a power cut can lose" not in str(diagnose_directory(node / "data").notes)
+
+
+def test_settings_that_were_changed_at_run_time_count(node: Path) -> None:
+    flushing = r.ConfigRecord(
+        resource_type=r.RESOURCE_BROKER,
+        resource_name="",
+        name="log.flush.interval.messages",
+        value="1",
+    )
+    metadata = [broker(1), r.TopicRecord(name="orders", topic_id=TOPIC), flushing]
+    write_log(node / "data" / "__cluster_metadata-0", [r.encode(record) for record in metadata])
+    assert "a power cut can lose" not in str(diagnose_directory(node).notes)
+
+
 def test_the_metadata_log_is_examined(node: Path) -> None:
     assert texts(node) == texts(node / "data") == [CONTRADICTION]
 
