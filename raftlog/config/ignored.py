@@ -111,6 +111,7 @@ FORMER: Final[Mapping[str, str]] = {
     "controlled.shutdown.retry.backoff.ms": "",
     "delegation.token.master.key": "delegation.token.secret.key",
     "eligible.leader.replicas.enable": "",
+    "group.share.enable": "",
     "group.share.max.groups": "",
     "host.name": "listeners",
     "inter.broker.protocol.version": "",
