@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).parents[2]
-RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8", "f83c3945")  # The oldest is first.
+# The oldest is first.
+RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8", "f83c3945", "00de4eea")
 
 
 def python_of(release: str, folder: Path) -> Path:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import os
 import re
+import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +15,8 @@ from typing import Any
 
 import deltalake
 import pyarrow
+import pytest
+from clusters.postgres_server import NOBODY, UNPRIVILEGED, PostgresServer, installations
 from confluent_kafka import Consumer, TopicPartition
 from stored_cluster import (
     COMMAND,
@@ -156,3 +160,14 @@ def relocate(
         for path in directory.glob(pattern):
             text = places.sub(lambda found: changes[found[0]], path.read_text(encoding="utf-8"))
             path.write_text(text, encoding="utf-8")
+
+
+def stored_database(directory: Path) -> PostgresServer:
+    """Return a server for a copy of the stored database."""
+    if 15 not in installations():
+        pytest.skip("PostgreSQL 15 is not installed; POSTGRES_PATH can name its programs")
+    server = PostgresServer(15, superuser="shop")
+    shutil.copytree(directory / "postgres", server.data).chmod(0o700)
+    for path in server.directory.rglob("*") if UNPRIVILEGED else ():
+        os.chown(path, NOBODY, NOBODY)
+    return server

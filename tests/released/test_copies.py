@@ -9,8 +9,6 @@ its source. `expected.json` has what was in it. The tests change the cluster, an
 from __future__ import annotations
 
 import json
-import os
-import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import timedelta
@@ -21,10 +19,9 @@ from typing import Any
 import psycopg
 import pyarrow as pa
 import pytest
-from clusters.postgres_server import NOBODY, UNPRIVILEGED, PostgresServer, installations
 from confluent_kafka import Producer, TopicPartition
 from stored_cluster import ENVIRONMENT, TIMEOUT_S, reduced, unpack
-from stored_nodes import StoredNodes, relocate, rows_of
+from stored_nodes import StoredNodes, relocate, rows_of, stored_database
 
 import raftlog
 from raftlog.local.ports import free_ports
@@ -226,13 +223,7 @@ def test_the_jobs_continue(
 
 @pytest.fixture
 def database_url(directory: Path) -> Iterator[str]:
-    if 15 not in installations():
-        pytest.skip("PostgreSQL 15 is not installed; POSTGRES_PATH can name its programs")
-    server = PostgresServer(15, superuser="shop")
-    shutil.copytree(directory / "postgres", server.data).chmod(0o700)
-    for path in server.directory.rglob("*") if UNPRIVILEGED else ():
-        os.chown(path, NOBODY, NOBODY)
-    with server:
+    with stored_database(directory) as server:
         yield server.url()
 
 
