@@ -1,0 +1,124 @@
+"""README's examples work one after the other, on the cluster that README starts.
+
+test_readme.py tests the installation, and test_manual.py the example of a test.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from clusters.postgres_server import PostgresServer, installations
+
+from raftlog.local.ports import free_ports
+from tests.in_process import outcome_of, run_here
+from tests.manual_pages import ROOT, blocks, typed_lines
+from tests.waiting import WAIT_S, eventually
+
+pytestmark = pytest.mark.long
+
+
+class Reader:
+    """Types the lines of a page in their order. Each call names a part of the next line."""
+
+    def __init__(self, page: str) -> None:
+        self.lines = [line for line in typed_lines(page) if re.search(r"(^|\| )raftlog ", line)]
+
+    def _next(self, part: str) -> str:
+        assert part in self.lines[0]
+        return self.lines.pop(0)
+
+    def run(self, part: str) -> None:
+        line = self._next(part)
+        if " | " in line or "--detach" in line:
+            subprocess.run(line, shell=True, check=True, timeout=WAIT_S)
+        else:
+            run_here(*shlex.split(line, comments=True)[1:])
+
+    @contextmanager
+    def running(self, part: str) -> Iterator[None]:
+        """Run a line in another terminal, and press Ctrl-C at the end."""
+        words = shlex.split(self._next(part), comments=True)
+        with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
+            try:
+                if words[1] == "up":
+                    assert any(b"bootstrap servers:" in line for line in process.stdout)
+                yield
+                assert process.poll() is None
+            finally:
+                process.send_signal(signal.SIGINT)
+                process.communicate(timeout=WAIT_S)
+
+
+def wait_for(text: str, *arguments: str) -> None:
+    eventually(lambda: text in outcome_of(*arguments)[1], f"{text} from {arguments}")
+
+
+@pytest.fixture
+def database_url() -> Iterator[str]:
+    with PostgresServer(max(installations())) as server:
+        server.create_database("shop")
+        with server.connect("shop") as database:
+            database.execute("create table items (id int primary key, name text)")
+            database.execute("insert into items values (1, 'tea')")
+        yield server.url("shop")
+
+
+def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, *_, standby, _, _ = free_ports(12)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", f"127.0.0.1:{first}")
+    ports = f"--base-port {first} --no-console"
+    changes = {
+        "9092": str(first),
+        "9192": str(standby),
+        "postgresql://cdc@db/shop": database_url,
+        "scripts/up": f"raftlog up {ports}",
+        "up --archive": f"up {ports} --archive",
+        "raftlog restore": "raftlog restore --yes",  # It would wait for over a minute.
+        "raftlog up --dir new": f"raftlog up {ports} --dir new",
+    }
+    page = (ROOT / "README.md").read_text(encoding="utf-8")
+    page = re.sub("|".join(changes), lambda found: changes[found[0]], page)
+    reader = Reader(page)
+
+    with reader.running("raftlog up"):
+        for part in ("produce", "consume", "topics create", "produce", "consume"):
+            reader.run(part)
+        with reader.running("--into sales"):
+            wait_for("tea", "consume", "sales")
+            reader.run("--latest sales")
+        with reader.running("capture"), reader.running("sink"):
+            eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
+
+    with reader.running("--archive"):
+        wait_for("tea", "consume", "orders")
+    reader.run("restore")
+
+    with reader.running("--dir new"):
+        wait_for("tea", "consume", "orders")
+        try:
+            reader.run("--detach")
+            with reader.running("mirror"):
+                wait_for("tea", "-b", f"127.0.0.1:{standby}", "consume", "orders")
+            reader.run("promote")
+            reader.run("down")
+        finally:
+            outcome_of("down", "--dir", "standby")
+
+        for command in re.findall(r"Run `raftlog (topics .*?)`", page):
+            run_here(*command.split())
+        for language, text in blocks(page):
+            if language == "python":
+                exec(text, {})
+        wait_for("tea", "consume", "large-orders")
+    assert reader.lines == []
