@@ -14,6 +14,7 @@ from typer.core import TyperArgument, TyperCommand
 
 from raftlog.client.default_cluster import choose_cluster
 from raftlog.client.session import TIMEOUT_S_DEFAULT, Session
+from raftlog.text.passwords import without_passwords
 
 from .common_options import Given, given_to, needs_no_cluster
 from .numbers import accept_plain_numbers
@@ -106,9 +107,8 @@ def command(
             session = _without_cluster(given) if is_local else make_session(given)
             # Name the profile's cluster before a change, so that users notice a wrong one.
             if session.profile is not None and name not in READ_ONLY_COMMANDS:
-                print_text(
-                    f"cluster {session.profile}: {session.bootstrap_servers}", file=sys.stderr
-                )
+                servers = without_passwords(session.bootstrap_servers, session.bootstrap_servers)
+                print_text(f"cluster {session.profile}: {servers}", file=sys.stderr)
             return function(session, **options)
 
         # typer reads the options from the signature. So `run` gets the signature of the function,

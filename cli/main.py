@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -21,6 +22,7 @@ from typer.core import TyperGroup
 from raftlog.client.errors import ClientError, reason_of
 from raftlog.system.terminal import is_reader_gone, prepare_output
 from raftlog.text.names import nearest
+from raftlog.text.passwords import without_passwords
 
 from .common_options import add_common_options
 from .exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE, exit_status
@@ -307,7 +309,7 @@ def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -
         if "--traceback" in arguments:
             raise
         with suppress(OSError):  # Standard error may be on a full disk, too.
-            return _report(error)
+            return _report(error, arguments)
         return EXIT_FAILED
 
 
@@ -352,10 +354,11 @@ def _discard(stream: TextIO) -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def _report(error: Exception) -> int:
+def _report(error: Exception, arguments: Iterable[str]) -> int:
     """Print an error and return the exit status."""
+    urls = [argument for argument in arguments if re.match(r"[\w=+.-]+://", argument)]
     if isinstance(error, ClientError):
-        print_error(str(error))
+        print_error(without_passwords(str(error), *urls))
         return exit_status(error)
     # A usage error of typer, or of the click that it uses.
     format_message = getattr(error, "format_message", None)
@@ -366,7 +369,7 @@ def _report(error: Exception) -> int:
             print(message, file=sys.stderr)
         else:
             hint = "" if context is None else f" (see {context.command_path} --help)"
-            print_error(message.rstrip(".") + hint)
+            print_error(without_passwords(message, *urls).rstrip(".") + hint)
         return EXIT_USAGE
     if type(error).__name__ == "Abort":
         return EXIT_INTERRUPTED

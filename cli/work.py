@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from raftlog.jobs.work import Difference, OnReport, Task, WorkReport
 from raftlog.text.display import counted
+from raftlog.text.passwords import without_passwords
 
 from .command import CommandSession
 from .exits import EXIT_FAILED, EXIT_OK
@@ -113,7 +114,7 @@ class ReportPrinter:
         self._errors: set[str] = set()  # The errors of this outage, without their digits.
 
     def say(self, text: str) -> None:
-        print_text(text, file=sys.stderr)
+        print_text(without_passwords(text), file=sys.stderr)
 
     def show(self, report: WorkReport) -> None:
         if report.error is not None:

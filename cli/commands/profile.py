@@ -8,6 +8,7 @@ import typer
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.profiles import Profile, Profiles, read_profiles, write_profiles
+from raftlog.text.passwords import without_passwords
 
 from ..command import CommandSession, command
 from ..terminal.output import print_json, print_list, print_text
@@ -55,7 +56,7 @@ def use(
     Without a name, use no profile.
     """
     found = read_profiles()
-    profile = None if name is None else found.find(name)
+    profile = None if name is None else shown(found.find(name))
     write_profiles(found._replace(current=name))
     if profile is None:
         line = "commands use no profile"
@@ -69,7 +70,7 @@ def list_profiles(session: CommandSession) -> None:
     """List the profiles."""
     found = read_profiles()
     rows: list[dict[str, Any]] = [
-        {"profile": name, **profile._asdict(), "current": name == found.current}
+        {"profile": name, **shown(profile)._asdict(), "current": name == found.current}
         for name, profile in found.by_name.items()
     ]
     if not session.as_json:
@@ -83,10 +84,16 @@ def list_profiles(session: CommandSession) -> None:
 def remove(session: CommandSession, name: ProfileArgument) -> None:
     """Forget a profile. The cluster is not changed."""
     found = read_profiles()
-    profile = found.find(name)
+    profile = shown(found.find(name))
     others = {each: kept for each, kept in found.by_name.items() if each != name}
     write_profiles(Profiles(others, None if found.current == name else found.current))
     report(session, name, profile, f"removed profile {name}")
+
+
+def shown(profile: Profile) -> Profile:
+    """Hide a password, which a file that was edited by hand may have in an address."""
+    servers = profile.bootstrap_servers
+    return profile._replace(bootstrap_servers=servers and without_passwords(servers, servers))
 
 
 def report(session: CommandSession, name: str | None, profile: Profile | None, line: str) -> None:

@@ -16,6 +16,7 @@ from raftlog.client.errors import ClientError
 from raftlog.client.progress import Status
 from raftlog.system.terminal import is_refused
 from raftlog.text.display import printable
+from raftlog.text.passwords import without_passwords
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -49,12 +50,12 @@ def print_error(message: str) -> None:
     Spaces within a line stay as they are: they may be part of a path or a command.
     """
     lines = (line.strip() for line in message.replace("\r\n", "\n").split("\n"))
-    print_text("raftlog: " + " ".join(filter(None, lines)), file=sys.stderr)
+    print_warning("raftlog: " + " ".join(filter(None, lines)))
 
 
 def print_warning(text: str) -> None:
-    """Print a line on standard error that is not an error."""
-    print_text(text, file=sys.stderr)
+    """Print a line on standard error, without the passwords of URLs."""
+    print_text(without_passwords(text), file=sys.stderr)
 
 
 def with_former_names(data: Any) -> Any:

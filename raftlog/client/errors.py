@@ -12,6 +12,7 @@ from typing import Final
 
 from raftlog.codes import Code
 from raftlog.text.decoding import NotText
+from raftlog.text.passwords import without_passwords
 
 
 class ClientError(Exception):
@@ -21,10 +22,10 @@ class ClientError(Exception):
     """
 
     def __str__(self) -> str:
-        """Escape control characters: a name in the message could send commands to a terminal."""
+        """Hide passwords, and escape control characters, which could command a terminal."""
         from raftlog.text.display import printable
 
-        return printable(super().__str__())
+        return printable(without_passwords(super().__str__()))
 
 
 class InvalidArgument(ClientError):

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from raftlog.errors import InvalidConfig
 from raftlog.text.lists import OF_PATHS, join_list, split_paths
+from raftlog.text.passwords import without_passwords
 
 REQUIRED: Final = object()  # The default of a config that has none.
 
@@ -135,7 +136,7 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
         return None if self.check is None else self.check(value)
 
     def _invalid(self, text: str, problem: str) -> InvalidConfig:
-        shown = "[hidden]" if self.is_sensitive else text
+        shown = "[hidden]" if self.is_sensitive else without_passwords(text)
         return InvalidConfig(f"Invalid value {shown} for configuration {self.name}: {problem}")
 
 

@@ -24,6 +24,7 @@ from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 from raftlog.local.up.lazy_console import KEY_PARAMETER
 from raftlog.records.schemas.registry_access import open_registry
+from raftlog.text.passwords import without_passwords
 
 from .accounts import Accounts
 from .cluster import Workers
@@ -228,6 +229,6 @@ async def show_unexpected(request: Request, error: Exception) -> Response:
         request,
         "layout/problem.html",
         status=500,
-        problem=f"unexpected {type(error).__name__}: {error}",
+        problem=without_passwords(f"unexpected {type(error).__name__}: {error}"),
         is_temporary=False,
     )

@@ -9,15 +9,10 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.text.passwords import HIDDEN, secrets_of, without_passwords
 
 from .job_file import VARIABLE, Job, with_variables
 
-HIDDEN: Final = "***"
-# The second group is the secret: the password of a URL, or a parameter such as its signature.
-IN_URLS: Final = (
-    re.compile(r"(://[^\s/:@]*:)(\S+)(?=@)"),
-    re.compile(r"(?i)([?&][\w-]*(?:password|secret|token|sig|key)[\w-]*=)([^\s&]+)"),
-)
 # A shorter secret is hidden only as a whole word, or it would be found in most lines.
 ANYWHERE_CHARS_MIN: Final = 4
 
@@ -30,8 +25,8 @@ class Redaction:
         for text in job.texts():
             with suppress(InvalidArgument):
                 text_in_use = with_variables(text)
-                for pattern in IN_URLS:
-                    shown |= {found[2]: HIDDEN for found in pattern.finditer(text_in_use)}
+                for url in re.findall(r"://\S+", text_in_use):
+                    shown |= dict.fromkeys(secrets_of(url), HIDDEN)
             for found in VARIABLE.finditer(text):
                 if not found[1]:
                     shown[os.environ.get(found[2], "")] = found[0]
@@ -55,13 +50,6 @@ class Redaction:
         if self._names:
             text = self._pattern.sub(lambda found: self._names[(found.lastindex or 1) - 1], text)
         return without_passwords(text)
-
-
-def without_passwords(text: str) -> str:
-    """Hide the secrets of URLs."""
-    for pattern in IN_URLS:
-        text = pattern.sub(rf"\1{HIDDEN}", text)
-    return text
 
 
 def _group_of(secret: str) -> str:

@@ -32,6 +32,7 @@ from raftlog.system.garbage import long_lived_objects
 from raftlog.system.loops import new_fast_loop, on_stop_signals
 from raftlog.system.signals import HAS_CPU_TIMER
 from raftlog.text.log_lines import EscapingFormatter, one_line
+from raftlog.text.passwords import without_passwords
 from raftlog.text.properties import read_text
 from raftlog.version import RELEASE
 
@@ -387,10 +388,10 @@ class JsonLines(logging.Formatter):
             "level": record.levelname,
             "node": self._node_id,
             "logger": record.name,
-            "message": record.getMessage(),
+            "message": without_passwords(record.getMessage()),
         }
         if record.exc_info:
-            event["traceback"] = self.formatException(record.exc_info)
+            event["traceback"] = without_passwords(self.formatException(record.exc_info))
         return one_line(json.dumps(event, ensure_ascii=False))
 
 
@@ -457,5 +458,5 @@ def log_denials(path: Path) -> None:
 
 
 def _print_error(problem: str, status: int) -> int:
-    print(f"raftlog: {problem}", file=sys.stderr)
+    print(f"raftlog: {without_passwords(problem)}", file=sys.stderr)
     return status

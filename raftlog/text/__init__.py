@@ -29,5 +29,6 @@ display.py         formats counts, sizes and times
 names.py           suggests a known name for a misspelt one
 spelling.py        how a message names an argument: `--key-field` or `key_field`
 shell.py           commands that are printed for copying into a shell
+passwords.py       hides the passwords of URLs in messages
 log_lines.py       escapes the text of clients in log lines
 """

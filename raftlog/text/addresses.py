@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from raftlog.text.passwords import without_passwords
+
 PORT_DEFAULT: Final = 9092
 PORT_MAX: Final = 65535
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
@@ -33,6 +35,12 @@ def parse_servers(text: str) -> list[Server]:
 
     IPv6 hosts are in brackets. The default port is Kafka's. Raises ValueError.
     """
+    # Check this first, because a comma in the password would split it.
+    if re.search(r":(?!//|\d+,).*@", text, re.DOTALL):
+        raise ValueError(
+            f"bootstrap server {without_passwords(text, text)!r} is not HOST:PORT: "
+            "a user and a password belong in the client properties"
+        )
     parts = (part.strip() for part in text.split(","))
     servers = [_parse_server(part) for part in parts if part]
     if not servers:

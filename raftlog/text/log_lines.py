@@ -10,6 +10,8 @@ import logging
 import re
 from typing import Any, Final
 
+from raftlog.text.passwords import without_passwords
+
 # Control characters besides the tab, Unicode's line breaks, and the marks that reverse the
 # direction of text.
 _UNSAFE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -25,14 +27,14 @@ def one_line(text: str) -> str:
 
 
 class EscapingFormatter(logging.Formatter):
-    """Writes each event on one line.
+    """Writes each event on one line, without the passwords of URLs.
 
     Only a traceback follows it, and all its lines are indented.
     """
 
     def format(self, record: logging.LogRecord) -> str:
         record.exc_text = None  # Another formatter may have left its own text there.
-        return super().format(record)
+        return without_passwords(super().format(record))
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         return one_line(super().formatMessage(record))

@@ -22,6 +22,7 @@ from raftlog.system.memory import release_large_buffers, share_heap
 from raftlog.tables.sinks import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.tables.sinks.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.text.display import counted
+from raftlog.text.passwords import without_passwords
 
 from ...command import CommandSession, command
 from ...exits import EXIT_INTERRUPTED
@@ -237,7 +238,9 @@ def _opened_pattern(
     from raftlog.tables.sinks.pattern_sink import PatternSink
 
     def new_sink(topic: str, store: Store) -> Sink:
-        fields = {"topic": topic, "table": store.place} if session.as_json else None
+        fields = (
+            {"topic": topic, "table": without_passwords(store.place)} if session.as_json else None
+        )
         return _new_sink(client, topic, store, options_of(topic), json_fields=fields)
 
     def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
@@ -287,7 +290,8 @@ def _warn(text: str) -> None:
 def _print_end(topic: str, copier: Sink, *, repairs: bool) -> None:
     with _PRINTING:
         if not copier.has_table:
-            print_error(f"{topic} has no committed records, so {copier.place} was not created")
+            place = without_passwords(copier.place, copier.place)
+            print_error(f"{topic} has no committed records, so {place} was not created")
         elif repairs:
             _print_repaired(copier.repaired, copier.errors.place)
 
@@ -342,7 +346,7 @@ def _print_commit(
             bad = bad.replace(", and ", ", and added ", 1)
         else:
             added = f"added {counted(commit.rows, 'row')}"
-        print_text(f"{added} to {place}{bad}")
+        print_text(without_passwords(f"{added} to {place}{bad}"))
     sys.stdout.flush()
     _print_reasons(commit.reasons)
     if upserts and commit.errors:
@@ -367,7 +371,10 @@ def _print_reasons(reasons: Sequence[Reason]) -> None:
 
 def _print_repaired(repaired: Repaired, place: str) -> None:
     left = f"; {place} still has {repaired.left:,} that do not fit" if repaired.left else ""
-    print_text(f"repaired {counted(repaired.added, 'bad record')}{left}", file=sys.stderr)
+    print_text(
+        without_passwords(f"repaired {counted(repaired.added, 'bad record')}{left}"),
+        file=sys.stderr,
+    )
     _print_reasons(repaired.reasons)
 
 

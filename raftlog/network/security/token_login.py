@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import http.client
 import json
 import time
 import urllib.error
@@ -21,6 +22,7 @@ from raftlog.config.security import OAUTHBEARER, SecuritySettings
 from raftlog.errors import ConfigError, ErrorCode
 from raftlog.network.security.sasl_client import Ask, LoginFailed, choose
 from raftlog.protocol.apis import ApiKey
+from raftlog.text.passwords import without_passwords
 
 PROVIDER_TIMEOUT_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 1024 * 1024
@@ -52,7 +54,10 @@ class TokenClient:
         secret = settings.sasl_oauthbearer_client_credentials_client_secret
         if not secret:
             secret = options.get("clientSecret", "")
-        self._request = urllib.request.Request(self._url)
+        try:
+            self._request = urllib.request.Request(self._url)
+        except ValueError:  # Its text can quote a part of the password.
+            raise ConfigError("'sasl.oauthbearer.token.endpoint.url' is not a valid URL") from None
         if not self._url.startswith("file:"):
             if not (name and secret):
                 raise ConfigError(
@@ -86,7 +91,7 @@ class TokenClient:
             answer = await ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\x01"})
         if answer.error_code != ErrorCode.none:
             self._renewed_s = 0.0
-            raise LoginFailed(
+            raise self._failure(
                 f"the login with a token from {self._url} failed: {answer.error_message}"
             )
         return int(answer.session_lifetime)
@@ -106,13 +111,16 @@ class TokenClient:
         except urllib.error.HTTPError as error:
             # The body says what is wrong, and has no secrets. Source: RFC 6749, 5.2.
             reason = error.read(REASON_CHARACTERS_MAX).decode(errors="replace")
-            raise LoginFailed(f"{self._url} gave no token: {error} {reason!r}") from None
-        except OSError as error:
-            raise LoginFailed(
+            raise self._failure(f"{self._url} gave no token: {error} {reason!r}") from None
+        except (OSError, http.client.HTTPException) as error:
+            raise self._failure(
                 f"{self._url} gave no token: {getattr(error, 'reason', None) or error}"
             ) from None
         except (ValueError, LookupError, TypeError, AttributeError):
-            raise LoginFailed(
+            raise self._failure(
                 f"{self._url} gave no token: the answer is not a JWT with a time at "
                 "which it expires"
             ) from None
+
+    def _failure(self, message: str) -> LoginFailed:
+        return LoginFailed(without_passwords(message, self._url))

@@ -25,6 +25,7 @@ from raftlog.core.security.scram import unescaped
 from raftlog.errors import ConfigError
 from raftlog.network.security.sasl import LoginRefused, Step
 from raftlog.protocol.principals import Principal
+from raftlog.text.passwords import without_passwords
 
 # The accepted signature algorithms. All of them use public keys.
 ALGORITHMS: Final = (
@@ -129,11 +130,11 @@ class Issuer:
                 None, _read_keys, self._url
             )
         except Exception as error:  # After any error, the old keys stay in use.
-            problem = str(error) or type(error).__name__
+            problem = without_passwords(str(error), self._url) or type(error).__name__
             if problem != self._problem:
                 _log.error(
                     "can't load the keys of the identity provider from %s, trying again: %s",
-                    self._url,
+                    without_passwords(self._url, self._url),
                     problem,
                 )
             self._problem = problem

@@ -32,6 +32,7 @@ from raftlog.records.text.lines import Record, Refuse
 from raftlog.registry.contexts import DEFAULT_CONTEXT, context_of, qualified
 from raftlog.registry.formats.limits import TOTAL_BYTES_MAX
 from raftlog.text.decoding import NotText, read_text
+from raftlog.text.passwords import without_passwords
 
 from .codec import Codec, Format, IdInSubject, Part, Schema, SchemaId, format_of
 from .conversion import PARTS, Decoder, encoded, subject_of
@@ -79,7 +80,7 @@ class SchemaRegistry:
         try:
             self._client = SchemaRegistryClient({**settings, **RETRIES, "timeout": timeout_s})
         except (ValueError, OSError) as error:
-            raise ClientError(f"schema registry {self._url}: {error}") from None
+            raise ClientError(self._shown(f"schema registry {self._url}: {error}")) from None
         self.codec = Codec(self._schema)
         # Tables and decoders outlive the call that opens a registry. So the connections are closed
         # when the last of them is freed, unless `close` is called earlier.
@@ -432,9 +433,12 @@ class SchemaRegistry:
             reason = "the answer is not JSON; is this another server?"
         except Exception as error:  # The HTTP client has many types of errors.
             raise Unreachable(
-                f"the schema registry at {self._url} can't be reached: {error}"
+                self._shown(f"the schema registry at {self._url} can't be reached: {error}")
             ) from None
-        raise kind(f"schema registry {self._url}: {reason}")
+        raise kind(self._shown(f"schema registry {self._url}: {reason}"))
+
+    def _shown(self, message: str) -> str:
+        return without_passwords(message, self._url)
 
 
 class _Unregistered(IdInSubject):

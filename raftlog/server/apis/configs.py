@@ -89,6 +89,7 @@ from raftlog.server.authorization import guards
 from raftlog.server.authorization.access import Access
 from raftlog.server.dispatch.api import Api, HasImage, Listeners, Shown, answers
 from raftlog.server.dispatch.forwarding import Forwarding
+from raftlog.text.passwords import without_passwords
 
 RESOURCES_PER_TURN: Final = 100  # Described before the handler yields to the event loop.
 LISTED: Final = (RESOURCE_TOPIC, RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP)
@@ -399,13 +400,19 @@ class _Description:
         secret are hidden.
         """
         hidden = key.is_sensitive
+
+        def shown(text: str | None) -> str | None:
+            if text and key.name.endswith(".endpoint.url"):
+                return without_passwords(text, text)
+            return None if hidden else text
+
         synonyms = [
-            {"name": each.name, "value": None if hidden else each.value, "source": each.source}
+            {"name": each.name, "value": shown(each.value), "source": each.source}
             for each in values
         ]
         return {
             "name": key.name,
-            "value": None if hidden else value,
+            "value": shown(value),
             "read_only": read_only,
             "config_source": values[0].source if values else ConfigSource.DEFAULT,
             "is_sensitive": hidden,

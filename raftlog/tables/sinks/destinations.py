@@ -21,9 +21,9 @@ from raftlog.admin.queries.partitions import PATTERN_CHARACTERS
 from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.extras import needed_for, require
 from raftlog.jobs.job_file import NAME
-from raftlog.jobs.redaction import without_passwords
 from raftlog.jobs.work import Destination
 from raftlog.postgres.definitions import is_definitions_topic
+from raftlog.text.passwords import without_passwords
 
 if TYPE_CHECKING:
     from ..client import TableClient
@@ -94,7 +94,7 @@ def published(destination: Destination) -> Destination:
         return replace(destination, place=address_of(place))
     is_local = destination.catalog is None and "://" not in place
     return replace(
-        destination, place=os.path.abspath(place) if is_local else without_passwords(place)
+        destination, place=os.path.abspath(place) if is_local else without_passwords(place, place)
     )
 
 

@@ -42,6 +42,7 @@ from pyiceberg.table import ManifestGroupPlanner
 from pyiceberg.table.snapshots import Operation, Summary, ancestors_of
 from pyiceberg.table.update.snapshot import _OverwriteFiles
 from pyiceberg.transforms import DayTransform, IdentityTransform
+from pyiceberg.utils.config import Config
 from pyiceberg.utils.truncate import truncate_upper_bound_text_string
 from sqlalchemy.exc import IntegrityError, OperationalError
 
@@ -219,7 +220,8 @@ class IcebergStore(LakeStore):
         self._checked: tuple[int | None, str] | None = None
         if catalog is not None:
             # Load the catalog at once, so that an error in its settings names the main table.
-            with self._errors():
+            settings = Config().get_catalog_config(catalog) or {}
+            with self._errors(str(settings.get("uri", ""))):
                 self._catalog = self._shared(catalog, partial(load_catalog, catalog))
 
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:

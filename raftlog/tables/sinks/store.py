@@ -26,6 +26,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.work import PossibleLoss
+from raftlog.text.passwords import without_passwords
 
 from ..changes.change import Refusal
 from .layout import Layout, Place, leaves_of
@@ -410,8 +411,8 @@ class Store(ABC):
         )
 
     @contextmanager
-    def _errors(self) -> Iterator[None]:
-        """Turn each exception into a ClientError that names the table."""
+    def _errors(self, *urls: str) -> Iterator[None]:
+        """Turn each exception into a ClientError that names the table. `urls` may have secrets."""
         try:
             yield
         except (ClientError, Overtaken):
@@ -419,7 +420,8 @@ class Store(ABC):
         except Exception as error:
             # The libraries, their catalogs and their file systems have no common class of errors.
             reason = " ".join(_COLOURS.sub("", str(error)).split())
-            raise ClientError(f"{self.place}: {reason or type(error).__name__}") from error
+            problem = f"{self.place}: {reason or type(error).__name__}"
+            raise ClientError(without_passwords(problem, self.place, *urls)) from error
 
     @abstractmethod
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
