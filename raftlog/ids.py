@@ -44,6 +44,15 @@ INTERNAL_TOPICS: Final = frozenset(
 BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}
 # The default topic of the schema registry. For brokers, it is an ordinary topic.
 SCHEMAS_TOPIC: Final = "_schemas"
+# Why more partitions would break a topic for good. The topics of jobs are not among these, because
+# jobs name the partitions that they use.
+FIXED_PARTITIONS: Final = {
+    GROUP_METADATA_TOPIC: "groups would lose their offsets",
+    TRANSACTION_STATE_TOPIC: "producers would lose their transactions",
+    SHARE_STATE_TOPIC: "share groups would lose their progress",
+    REMOTE_METADATA_TOPIC: "brokers would not find the records in the archive",
+    SCHEMAS_TOPIC: "a schema registry needs it to have exactly one",
+}
 
 # Each job reports into the topic that has this prefix and the job's name.
 JOB_TOPIC_PREFIX: Final = "_jobs."

@@ -244,7 +244,8 @@ class TopicAdmin(Connected):
 
         Raises:
             NotFound: A topic does not exist.
-            Refused: A topic already has at least `total` partitions.
+            Refused: A topic already has at least `total` partitions, or more would break it, as
+                with `__consumer_offsets` and `_schemas`.
         """
         names = names_of(topics, "topic")
         count = whole_number(total, "total", minimum=1)

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient, ConfigResource
+from confluent_kafka import KafkaException, Producer
+from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions
 
 from raftlog import Admin, AlreadyExists, ClientError, InvalidArgument, NotFound, Refused
 from raftlog.testing import Cluster
@@ -240,3 +240,23 @@ def test_elections(cluster: Cluster, admin: Admin) -> None:
     elections = admin.elect_leaders("led:0-1")
     assert (elections.elected, elections.unchanged) == ((("led", 0),), (("led", 1),))
     assert admin.describe_topic("led").partitions[0].leader == 3
+
+
+@pytest.mark.parametrize(
+    "name", ["__consumer_offsets", "__transaction_state", "__share_group_state"]
+)
+def test_no_client_can_add_partitions_to_a_coordinators_topic(
+    admin: Admin, witness: AdminClient, name: str
+) -> None:
+    admin.create_topic(name, partitions=1, if_not_exists=True)
+    with pytest.raises(KafkaException, match=r"POLICY_VIOLATION.*would lose their"):
+        witness.create_partitions([NewPartitions(name, 64)])[name].result(TIMEOUT_S)
+
+
+def test_admin_itself_refuses_partitions_that_would_break_a_topic(admin: Admin) -> None:
+    admin.create_topic("growing", partitions=1)
+    fixed = ["__consumer_offsets", "__remote_log_metadata", "_schemas"]
+    failed: dict[str, ClientError] = {}
+    changed = admin.add_partitions([*fixed, "growing"], total=2, on_error=failed.__setitem__)
+    assert changed == ["growing"]
+    assert all("it can't get more partitions" in str(failed[name]) for name in fixed)

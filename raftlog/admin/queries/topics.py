@@ -11,7 +11,7 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, NotFound, Refused, errors_about
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import FIXED_PARTITIONS, TopicPartition
 from raftlog.text.shell import shell_command
 
 from .configs import BROKER, Resource, config_values, describe_configs
@@ -103,12 +103,19 @@ def create_partitions(
 
     Returns the error of each, None for success. Raises ClientError.
     """
+    # Apache Kafka and earlier releases would accept these.
+    refused = {
+        name: Refused(Code.POLICY_VIOLATION, f"it can't get more partitions: {reason}")
+        for name, reason in FIXED_PARTITIONS.items()
+        if name in names
+    }
+    allowed = [name for name in names if name not in refused]
     assignments = None if assignment is None else [{"broker_ids": nodes} for nodes in assignment]
     request = {
-        "topics": [{"name": name, "count": total, "assignments": assignments} for name in names],
+        "topics": [{"name": name, "count": total, "assignments": assignments} for name in allowed],
         "validate_only": validate_only,
     }
-    return _change(
+    return refused | _change(
         brokers, ApiKey.CREATE_PARTITIONS, request, is_shown=lambda count: count >= total
     )
 
@@ -279,6 +286,8 @@ def ensure_topic(brokers: Brokers, name: str) -> bool:
     def exists(*, may_create: bool) -> bool:
         (topic,) = brokers.metadata([name], may_create=may_create).topics
         if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
+            return False
+        if may_create and topic.error_code == Code.LEADER_NOT_AVAILABLE:
             return False
         check(topic.error_code, about=f"topic {name}")
         return True

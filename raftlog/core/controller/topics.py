@@ -34,6 +34,7 @@ from raftlog.errors import (
     InvalidReplicationFactor,
     InvalidRequest,
     InvalidTopic,
+    PolicyViolation,
     TopicAlreadyExists,
     UnknownTopicId,
     UnknownTopicOrPartition,
@@ -42,6 +43,8 @@ from raftlog.errors import (
 from raftlog.ids import (
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
+    FIXED_PARTITIONS,
+    INTERNAL_TOPICS,
     METADATA_TOPIC,
     NO_UUID,
     RESERVED_UUIDS_MAX,
@@ -544,6 +547,11 @@ def _add_partitions(
         raise InvalidPartitions(
             f"The topic {asked.name} currently has {present} partition(s); "
             f"{asked.count} would not be an increase."
+        )
+    if topic.name in INTERNAL_TOPICS:
+        # A key's coordinator is found by its hash, modulo the number of partitions.
+        raise PolicyViolation(
+            f"{topic.name} can't get more partitions: {FIXED_PARTITIONS[topic.name]}."
         )
     if asked.count - present > PARTITIONS_PER_REQUEST_MAX:
         raise error_for(
