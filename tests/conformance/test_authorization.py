@@ -38,6 +38,7 @@ PREFIX = "as "
 # raftlog/docs/reference/kafka-differences.md says why.
 DIFFERENCES = {
     "fetch-as-follower": {"needed"},
+    "metadata-that-creates": {"needed"},
     "sync-group": {"none", "others"},
     "alter-share-group-offsets": {"all-but-one"},
     "streams-group-topology-description-update": {"needed"},

@@ -35,6 +35,8 @@ BROKERS_WAIT_MS: Final = 5_000
 RETRY_PAUSE_MS: Final = 100
 # At most this many topics are created at the same time. Clients retry for the others.
 TOPICS_IN_FLIGHT_MAX: Final = 1000
+# An older refusal says nothing about the next attempt: its cause may have been fixed.
+REFUSED_MS: Final = 10_000
 
 logger = logging.getLogger(__name__)
 
@@ -57,6 +59,8 @@ class AutoTopics:
         self._in_flight: set[TopicName] = set()
         # Why the last attempt to create a topic failed.
         self._refusals: dict[TopicName, str] = {}
+        # When the controller refused that attempt. A controller that is down refuses nothing.
+        self._refused_ms: dict[TopicName, int] = {}
         self._background = BackgroundTasks()
 
     def create(self, names: Iterable[TopicName]) -> None:
@@ -74,6 +78,11 @@ class AutoTopics:
         for batch in (client_topics, *internal_batches):
             if batch:
                 self._background.spawn(self._create(batch))
+
+    def is_refused(self, name: TopicName) -> bool:
+        """True if the controller has refused to create the topic within the last REFUSED_MS."""
+        refused_ms = self._refused_ms.get(name)
+        return refused_ms is not None and self._clock.monotonic_ms() < refused_ms + REFUSED_MS
 
     def create_configured(self, topics: Sequence[Mapping[str, Any]]) -> Mapping[TopicName, str]:
         """Begin to create topics that are given in the format of a CreateTopics request.
@@ -151,6 +160,7 @@ class AutoTopics:
         names = [topic["name"] for topic in topics]
         if len(self._refusals) > TOPICS_IN_FLIGHT_MAX:
             self._refusals.clear()
+            self._refused_ms.clear()
         try:
             fields = {"topics": topics, "timeout": CREATE_TIMEOUT_MS, "validate_only": False}
             answer = await self._channel.request(
@@ -159,8 +169,11 @@ class AutoTopics:
             for topic in answer.topics:
                 code = ErrorCode(topic.error_code)
                 self._refusals.pop(topic.name, None)
+                self._refused_ms.pop(topic.name, None)
                 if code not in (ErrorCode.none, ErrorCode.topic_already_exists):
                     self._refusals[topic.name] = topic.error_message or code.name
+                    if not code.retriable:
+                        self._refused_ms[topic.name] = self._clock.monotonic_ms()
                     logger.warning(
                         "topic %s could not be created on first use: %s %s",
                         topic.name,

@@ -78,6 +78,7 @@ class ClusterHandlers:
             needs=guards.metadata,
             differs=(
                 "It may wait until a dead leader is replaced. "
+                "A topic that it is creating has LEADER_NOT_AVAILABLE. "
                 "It lists a broker for 5 s after it was fenced. "
                 "A broker names itself as the controller."
             ),
@@ -213,6 +214,7 @@ class ClusterHandlers:
         if not by_id:
             names = list(dict.fromkeys(topic.name for topic in request.topics))
 
+        may_create = request.allow_auto_topic_creation and self._settings.auto_create_topics_enable
         missing = []
         for name in names:
             topic = image.topics.get(name)
@@ -220,8 +222,10 @@ class ClusterHandlers:
                 answers.append(topic)
                 continue
             code = _why_missing(name)
-            if code is ErrorCode.unknown_topic_or_partition:
+            if may_create and code is ErrorCode.unknown_topic_or_partition:
                 missing.append(name)
+                if not self._auto_topics.is_refused(name):
+                    code = ErrorCode.leader_not_available  # kafkajs retries no other error.
             answers.append(
                 {
                     "error_code": code,
@@ -232,8 +236,7 @@ class ClusterHandlers:
                 }
             )
 
-        may_create = request.allow_auto_topic_creation and self._settings.auto_create_topics_enable
-        if missing and may_create:
+        if missing:
             self._auto_topics.create(missing)
         return answers
 

@@ -49,6 +49,7 @@ GROUPS: Final[Mapping[str, Check]] = {
     "cooperative-sticky": grouping.cooperative,
     "two assignors side by side": grouping.mixed_strategies,
     "one group with librdkafka": grouping.with_librdkafka,
+    "consumer starts before its topic": grouping.before_its_topic,
     "commit and resume": grouping.resumes,
     "commit with metadata": grouping.commits_with_metadata,
     "static membership": grouping.static_member,

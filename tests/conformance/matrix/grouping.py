@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -11,6 +12,7 @@ from .outcome import Failure, NotOffered, expect, wait_for
 from .reference import PARTITIONS, some_records, spread_records, values
 
 EVERYTHING = set(range(PARTITIONS))
+HEAD_START_S = 2.0
 
 
 def share(*members: Member) -> bool:
@@ -214,6 +216,20 @@ def by_pattern(bench: Bench, protocol: str = "") -> None:
         )
         bench.send(later, some_records(3))
         bench.send(other, some_records(1, first=9))
+        wait_for_members(lambda: sorted(member.values) == values(0, 3), "its records", member)
+
+
+def before_its_topic(bench: Bench) -> None:
+    """A consumer subscribes to a missing topic, and reads what a producer sends later."""
+    topic = bench.name()
+    group = bench.name("g")
+    with bench.member(topic, group) as member:
+        # Some clients let the broker create the topic. The others leave that to the producer.
+        deadline_s = time.monotonic() + HEAD_START_S
+        wait_for_members(
+            lambda: member.assigned or time.monotonic() > deadline_s, "its head start", member
+        )
+        bench.send(topic, some_records(3))
         wait_for_members(lambda: sorted(member.values) == values(0, 3), "its records", member)
 
 

@@ -160,6 +160,7 @@ class Kcat(Client):
             "session.timeout.ms": wanted.session_ms,
             "heartbeat.interval.ms": 300,
             "topic.metadata.refresh.interval.ms": 1000,
+            "allow.auto.create.topics": "true",  # Otherwise kcat ends if its topic is missing.
             **({"group.instance.id": wanted.instance} if wanted.instance else {}),
         }
         options = [part for name, value in settings.items() for part in ("-X", f"{name}={value}")]

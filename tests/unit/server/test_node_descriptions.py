@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from whole_node import CLUSTER_ID, TIMEOUT_MS, ask, connect, create, running, settings
 
+from raftlog.broker.cluster import auto_topics
 from raftlog.errors import ErrorCode, PolicyViolation
 from raftlog.ids import METADATA_TOPIC
 from raftlog.network.connection import RequestContext
@@ -254,5 +255,42 @@ def test_a_cursor_in_a_deleted_topic_skips_nothing_of_the_next(tmp_path: Path) -
             }
             _, events = (await ask(node, ApiKey.DESCRIBE_TOPIC_PARTITIONS, fields)).topics
             assert [partition.partition_index for partition in events.partitions] == [0, 1, 2]
+
+    asyncio.run(main())
+
+
+def test_a_topic_is_unknown_only_if_its_creation_was_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async def code_of(name: str) -> ErrorCode:
+            answer = await ask(node, ApiKey.METADATA, {"topics": [{"name": name}]})
+            return answer.topics[0].error_code
+
+        async def final_code_of(name: str) -> ErrorCode:
+            """Retry as kafkajs does."""
+            while (code := await code_of(name)) is ErrorCode.leader_not_available:
+                pass
+            return code
+
+        async with running(settings(tmp_path)) as node, asyncio.timeout(60):
+            assert await final_code_of("new.orders") is ErrorCode.none
+            # This name collides with the first.
+            assert await final_code_of("new_orders") is ErrorCode.unknown_topic_or_partition
+            monkeypatch.setattr(auto_topics, "REFUSED_MS", 0)
+            assert await code_of("new_orders") is ErrorCode.leader_not_available
+
+    asyncio.run(main())
+
+
+def test_a_described_url_has_no_password(tmp_path: Path) -> None:
+    async def main() -> None:
+        url = "https://me:Plum7@127.0.0.1:1/keys"
+        async with running(settings(tmp_path, sasl_oauthbearer_jwks_endpoint_url=url)) as node:
+            names = ["sasl.oauthbearer.jwks.endpoint.url"]
+            broker = {"resource_type": 4, "resource_name": "1", "configuration_keys": names}
+            request = {"resources": [broker], "include_synonyms": True}
+            (found,) = (await ask(node, ApiKey.DESCRIBE_CONFIGS, request)).results[0].configs
+            assert found.value == found.synonyms[0].value == url.replace("Plum7", "***")
 
     asyncio.run(main())

@@ -47,6 +47,7 @@ func member(a args) error {
 	}
 	ended, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
+	say("assigned", []any{}) // The test waits for a first line, and franz-go joins only once its topic exists.
 	consumer := client(options...)
 	for ended.Err() == nil {
 		fetches := consumer.PollFetches(ended)
