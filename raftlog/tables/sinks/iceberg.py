@@ -220,8 +220,9 @@ class IcebergStore(LakeStore):
         self._checked: tuple[int | None, str] | None = None
         if catalog is not None:
             # Load the catalog at once, so that an error in its settings names the main table.
-            settings = Config().get_catalog_config(catalog) or {}
-            with self._errors(str(settings.get("uri", ""))):
+            with self._errors():
+                settings = Config().get_catalog_config(catalog) or {}
+                self._urls.append(str(settings.get("uri", "")))
                 self._catalog = self._shared(catalog, partial(load_catalog, catalog))
 
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:

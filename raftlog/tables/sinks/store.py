@@ -145,6 +145,7 @@ class Store(ABC):
 
     def __init__(self, place: str, name: str, directory: Path | None) -> None:
         self.place = place
+        self._urls = [place]  # Errors must not show their passwords.
         self.name = name
         self._local = directory
         self.state: State | None = None  # It is None if the table does not exist.
@@ -411,8 +412,8 @@ class Store(ABC):
         )
 
     @contextmanager
-    def _errors(self, *urls: str) -> Iterator[None]:
-        """Turn each exception into a ClientError that names the table. `urls` may have secrets."""
+    def _errors(self) -> Iterator[None]:
+        """Turn each exception into a ClientError that names the table."""
         try:
             yield
         except (ClientError, Overtaken):
@@ -421,7 +422,7 @@ class Store(ABC):
             # The libraries, their catalogs and their file systems have no common class of errors.
             reason = " ".join(_COLOURS.sub("", str(error)).split())
             problem = f"{self.place}: {reason or type(error).__name__}"
-            raise ClientError(without_passwords(problem, self.place, *urls)) from error
+            raise ClientError(without_passwords(problem, *self._urls)) from error
 
     @abstractmethod
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
