@@ -246,8 +246,9 @@ def test_elections(cluster: Cluster, admin: Admin) -> None:
     "name", ["__consumer_offsets", "__transaction_state", "__share_group_state"]
 )
 def test_no_client_can_add_partitions_to_a_coordinators_topic(
-    admin: Admin, witness: AdminClient, name: str
+    admin: Admin, cluster: Cluster, name: str
 ) -> None:
+    witness = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
     admin.create_topic(name, partitions=1, if_not_exists=True)
     with pytest.raises(KafkaException, match=r"POLICY_VIOLATION.*would lose their"):
         witness.create_partitions([NewPartitions(name, 64)])[name].result(TIMEOUT_S)

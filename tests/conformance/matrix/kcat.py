@@ -153,6 +153,8 @@ class Kcat(Client):
             wanted.strategies
         ):
             raise NotOffered
+        if not wanted.pattern and not set(wanted.topics) <= set(self.list_topics()):
+            raise NotOffered  # Its consumer never asks to create a missing topic, and ends.
         settings = {
             "auto.offset.reset": "earliest",
             "auto.commit.interval.ms": 100,
@@ -160,7 +162,6 @@ class Kcat(Client):
             "session.timeout.ms": wanted.session_ms,
             "heartbeat.interval.ms": 300,
             "topic.metadata.refresh.interval.ms": 1000,
-            "allow.auto.create.topics": "true",  # Otherwise kcat ends if its topic is missing.
             **({"group.instance.id": wanted.instance} if wanted.instance else {}),
         }
         options = [part for name, value in settings.items() for part in ("-X", f"{name}={value}")]
