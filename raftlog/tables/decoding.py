@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -24,7 +24,16 @@ from .cursor import Cursor, as_text
 from .formats.json_values import FastObjects, json_shape
 from .formats.misfits import explained
 from .formats.places import Places, simple_types, with_simple_types
-from .formats.shapes import NO_SKIPS, Columns, Problems, Skips, UnfitValue, same, struct_shape
+from .formats.shapes import (
+    NO_SKIPS,
+    Columns,
+    NullWord,
+    Problems,
+    Skips,
+    UnfitValue,
+    same,
+    struct_shape,
+)
 from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
 from .origin import DECLARED, Origin, last_headers
 from .origin import kind_of as kind_of
@@ -33,6 +42,7 @@ from .sql_times import YEARS_MAX, has_times, rows_beyond_sql
 from .typed_records import TYPES_HEADER, types_in, with_bytes
 
 SCHEMAS_KEPT_MAX: Final = 100
+WARNINGS_KEPT_MAX: Final = 10_000
 
 # Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
 Reasons: TypeAlias = dict[int, str]
@@ -75,12 +85,15 @@ class Decoder:
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
         skips: Skips = NO_SKIPS,
+        on_null_word: Callable[[str], None] | None = None,
     ) -> None:
         """Prepare to decode into the struct type `kind`.
 
         Args:
             is_whole: Records without a schema are text or bytes, and not JSON.
             option: Formats a type declaration, for the advice about a value that does not fit.
+            on_null_word: For a reader that sets aside each record with a reason. It gets the
+                reason for a word such as `n/a` among numbers, and the record gets none.
         """
         # False if the one column is the whole value, also with a schema.
         self.has_fields = has_fields and not is_whole
@@ -91,6 +104,7 @@ class Decoder:
         self._declared = declared
         self._option = option
         self._skips = skips
+        self._on_null_word = on_null_word
         self._time_columns = [
             index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
         ]
@@ -125,9 +139,11 @@ class Decoder:
             places[rows] = np.arange(start, start + len(rows))
             start += len(rows)
             for index, problem in problems.items():
-                reasons[int(rows[index])] = explained(
-                    problem, columns=self._kind, schema=schema_fields, option=self._option
-                )
+                explain = partial(explained, problem, columns=self._kind, schema=schema_fields)
+                if self._on_null_word is not None and isinstance(problem, NullWord):
+                    self._on_null_word(explain(option=None))
+                else:
+                    reasons[int(rows[index])] = explain(option=self._option)
         found = pa.concat_arrays(
             [piece.columns for piece in pieces] or [pa.array([], stored(self.type))]
         )
@@ -302,6 +318,13 @@ class Decoder:
             return is_read, columns if is_read.all() else columns.filter(is_read), {}
 
         return read
+
+
+def null_word_warner(topic: str, warn: Callable[[str], None]) -> Callable[[str], None]:
+    """Return an `on_null_word` that warns once of each word in each field."""
+    return lru_cache(WARNINGS_KEPT_MAX)(
+        lambda reason: warn(f"{topic}: a value {reason}; the topic keeps the original")
+    )
 
 
 def _json_or_text(text: str | None) -> Any:

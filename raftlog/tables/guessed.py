@@ -41,13 +41,18 @@ class GuessedColumns:
         *,
         guessed: Places,
         usual: Mapping[Place, Type],
+        undecided: Places = frozenset(),
     ) -> None:
-        """`usual` has the type of most values, for the fields that `kind` has as text or JSON."""
+        """`usual` has the type of most values, for the fields that `kind` has as text or JSON.
+
+        The `undecided` fields have had only words such as `n/a`, so a number changes their type.
+        """
         self._decoder_for = lru_cache(DECODERS_MAX)(decoder_for)
         self._whole_kind = self._kind = kind
         self._usual = usual
         leaves = {place: each for place, each in simple_types(kind) if place in guessed}
         self._texts = {place for place, each in leaves.items() if each == pa.string()}
+        self._certain_texts = self._texts - undecided
         self.has_fields = self._decoder_for(kind).has_fields
         self.usual_types = {
             place: UsualType.of(each, is_json=type_at(kind, place) == JSON)
@@ -114,7 +119,7 @@ class GuessedColumns:
         rows = sorted(
             row
             for row, reason in reasons.items()
-            if isinstance(reason, Misfit) and reason.place not in self._texts
+            if isinstance(reason, Misfit) and reason.place not in self._certain_texts
         )
         if rows:
             self.on_surprise(raw.take(rows))

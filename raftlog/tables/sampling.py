@@ -358,6 +358,9 @@ class Survey:
             )
 
         self._warn_of_misspelt(found, warn)
+        with_words = self._needed_words(found)
+        for place in with_words:
+            found = with_type_at(found, place, JSON)
         found = self._with_json_for_query(found, warn)
         kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
         has_fields = (
@@ -379,13 +382,30 @@ class Survey:
             self._warn_of_numbers_in_strings(kind, option, warn)
 
         guessed = self._guessed_places(kind)
-        usual = self.usual_types(kind)
+        usual = self.usual_types(kind) | with_words
         if option is not None and not is_for_sql:
             for place, each in usual.items():
                 effect = "it is JSON, in which text has quotes"
                 warn(self._several_types(place, effect, option(declaration_of(place, each))))
         of_fields = partial(decoder, is_whole=False, has_fields=has_fields)
-        return GuessedColumns(of_fields, kind, guessed=guessed, usual=usual)
+        return GuessedColumns(
+            of_fields, kind, guessed=guessed, usual=usual, undecided=self.undecided(kind)
+        )
+
+    def undecided(self, kind: Type) -> frozenset[Place]:
+        """Return the fields that are strings only because of words such as `n/a`."""
+        places = filter(self._json.has_gaps, self._guessed_places(kind))
+        return frozenset(place for place in places if type_at(kind, place) == pa.string())
+
+    def _needed_words(self, kind: Type) -> dict[Place, Type]:
+        """Return the fields of numbers whose words the query needs, as in `price <> 'n/a'`."""
+        declared = self._declared
+        return {
+            place: type_at(kind, place)
+            for place in filter(self._json.has_gaps, self._guessed_places(kind))
+            if is_number(type_at(kind, place))
+            if name_in_query(place) in declared.uses.texts or declared.is_used_as_json(place)
+        }
 
     def _guessed_places(self, kind: Type) -> frozenset[Place]:
         """Return the fields whose types come neither from a schema nor from the user."""
@@ -532,7 +552,8 @@ class Survey:
 
         def guesses() -> object:
             fields = self._declared.over(self.fields())
-            return fields, self.usual_types(fields), self._plain_numbers.type_of_numbers(())
+            usual = self.usual_types(fields) | self._needed_words(fields)
+            return fields, usual, self._plain_numbers.type_of_numbers(())
 
         before = guesses()
         self.add_late(raw)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from raftlog.records.formats.values import is_null_word
 from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .formats.simple_values import PLAIN_NUMBER
@@ -22,6 +23,10 @@ NUMBER_FUNCTION: Final = re.compile(
     r"|(approx_)?quantile\w*|stddev\w*|var_\w+|variance"
 )
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
+STRING_FUNCTION: Final = re.compile(
+    r"!?~~.?|regexp_\w+|lower|upper|[lr]?trim|replace|contains|(starts|ends)_with|len(gth)?"
+    r"|substr(ing)?|left|right|split_part"
+)
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
 PICKING_FUNCTIONS: Final = (
@@ -57,6 +62,8 @@ class TableUses(NamedTuple):
     qualifiers: frozenset[str] = frozenset()  # These come before a dot.
     # These are sorted, or go to a function or an operator whose result depends on their types.
     arguments: frozenset[str] = frozenset()
+    # These go to a function of strings, or stand next to a word such as 'n/a'.
+    texts: frozenset[str] = frozenset()
 
     def may_look_into(self, place: Place) -> bool:
         """True if the query may use the fields or the items of an object or a list."""
@@ -83,6 +90,7 @@ class ColumnUses:
         self._has_unnamed = False
         self._qualifiers: set[str] = set()
         self._arguments: set[str] = set()
+        self._texts: set[str] = set()
         # For each alias: the columns whose shape it may have.
         self._shapes: defaultdict[str, set[str]] = defaultdict(set)
         # For each alias: the columns that it renames.
@@ -105,6 +113,7 @@ class ColumnUses:
             has_unnamed=self._has_unnamed,
             qualifiers=_followed(self._qualifiers, self._shapes),
             arguments=_followed(self._arguments, self._shapes),
+            texts=_followed(self._texts, self._shapes),
         )
 
     def is_in_arithmetic(self, name: str) -> bool:
@@ -138,6 +147,9 @@ class ColumnUses:
         is_numeric = NUMBER_FUNCTION.fullmatch(function) or BY_SIZE.fullmatch(str(node.get("type")))
         if ARITHMETIC.fullmatch(function):
             self._in_arithmetic.update(names_within(operands))
+        has_word = any(is_null_word(constant_of(each, "STRING")) for each in operands)
+        if has_word or STRING_FUNCTION.fullmatch(function):
+            self._texts.update(names_within(operands))
         if function in BY_SECOND_ARGUMENT:
             self._add_compared(operands[1:2])
         elif is_numeric and not any(map(is_word, operands)):

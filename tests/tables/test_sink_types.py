@@ -115,12 +115,12 @@ def test_a_schema_in_a_header_follows_a_line_of_text(
 def test_earlier_objects_fill_the_fields_or_stay_whole(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
-    whole = ["test", "", '{"n": "n/a", "id": 1}', '{"_whole_value": "x"}']
+    whole = ["test", "", '{"n": "12B", "id": 1}', '{"_whole_value": "x"}']
     lake.sink(topic := topic_with(*whole, "again"))
     admin.produce(topic, [' {"n": 1}', '\n{\n  "n": 2\n}'])
     lake.sink(topic)
     assert lake.column("_whole_value") == ["test", "", None, whole[3], "again", None, None]
-    assert lake.column() == [None, None, '"n/a"', None, None, "1", "2"]
+    assert lake.column() == [None, None, '"12B"', None, None, "1", "2"]
 
 
 @pytest.mark.usefixtures("old_tables")

@@ -202,7 +202,7 @@ def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
     )
 
 
-@pytest.mark.parametrize("odd", ['"n/a"', "1e400", "true", "[1]"])
+@pytest.mark.parametrize("odd", ['"12B"', "1e400", "true", "[1]"])
 def test_one_odd_value_leaves_numbers_as_numbers(odd: str, topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", 9, 100.5), f'{{"x": {odd}}}')
     found, warning = sql(f"select max(x) from {topic}")

@@ -22,7 +22,11 @@ from .problems import Mismatch, NotJson, UnclearNumber, is_not, quoted, too_deep
 
 NULL_CELLS: Final = ("", "\\N")  # PostgreSQL and MySQL write the second.
 # These words mean null only if they are not a valid value of the type.
-NULL_WORDS: Final = frozenset({"null", "na", "n/a", "#n/a", "nan", "nat", "none", "<na>"})
+# They include those of pandas.
+NULL_WORDS: Final = frozenset(
+    {"", "\\n", "null", "none", "na", "n/a", "<na>", "#na", "#n/a", "#n/a n/a", "nat"}
+    | {"nan", "-nan", "1.#ind", "-1.#ind", "1.#qnan", "-1.#qnan"}
+)
 TRUTH: Final = {
     **dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True),
     **dict.fromkeys(("false", "f", "no", "n", "0", "0.0"), False),
@@ -40,6 +44,11 @@ INTEGER_DIGITS_MAX: Final = 20
 SINGLE_END: Final = 2.0**128 - 2.0**103  # From here on, a number of 32 bits is infinite.
 
 
+def is_null_word(value: object) -> bool:
+    """True for a usual spelling of "no value", in any case, and for a blank string."""
+    return isinstance(value, str) and value.strip().lower() in NULL_WORDS
+
+
 class Cell(str):
     """The text of a cell of a CSV.
 
@@ -54,7 +63,7 @@ class Cell(str):
 
     @property
     def may_be_null(self) -> bool:
-        return self.strip().lower() in NULL_WORDS or self.isspace()
+        return not self.is_null and is_null_word(self)
 
     @property
     def from_hex(self) -> bytes | None:

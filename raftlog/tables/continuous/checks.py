@@ -59,4 +59,4 @@ def _try_start(client: TableClient, query: Query, options: Options, signals: Sig
         types = position.facts.types if position else None
         types = types or choose_types(client, scanner, topic, query, options, signals.warn)
     if types is not None:
-        Source(client, topic, query, options, types)
+        Source(client, topic, query, options, signals.warn, types)

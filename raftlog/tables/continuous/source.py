@@ -25,7 +25,7 @@ from raftlog.records.schemas.declared_types import Place, text_of_place
 
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION, distinct
-from ..decoding import Decoder
+from ..decoding import Decoder, null_word_warner
 from ..formats.misfits import declaration_of
 from ..formats.places import parts_of, simple_types, type_at, with_type_at
 from ..formats.shapes import NO_SKIPS, Skips
@@ -83,7 +83,10 @@ def choose_types(
     kind = values.decoder(option=query.wanted.option, is_for_sql=True, warn=warn).usual_kind
     forms = {"value": Form(values.whole() is not None, values.has_schemas)}
     if not forms["value"].is_whole:
-        kind = _with_unknown_resolved(kind, declared.of_values().over(values.fields()), query, warn)
+        seen = declared.of_values().over(values.fields())
+        for place in values.undecided(seen):
+            seen = with_type_at(seen, place, UNKNOWN)
+        kind = _with_unknown_resolved(kind, seen, query, warn)
     names = distinct(kind.names, reserved=OF_RECORD)
     fields = [
         field
@@ -138,13 +141,20 @@ class Source:
     """
 
     def __init__(
-        self, client: TableClient, topic: Topic, query: Query, options: Options, types: str
+        self,
+        client: TableClient,
+        topic: Topic,
+        query: Query,
+        options: Options,
+        warn: Callable[[str], None],
+        types: str,
     ) -> None:
         stored = pa.ipc.read_schema(pa.py_buffer(zlib.decompress(base64.b64decode(types))))
         key, *fields = stored
         self._client = client
         self._topic = topic
         self._query = query
+        self._on_null_word = null_word_warner(topic.name, warn)
         self._key = key
         self._kind = pa.struct(fields)
         self._forms = msgspec.json.decode(stored.metadata[b"forms"], type=dict[str, Form])
@@ -221,6 +231,7 @@ class Source:
             option=self._option,
             is_for_sql=True,
             skips=skips,
+            on_null_word=self._on_null_word,
         )
 
     def decode(self, raw: pa.RecordBatch) -> tuple[pa.Table, np.ndarray, Reasons]:

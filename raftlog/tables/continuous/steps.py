@@ -206,7 +206,9 @@ class ContinuousQuery:
         return True
 
     def _open_source(self, topic: Topic, types: str) -> Source:
-        source_with = partial(Source, self._client, topic, self._query, self._options)
+        source_with = partial(
+            Source, self._client, topic, self._query, self._options, self._signals.warn
+        )
         if self._wider_types is not None:
             try:
                 return source_with(self._wider_types)

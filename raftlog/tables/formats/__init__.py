@@ -7,6 +7,7 @@ types.py             the special column types, and the type that holds the value
 shapes.py            a `Shape` is a schema's type with the function that converts its values
 places.py            finds a field by its place, which is the path of names that leads to it
 simple_values.py     parses numbers and times
+null_words.py        makes words such as `n/a` null among numbers
 casts.py             converts numbers and times between two versions of a schema
 evolution.py         the names, defaults and types that later versions give to earlier records
 misfits.py           explains why a value does not fit, and which type would hold it

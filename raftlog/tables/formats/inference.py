@@ -2,6 +2,7 @@
 
 The type holds every value of the sample. Numbers or booleans with a few other values are JSON, and
 SQL computes with their usual type. Text with a few other values stays text, without quotes.
+Words such as `n/a` do not count as other values among numbers, because they are null there.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch
-from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
+from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of, is_null_word
 from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, PLAIN_NUMBER, TIME, exact_double
@@ -57,7 +58,9 @@ class Guess:
         self._is_irregular = self._depth > DEPTH_MAX
         self._is_int64 = self._is_double = self._is_time = self._is_date = True
         self._has_nanoseconds = False
-        self._is_not_finite = True  # True while each string is a name such as "NaN".
+        self._has_not_finite = False  # A string is a name such as "NaN".
+        self._has_null_words = False  # A string is a word such as "n/a".
+        self._has_text = False  # A string is neither. Then those two are no longer updated.
         self._whole_digits = self._scale = 0
         self._number_votes = 0  # The strings that are numbers, minus the other strings.
 
@@ -106,10 +109,16 @@ class Guess:
             inner.keep_shapes(is_needed, (*place, step))
 
     def _add_strings(self, texts: Sequence[str]) -> None:
-        self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(texts)
-        self._number_votes += sum(
-            1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in texts[:VOTERS_MAX] if text
-        )
+        for text in () if self._has_text else texts:
+            if text in NOT_FINITE_NAMES:
+                self._has_not_finite = True
+            elif is_null_word(text):
+                self._has_null_words = True
+            else:
+                self._has_text = True
+                break
+        voters = (text for text in texts[:VOTERS_MAX] if not is_null_word(text))
+        self._number_votes += sum(1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in voters)
         self._is_date = self._is_date and all(map(DATE.fullmatch, texts))
         if not self._is_time or not TIME.fullmatch(texts[0]):
             self._is_time = False
@@ -193,11 +202,17 @@ class Guess:
             return UNKNOWN
         if kind == pa.float64():
             others = guess._forms.keys() - {int, Raw, str}
-            holds_all = guess._is_double and guess._is_not_finite and not others
+            holds_all = guess._is_double and not guess._has_text and not others
         else:
             is_short = guess._whole_digits <= DECIMAL_DIGITS_MAX
-            holds_all = is_short and not guess.has_several_types(())
+            holds_all = is_short and (guess.has_gaps(()) or not guess.has_several_types(()))
         return UNKNOWN if holds_all else kind
+
+    def has_gaps(self, place: Place) -> bool:
+        """True if a field has words such as `n/a`, and otherwise only numbers, if anything."""
+        guess = self._at(place)
+        has_others = guess._has_text or not guess._forms.keys() <= {str, int, Raw}
+        return guess._has_null_words and not has_others
 
     def has_several_types(self, place: Place) -> bool:
         """True if a field has values of more than one of JSON's types."""
@@ -230,7 +245,9 @@ class Guess:
         forms = self._forms
         votes = self._votes
         numbers = votes[int] + votes[Raw]
-        if numbers and forms[str] and self._is_not_finite and forms.keys() <= {str, int, Raw}:
+        if self.has_gaps(()) and self.has_several_types(()):
+            return pa.float64() if self._has_not_finite else self.type_of_numbers(())
+        if numbers and forms[str] and not self._has_text and forms.keys() <= {str, int, Raw}:
             return pa.float64()
         structures = votes[dict] + votes[list]
         most = max(votes[str], numbers, votes[bool], structures)

@@ -10,13 +10,13 @@ import pyarrow as pa
 from msgspec import Raw
 from pyarrow import types
 
-from raftlog.records.formats.problems import Mismatch
+from raftlog.records.formats.problems import Mismatch, quoted
 from raftlog.records.schemas.declared_types import ITEM, Place, text_of_place
 
 from .evolution import evolved_type
 from .inference import Guess
 from .places import type_at
-from .shapes import UnfitValue
+from .shapes import NullWord, UnfitValue
 from .simple_values import lenient_parser
 from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, is_number
 
@@ -40,6 +40,15 @@ class Misfit(str):
     needed: Type
     is_evolved: bool  # True if the record's schema has a type that the column can't hold.
 
+    @classmethod
+    def of(cls, reason: str, place: Place, value: Any, needed: Type, *, is_evolved: bool) -> Misfit:
+        misfit = cls(reason)
+        misfit.place = place
+        misfit.value = value
+        misfit.needed = needed
+        misfit.is_evolved = is_evolved
+        return misfit
+
 
 def explained(
     problem: Mismatch, *, columns: Type, schema: Type, option: Callable[[str], str] | None
@@ -53,6 +62,13 @@ def explained(
     if not isinstance(problem, UnfitValue):
         return reason
     place = _place_of(problem, columns, schema)
+    if isinstance(problem, NullWord):
+        reason = (
+            f"has {quoted(problem.value)} in {text_of_place(place)}, which is null among numbers"
+        )
+        if option is not None:
+            reason += f"; {option(declaration_of(place, pa.string()))} keeps all values as text"
+        return Misfit.of(reason, place, problem.value, pa.string(), is_evolved=False)
     current = type_at(columns, place)
     given = type_at(schema, place)
     needed = current if given == UNKNOWN else _type_for_schema(current, given)
@@ -69,12 +85,7 @@ def explained(
             reason += ", but then its numbers are compared as text"
             if re.fullmatch(r"-?[0-9.]+,[0-9]+", str(problem.value)):
                 reason += "; `produce --csv --types` and SQL's replace() convert a decimal comma"
-    misfit = Misfit(reason)
-    misfit.place = place
-    misfit.value = problem.value
-    misfit.needed = needed
-    misfit.is_evolved = is_evolved
-    return misfit
+    return Misfit.of(reason, place, problem.value, needed, is_evolved=is_evolved)
 
 
 def _place_of(problem: Mismatch, columns: Type, schema: Type) -> Place:

@@ -14,10 +14,11 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch
-from raftlog.records.formats.values import string_of
+from raftlog.records.formats.values import is_null_word, string_of
 from raftlog.records.schemas.declared_types import ITEM
 
 from .casts import cast_for, days_of
+from .null_words import without_null_words
 from .places import Places, within
 from .simple_values import Convert, as_json, as_text, lenient_parser, refuse
 from .types import (
@@ -50,6 +51,10 @@ class UnfitValue(Mismatch):
     def __init__(self, problem: Mismatch, step: str | int, value: Any) -> None:
         super().__init__(problem.reason, step, *problem.path)
         self.value: Any = problem.value if isinstance(problem, UnfitValue) else value
+
+
+class NullWord(UnfitValue):
+    """A word such as `n/a` in place of a number. It is null, and the rest of its record fits."""
 
 
 class Skips(NamedTuple):
@@ -308,14 +313,24 @@ class Columns:
         convert: Convert = self._converters.get(field.name, _no_column)
         count_cells = self._counters[field.name]
         for index, value in enumerate(values):
+            if value is None:
+                continue
             try:
-                if value is not None:
+                try:
                     converted = convert(value)
-                    if count_cells is not None and count_cells(converted) > ITEM_CELLS_MAX:
-                        raise Mismatch(
-                            f"its items times their fields are more than {ITEM_CELLS_MAX:,} cells"
-                        )
-                    found[index] = converted
+                except Mismatch as problem:
+                    word = NullWord(problem, field.name, value)
+                    if not is_null_word(word.value):
+                        raise
+                    rest = without_null_words(value, field.type)
+                    converted = None if rest is None else convert(rest)
+                    problems.setdefault(index, word)
+                if count_cells is not None and count_cells(converted) > ITEM_CELLS_MAX:
+                    raise Mismatch(
+                        f"its items times their fields are more than {ITEM_CELLS_MAX:,} cells"
+                    )
+                found[index] = converted
             except Mismatch as problem:
-                problems.setdefault(index, UnfitValue(problem, field.name, value))
+                if index not in problems or isinstance(problems[index], NullWord):
+                    problems[index] = UnfitValue(problem, field.name, value)
         return pa.array(found, field.type)

@@ -41,7 +41,7 @@ class AppendSink(Sink):
         warn: Callable[[str], None],
     ) -> None:
         super().__init__(client, topic, store, options, report=report, warn=warn)
-        self._reader = LayoutReader(client, self._topic, store, options.registry)
+        self._reader = LayoutReader(client, self._topic, store, options.registry, warn)
         self._columns = ColumnChoice(
             self._reader, store, change=self._change, commit=self._commit, warn=warn
         )

@@ -20,7 +20,7 @@ from .. import SAMPLE_DEFAULT
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
 from ..declared import Declared, Wanted, as_option, option_for_keys
-from ..decoding import Decoder
+from ..decoding import Decoder, null_word_warner
 from ..formats.evolution import Renaming
 from ..formats.misfits import Misfit
 from ..formats.places import covers
@@ -60,11 +60,17 @@ class LayoutReader:
     """Decodes the records of one sink. Call `use` first. The methods raise ClientError."""
 
     def __init__(
-        self, client: TableClient, topic: Topic, store: Store, registry_url: str | None
+        self,
+        client: TableClient,
+        topic: Topic,
+        store: Store,
+        registry_url: str | None,
+        warn: Callable[[str], None],
     ) -> None:
         self._client = client
         self._topic = topic
         self._store = store
+        self._on_null_word = null_word_warner(topic.name, warn)
         # The usual types of the fields that were found to need JSON.
         self.usual_types: dict[Place, Type] = {}
         self._registry_url = registry_url
@@ -117,6 +123,7 @@ class LayoutReader:
             is_whole=fields.is_whole,
             declared=frozenset(fields.declared),
             option=option,
+            on_null_word=self._on_null_word if part == "value" else None,
         )
 
     def first_layout(

@@ -18,6 +18,7 @@ from raftlog.text import exact_json
 from ..columns import KEY, OF_RECORD, distinct
 from ..formats.json_values import json_shape
 from ..formats.misfits import name_of
+from ..formats.null_words import without_null_words
 from ..formats.places import parts_of, with_simple_types
 from ..formats.shapes import converter
 from ..formats.types import JSON, MIXED, UNKNOWN, Type, is_number, stored
@@ -155,6 +156,7 @@ def _converted(array: pa.Array, old: Type, new: Type) -> pa.Array:
     convert = converter(json_shape(new), new, frozenset({()}))
     json_type = pa.string() if new in (pa.string(), MIXED) else UNKNOWN
     values = exact_json.loads(exact_json.dumps(json_values(array, json_type)))
+    values = without_null_words(values, pa.list_(new))
     try:
         converted = [None if value is None else convert(value) for value in values]
     except Mismatch as problem:
