@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from raftlog.admin.arguments import one_name, whole_number
 from raftlog.client.brokers import Brokers
@@ -73,11 +73,24 @@ def reading(
         rejects = None
         if file.rejects is not None:
             rejects = stack.enter_context(Rejects(Path(file.rejects), warn=note))
-        lines = lines_from(source, file.encoding, spell=as_keyword)
-        yield (
-            layout.records(lines, note=note, rejects=rejects, is_checked=os.path.isfile(file.path)),
-            rejects,
-        )
+        yield _records_in(source, file, layout, note, rejects), rejects
+
+
+def _records_in(
+    source: BinaryIO,
+    file: RecordFile,
+    layout: Layout,
+    note: Callable[[str], None],
+    rejects: RefusedLines | None,
+) -> Iterator[text.Record]:
+    return layout.records(
+        lines_from(source, file.encoding, spell=as_keyword),
+        note=note,
+        rejects=rejects,
+        is_checked=os.path.isfile(file.path),
+        name=os.fspath(file.path),
+        is_verbatim=file.encoding == text.AS_BYTES,
+    )
 
 
 def check_file(
@@ -96,8 +109,7 @@ def check_file(
     rejects = None if file.rejects is None else RefusedLines()
     with opened(Path(file.path)) as source:
         start = source.tell()
-        lines = lines_from(source, file.encoding, spell=as_keyword)
-        records = layout.records(lines, note=lambda _: None, rejects=rejects, is_checked=True)
+        records = _records_in(source, file, layout, lambda _: None, rejects)
         if options.registry is not None:
             original, records = with_original_topic(records)
             schemas = open_registry(options.registry).dry_run()

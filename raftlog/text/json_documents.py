@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from typing import Final
+from typing import Any, Final
 
 from . import exact_json
 
@@ -14,6 +15,7 @@ from . import exact_json
 _STRUCTURE: Final = re.compile(rb'"(?:[^"\\]++|\\.?)*+"?|[][{},]')
 # This many lines are read ahead, to tell a broken first line from the start of a long document.
 LINES_AHEAD: Final = 50
+_JSON_START: Final = re.compile(rb'\s*[\[{]\s*([\[{"]|$)')  # Unlike `[INFO]` or `[12:00]`.
 
 
 def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
@@ -34,6 +36,69 @@ def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     ahead = [first]
     is_broken = _begins_broken(ahead, numbered)
     yield from chain(ahead, numbered) if is_broken else _over_lines(chain(ahead, numbered))
+
+
+def documents_unless_lines(
+    lines: Iterator[bytes],
+    ahead: list[bytes],
+    *,
+    is_json: bool,
+    has_records: Callable[[list[Any]], bool],
+) -> Iterator[tuple[int, bytes]] | None:
+    """Like `documents_in`, for input that may be any text. Return None if each line is a record.
+
+    It reads only as many lines as it needs to decide, because a pipe may have no more yet.
+
+    Args:
+        ahead: Gets the lines that were read.
+        is_json: The input is meant to be JSON, so a mistake in it does not make it text.
+        has_records: Says whether to split an array that is the only line.
+    """
+
+    def remembered() -> Iterator[bytes]:
+        for line in lines:
+            ahead.append(line)
+            yield line
+
+    numbered = numbered_lines(remembered())
+    number, first = next(numbered, (0, b""))
+    if not first.lstrip().startswith((b"[", b"{")):
+        return None
+    try:
+        found = exact_json.loads(first.decode(errors="replace"))
+    except (ValueError, RecursionError):
+        if is_json and _JSON_START.match(first):
+            is_split = _begins_array(first) or not _begins_broken([(number, first)], numbered)
+        else:
+            is_split = _spans_lines(first, numbered)
+    else:
+        is_split = isinstance(found, list) and has_records(found) and next(numbered, None) is None
+    return _over_lines(numbered_lines(chain(ahead, lines))) if is_split else None
+
+
+def _begins_array(text: bytes) -> bool:
+    return text.lstrip().startswith(b"[") and text.rstrip().endswith((b"},", b"],"))
+
+
+def _spans_lines(text: bytes, numbered: Iterator[tuple[int, bytes]]) -> bool:
+    """True if the next lines continue the first one as valid JSON."""
+    for count in range(1, LINES_AHEAD):
+        try:
+            json.JSONDecoder().raw_decode(text.decode(errors="replace").strip())
+        except json.JSONDecodeError as error:
+            if error.pos < len(error.doc):
+                return False
+        except (ValueError, RecursionError):
+            return False
+        else:
+            return count > 1
+        if _begins_array(text):
+            break
+        _, line = next(numbered, (0, b""))
+        if not line:  # Two lines may be JSON Lines whose first one is cut off.
+            return count > 2
+        text += b"\n" + line
+    return True
 
 
 def _begins_broken(ahead: list[tuple[int, bytes]], numbered: Iterator[tuple[int, bytes]]) -> bool:

@@ -28,12 +28,11 @@ from raftlog.records.sending.producers import (
 from raftlog.records.sending.sender import POLL_EVERY, Sender
 from raftlog.records.sending.source_partitions import with_partitions
 from raftlog.records.text.input import (
-    AS_BYTES,
     Layout,
     opened,
     table_options,
 )
-from raftlog.records.text.lines import Headers, Record
+from raftlog.records.text.lines import AS_BYTES, Headers, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS

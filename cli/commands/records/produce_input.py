@@ -15,8 +15,8 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.schemas.declared_types import Declaration
 from raftlog.records.sending.file_check import NOTHING_SENT, Needs, is_regular, read_through
-from raftlog.records.text.input import AS_BYTES, Layout, lines_from, table_kind
-from raftlog.records.text.lines import Record
+from raftlog.records.text.input import Layout, lines_from, table_kind
+from raftlog.records.text.lines import AS_BYTES, Record
 from raftlog.records.text.rejects import RefusedLines
 from raftlog.records.text.skipping import Skipping
 from raftlog.tables import DERIVE
@@ -49,6 +49,7 @@ class Input:
 
     def __post_init__(self) -> None:
         self.is_interactive = self.is_stdin and sys.stdin.isatty()
+        self._name = "" if self.is_stdin else str(self.source.name)
         self.is_regular = is_regular(self.source)
         # True if the rows of a table name their partitions. `check` finds that out.
         self.has_partitions = False
@@ -88,7 +89,8 @@ class Input:
                     fields["refused"] = 0
                 print_json({**fields, "error": str(error)})
             kept = f"; keep --skip {self.skip} for the same input" if self.skip else ""
-            raise ClientError(f"{error}; {NOTHING_SENT}{kept}") from None
+            file = f"{self._name}, " if self._name and str(error).startswith("line") else ""
+            raise ClientError(f"{file}{error}; {NOTHING_SENT}{kept}") from None
 
     def records(self, rejects: RefusedLines | None) -> Iterator[Record]:
         """Register the schemas, and return the records to send.
@@ -180,7 +182,12 @@ class Input:
             name = "the input" if self.is_stdin else None
             lines = self._watched_lines(lines_from(self.source, self.encoding, name=name))
         records = self.layout.records(
-            lines, note=self._warn, rejects=rejects, is_checked=self.is_regular
+            lines,
+            note=self._warn,
+            rejects=rejects,
+            is_checked=self.is_regular,
+            name=self._name,
+            is_verbatim=self.is_interactive or self.encoding == AS_BYTES,
         )
         if self.declared:
             return typed_records(
@@ -190,6 +197,7 @@ class Input:
                 topic=self.options.topic,
                 registry=self.options.registry,
                 refuse=None if rejects is None else rejects.add,
+                warn=self._warn,
             )
         if self.options.registry is None:
             return records

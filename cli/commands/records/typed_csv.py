@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from raftlog.client.errors import InvalidArgument
@@ -35,6 +35,7 @@ def typed_records(
     topic: str,
     registry: str | None,
     refuse: Refuse | None,
+    warn: Callable[[str], None],
 ) -> Iterator[Record]:
     """Return the rows as JSON with the declared types.
 
@@ -52,4 +53,4 @@ def typed_records(
             f"--types sends JSON, but {topic} has a schema; leave out --types to use that schema"
         )
     schema = declared.schema(lambda: None if registry is None else open_registry(session, registry))
-    return TypedCells(declared, schema).records(rows, refuse)
+    return TypedCells(declared, schema).records(rows, refuse, warn)

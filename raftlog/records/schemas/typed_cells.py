@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any, Final
 
@@ -52,8 +52,11 @@ class TypedCells:
         self._kind = None if schema is None else schema.kind
         self._format: Any = None if schema is None else format_of(schema)
 
-    def records(self, records: Iterable[Record], refuse: Refuse | None) -> Iterator[Record]:
-        """Replace the value of each row. Raises ClientError, unless `refuse` takes the row."""
+    def records(
+        self, records: Iterable[Record], refuse: Refuse | None, warn: Callable[[str], None]
+    ) -> Iterator[Record]:
+        """Convert each row and its key. Raises ClientError, unless `refuse` takes the row."""
+        warned: set[str] = set()
         for record in records:
             assert record.row is not None
             cells = cells_of(record.row.cells, record.row.marks)
@@ -64,14 +67,23 @@ class TypedCells:
                     "if a later line names them, add --header-line"
                 )
             try:
-                value = exact_json.dumps(self._fields(cells))
+                fields = self._fields(cells)
+                value = exact_json.dumps(fields)
             except (ValueError, RecursionError) as problem:
                 column = ", column" if isinstance(problem, Mismatch) and problem.path else ":"
                 take_or_raise(
                     refuse, record.line, ClientError(f"line {record.row.line}{column} {problem}")
                 )
-            else:
-                yield record._replace(value=value)
+                continue
+            for name, cell in cells.items():
+                if fields.get(name, cell) is None and name not in warned and cell.may_be_null:
+                    warned.add(name)
+                    warn(
+                        f"line {record.row.line}, column {name}: cells such as {quoted(cell)} "
+                        "are sent as null; the type string keeps them"
+                    )
+            key = record.key if record.row.key_column is None else record.row.typed_key(fields)
+            yield record._replace(key=key, value=value)
 
     def _fields(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
         fields: dict[str, Any] = {name: str(cell) for name, cell in cells.items()}

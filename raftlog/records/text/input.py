@@ -17,10 +17,17 @@ from raftlog.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
 from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options
 
-from .lines import ANY_PARTITION, Headers, Record, records_of_csv, records_of_json, records_of_lines
+from .lines import (
+    ANY_PARTITION,
+    AS_BYTES,
+    Headers,
+    Record,
+    records_of_csv,
+    records_of_json,
+    records_of_lines,
+)
 from .rejects import RefusedLines
 
-AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are not text.
 CSV: Final = "csv"
 JSON_LINES: Final = "json-lines"
 FORMATS: Final = ("lines", CSV, JSON_LINES)
@@ -76,11 +83,14 @@ class Layout:
         note: Callable[[str], None],
         rejects: RefusedLines | None,
         is_checked: bool = False,
+        name: str = "",
+        is_verbatim: bool = False,
     ) -> Iterator[Record]:
         """Return the records of the lines.
 
         `note` gets warnings. The iterator raises ClientError, unless `rejects` takes the line.
-        `is_checked` means that all lines are read once before any is sent.
+        `is_checked` means that all lines are read once before any is sent. For `name` and
+        `is_verbatim`, see `records_of_lines`.
         """
         refuse = None if rejects is None else rejects.add
         key = self.key
@@ -115,6 +125,8 @@ class Layout:
                 note=note,
                 refuse=refuse,
                 spell=self.spell,
+                name=name,
+                is_verbatim=is_verbatim,
             )
         if self.tombstones:
             return (record._replace(value=record.value or None) for record in records)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from types import MappingProxyType
@@ -14,7 +15,7 @@ from raftlog.text import exact_json
 from raftlog.text.decimal_marks import SEMICOLON, DecimalMarks
 from raftlog.text.decoding import NotText, encode_argument, reason_of
 from raftlog.text.display import iso_time, printable
-from raftlog.text.json_documents import documents_in, numbered_lines
+from raftlog.text.json_documents import documents_in, documents_unless_lines, numbered_lines
 from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
@@ -42,6 +43,10 @@ RECORD_FIELDS: Final = (
     "offset",
 )
 TABLE: Final = Options()  # The default: the whole layout of a table is detected.
+AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are sent as they are.
+JSON_NAME: Final = re.compile(
+    r"(?i).*\.(?:json|(?P<lines>jsonl|ndjson))(\.(gz|zst|xz|bz2|lz4|zip))?"
+)
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
 
@@ -51,6 +56,15 @@ class Row(NamedTuple):
     cells: Mapping[str, str]
     line: int
     marks: DecimalMarks | None = None  # Shared by all rows of the file.
+    key_column: str | None = None
+
+    def typed_key(self, fields: Any) -> bytes:
+        """Return the key as the converted `fields` spell it, so that `7.0` and `7` are one key."""
+        assert self.key_column is not None
+        value = fields.get(self.key_column) if isinstance(fields, dict) else None
+        if value is None or isinstance(value, dict | list):
+            value = self.cells[self.key_column]
+        return exact_json.text_of(value).encode()
 
 
 class Record(NamedTuple):
@@ -110,10 +124,13 @@ def records_of_lines(
     note: Callable[[str], None] = lambda text: None,
     refuse: Refuse | None = None,
     spell: Spelling = as_option,
+    name: str = "",
+    is_verbatim: bool = False,
 ) -> Iterator[Record]:
-    """Yield a record for each line, or for each JSON document if a field of it is the key.
+    """Yield a record for each line, or for each document of JSON that has another layout.
 
-    If the key comes from the line, blank lines are skipped.
+    If the key comes from the line, blank lines are skipped. `name` is that of the file. With
+    `is_verbatim`, only a `key_field` makes it look for documents.
 
     Raises ClientError for a line without the separator, or without the field of its JSON that is
     the key, unless `refuse` takes it. `note` gets a warning if lines look like text in another
@@ -122,22 +139,36 @@ def records_of_lines(
     is_utf_8 = True
     kept = _kept(refuse)
     try:
-        if key_field is not None:
-            keyed = _keyed_documents(
-                lines, key_field, has_schema=has_schema, refuse=refuse, spell=spell
+        lines = iter(lines)
+        ahead: list[bytes] = []
+        documents = None
+        # A path that begins with an index means that each record is an array.
+        if key_field is not None and not key_field.partition(".")[0].isdecimal():
+            documents = documents_in(lines)
+        elif key_separator is None and not is_verbatim:
+            documents = _documents_among(
+                lines, ahead, name, has_index=key_field is not None, has_schema=has_schema
             )
-            for record_key, document in keyed:
-                yield Record(record_key, document, headers, partition, line=kept(document))
+        lines = chain(ahead, lines)
+
+        if documents is not None or key_field is not None:
+            for number, document in documents or numbered_lines(lines):
+                try:
+                    if key_field is None:
+                        _check_document(document, number, spell)
+                    else:
+                        key = _key_in(
+                            document, key_field, number, has_schema=has_schema, spell=spell
+                        )
+                except ClientError as error:
+                    take_or_raise(refuse, document, error)
+                else:
+                    yield Record(key, document, headers, partition, line=kept(document))
             return
 
-        lines = iter(lines)
-        first = next(lines, b"")
-        if first.strip() in (b"[", b"{"):
-            note(
-                "line 1 begins a JSON document, but each line is sent as a record of its own; "
-                f"{spell('key_field')} sends whole documents"
-            )
-        for number, raw in enumerate(chain([first], lines) if first else (), 1):
+        if any(line.strip() in (b"[", b"{") for line in ahead):
+            note("the input begins like JSON, but is not valid, so each line is sent as a record")
+        for number, raw in enumerate(lines, 1):
             line = raw.rstrip(b"\r\n")
             # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
             problem = _encoding_problem(line, spell) if is_utf_8 and not line.isascii() else None
@@ -159,20 +190,33 @@ def records_of_lines(
         raise ClientError(str(error)) from None
 
 
-def _keyed_documents(
-    lines: Iterable[bytes], path: str, *, has_schema: bool, refuse: Refuse | None, spell: Spelling
-) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the field at `path` and the text of each JSON document."""
-    # A path that begins with an index means that each line is an array.
-    first_step, _, _ = path.partition(".")
-    documents = numbered_lines(lines) if first_step.isdecimal() else documents_in(lines)
-    for number, document in documents:
-        try:
-            key = _key_in(document, path, number, has_schema=has_schema, spell=spell)
-        except ClientError as error:
-            take_or_raise(refuse, document, error)
-        else:
-            yield key, document
+def _documents_among(
+    lines: Iterator[bytes], ahead: list[bytes], name: str, *, has_index: bool, has_schema: bool
+) -> Iterator[tuple[int, bytes]] | None:
+    """Call `documents_unless_lines` with what the name of the file and the options tell."""
+    named = JSON_NAME.fullmatch(name)
+    is_json = named is not None and not named["lines"]
+
+    def has_records(array: list[Any]) -> bool:
+        forms = set(map(type, array))
+        if has_index:
+            return is_json and forms == {list}
+        if has_schema:  # The schema may be that of an array.
+            return is_json and forms == {dict}
+        return is_json if named else forms == {dict}
+
+    return documents_unless_lines(lines, ahead, is_json=is_json, has_records=has_records)
+
+
+def _check_document(document: bytes, number: int, spell: Spelling) -> None:
+    """Raise ClientError if a part of a JSON file is not JSON."""
+    try:
+        exact_json.loads(document)
+    except (ValueError, RecursionError) as error:
+        raise ClientError(
+            f"line {number} is not JSON: {_reason(error, spell)}; "
+            f"{spell('encoding')} {AS_BYTES} sends each line as it is"
+        ) from None
 
 
 def take_or_raise(refuse: Refuse | None, line: bytes, problem: ClientError) -> None:
@@ -289,7 +333,7 @@ def records_of_csv(
                 headers,
                 partition,
                 line=line,
-                row=Row(fields, table.line, marks),
+                row=Row(fields, table.line, marks, key_column),
             )
             # The row was refused, but that is not enough: earlier rows may have been misread.
             if marks.conflict:

@@ -1,0 +1,75 @@
+"""A JSON file has the same records in each layout, with or without a key."""
+
+import json
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import pytest
+
+from raftlog.client.errors import ClientError
+from raftlog.records.text.lines import records_of_lines
+
+ROWS = [{"id": 1, "tags": ["],"]}, {"id": 2, "at": {"x": 1}}]
+LINES = [json.dumps(row) for row in ROWS]
+LAYOUTS = {
+    "one line": json.dumps(ROWS),
+    "blank lines": f"\n{json.dumps(ROWS)}\r\n\r\n",
+    "indented": json.dumps(ROWS, indent=2),
+    "rows": "[" + ",\n".join(LINES) + "]",
+    "commas first": "[" + "\n,".join(LINES) + "\n]",
+    "objects": "\n".join(json.dumps(row, indent=2) for row in ROWS),
+    "lines": "\n".join(LINES),
+}
+
+
+def values(lines: str | Iterable[bytes], **options: Any) -> Iterator[str]:
+    if isinstance(lines, str):
+        lines = lines.encode().splitlines(keepends=True)
+    records = records_of_lines(
+        lines, key=None, key_separator=None, headers=[], partition=0, **options
+    )
+    return ((record.value or b"").decode() for record in records)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_each_layout_has_the_same_records(layout: str) -> None:
+    for name in ("", "a.json"):
+        for key_field in (None, "id"):
+            assert list(values(LAYOUTS[layout], name=name, key_field=key_field)) == LINES
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_an_array_may_have_arrays(indent: int | None) -> None:
+    text = json.dumps([[1, 2], [3, 4]], indent=indent)
+    for key_field in (None, "0"):
+        assert list(values(text, name="a.json", key_field=key_field)) == ["[1, 2]", "[3, 4]"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["[INFO] up\n\n[1] x", "[1, 2]", '[{"a": 1}]\n[{"a": 2}]', "[\nword", '{"a":\n{"a": 1}\n{}'],
+)
+def test_other_lines_stay_lines(text: str) -> None:
+    assert list(values(text)) == text.split("\n")
+
+
+def test_the_only_line_of_json_lines_stays_whole() -> None:
+    assert list(values(json.dumps(ROWS), name="a.jsonl")) == [json.dumps(ROWS)]
+
+
+@pytest.mark.parametrize(
+    "start", [b"[INFO] up", b"[2026-01-01] up", b"[1, 2]", b"{}", b'[\n{"a": 1},', b'{\n"a": 1\n}']
+)
+def test_a_pipe_is_not_read_ahead(start: bytes) -> None:
+    def pipe() -> Iterator[bytes]:
+        yield from start.splitlines()
+        pytest.fail("the reader waits for a further line")
+
+    assert next(values(pipe()))
+
+
+@pytest.mark.parametrize("text", ['[{"a": 1},\n{"a": ', '[{"a": 1}, {"a', '{\n"a": 1,\n}'])
+def test_broken_json_is_refused_unless_lines_are_wanted(text: str) -> None:
+    with pytest.raises(ClientError, match=r"is not JSON.*--encoding bytes"):
+        list(values(text, name="a.json"))
+    assert list(values(text, name="a.json", is_verbatim=True)) == text.split("\n")
