@@ -40,8 +40,10 @@ sql_tracing.py     follows columns with a usual type through a query
 sql_conversions.py converts them in the expressions that need numbers
 sql_scopes.py      finds the column that a name means
 sql_tree.py        edits DuckDB's syntax trees
-sql_csv.py         the local CSV files of a query
-sql_parquet.py     the numbers in the JSON columns of its Parquet files
+sql_files.py       the names and calls with which a query refers to local files
+sql_csv.py         its CSV files
+sql_json.py        its JSON files, and the JSON columns of its Parquet files
+sql_ambiguity.py   finds their dates and numbers that have two meanings
 sql_times.py       finds times that DuckDB can't compute with
 sql_overflow.py    finds the column that made a query overflow
 sql_completion.py  tab completion in the SQL shell

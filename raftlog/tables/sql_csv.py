@@ -1,7 +1,8 @@
 """The local CSV files of a query.
 
 Each file is parsed as by `raftlog produce --csv`, and written to a temporary copy in plain CSV.
-DuckDB reads that copy, and only chooses the types of the columns.
+DuckDB reads that copy, and only chooses the types of the columns. The same holds for a call of
+`read_csv` whose options only say how text, dates and numbers are written.
 """
 
 from __future__ import annotations
@@ -10,26 +11,36 @@ import csv
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
+from glob import has_magic
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import duckdb
+
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.formats.problems import quoted
-from raftlog.records.formats.values import NULL_WORDS
+from raftlog.records.formats.values import NULL_WORDS, is_null_word
 from raftlog.records.schemas.declared_types import Place
 from raftlog.records.text.input import lines_from, opened
-from raftlog.text.decoding import NotText
+from raftlog.text.decoding import FIX, NotText
 from raftlog.text.display import counted
+from raftlog.text.spelling import as_keyword
 from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 
 from .columns import distinct
+from .formats.simple_values import PLAIN_NUMBER
+from .sql_ambiguity import advice_for_marks, ambiguous_dates, ambiguous_numbers, columns_of_type
+from .sql_files import FORMAT_OPTIONS, NUMBER_OPTIONS, FileReference
 from .sql_text import quoted_name, quoted_string
 from .sql_uses import ColumnUses
 from .usual_types import UsualType
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
+CSV_FUNCTIONS: Final = ("read_csv", "read_csv_auto")
 # DuckDB's name for a first column without one, such as the index of pandas.
 UNNAMED: Final = "column0"
 PLAIN_CSV: Final = (
@@ -51,14 +62,15 @@ class Copy(NamedTuple):
 
     query: str  # It selects the rows of the copy.
     number_columns: set[str]  # At least half of their values look like numbers.
+    texts: str  # It selects the same rows as text.
+    separator: str  # That of the file.
 
 
 class TextColumn(NamedTuple):
     """A column of text that is meant to have numbers. Codes and words have no usual type."""
 
     usual: UsualType | None = None
-    warnings: Sequence[str] = ()  # These two are for a query that computes with the column.
-    refusal: str | None = None
+    warnings: Sequence[str] = ()  # For a query that computes with the column.
 
 
 class FileView(NamedTuple):
@@ -99,7 +111,8 @@ class FileView(NamedTuple):
 
     def report(self, warn: Callable[[str], None], *, is_saved: bool) -> None:
         """Say how the converted query treats the columns of text. Raises InvalidArgument."""
-        for column, (usual, warnings, refusal) in self.texts.items():
+        for column, (usual, warnings) in self.texts.items():
+            refusal = usual.refusal if usual else None
             if is_saved and usual and usual.is_in_result and refusal is None:
                 warn(
                     f"{self.file}: {column} is saved as {'JSON' if usual.is_json else 'text'}; "
@@ -120,51 +133,83 @@ class FileView(NamedTuple):
 
 def csv_views(
     database: Any,
-    names: Iterable[str],
+    files: Sequence[FileReference],
     words: Set[str],
     uses: ColumnUses,
     folder: Path,
     warn: Callable[[str], None],
-) -> list[FileView]:
-    """Create a view for each name that is a CSV file.
+    on_ambiguous: Callable[[FileReference, str, str], None],
+) -> Iterator[FileView]:
+    """Yield a view for each CSV file, unless DuckDB parses it. Raises ClientError.
 
     `words` are the words of the query, in lower case. The copies of the files are written to
-    `folder`. Raises ClientError.
+    `folder`. `on_ambiguous` gets each column with two meanings, and the problem.
     """
-    views = []
     _keep_casts_from_reader(database)
-    for number, name in enumerate(dict.fromkeys(filter(CSV_NAME.fullmatch, names))):
-        path = Path(os.path.expanduser(name))
-        # DuckDB takes `year=2026/a.csv` for a part of a larger table.
-        has_partition_columns = "=" in str(path.parent)
-        if not os.path.isfile(path) or has_partition_columns:
+    for number, file in enumerate(files):
+        is_csv = file.function in CSV_FUNCTIONS if file.function else CSV_NAME.fullmatch(file.name)
+        if not is_csv or not (os.path.isfile(file.path) or has_magic(file.name)):
             continue
+        copy = _copy_of(database, file, folder / f"{number}.csv", words, warn)
+        if copy is None:
+            with suppress(duckdb.Error):  # The query itself reports what DuckDB can't read.
+                texts = f"from {file.with_options(all_varchar='true')}"
+                for found in _ambiguous_dates(database, database.sql(file.query), texts, file):
+                    on_ambiguous(file, *found)
+            continue
+
+        rows = database.sql(copy.query)
+        for found in _ambiguous_dates(database, rows, copy.texts, file):
+            on_ambiguous(file, *found)
+        fractions = sorted(copy.number_columns.difference(columns_of_type(rows, "BIGINT")))
+        if fractions and NUMBER_OPTIONS.isdisjoint(file.options):
+            for found in ambiguous_numbers(
+                database.sql(copy.texts), fractions, file, copy.separator
+            ):
+                on_ambiguous(file, *found)
+
+        has_unnamed = uses.of_table(file.text).has_unnamed
+        columns = {
+            column: _text_column(database, copy.query, file, column)
+            for column in columns_of_type(rows, "VARCHAR")
+            if column in copy.number_columns and (has_unnamed or column.lower() in words)
+        }
+        _warn_of_bignums(rows, file.text, uses, warn)
+        yield FileView(
+            file.text, f"raftlog_csv_{number}", file.alias, rows.columns, columns, copy.query
+        )
+
+
+def _copy_of(
+    database: Any, file: FileReference, copy: Path, words: Set[str], warn: Callable[[str], None]
+) -> Copy | None:
+    """Copy the file, or return None if DuckDB should parse it. Raises ClientError."""
+    if file.is_for_duckdb or file.has_partition_columns:
+        return None
+    try:
+        return _copied(file, copy, words, warn) if os.path.isfile(file.path) else None
+    except OSError as error:
+        raise file_error(file.path, error) from None
+    except (TableProblem, NotText) as problem:
         try:
-            copy = _copied(path, folder / f"{number}.csv", words, warn)
-        except (TableProblem, NotText) as problem:
-            warn(
-                f"{name} is parsed by DuckDB, because `produce --csv` would refuse it: {problem}; "
-                "read_csv() takes DuckDB's options"
-            )
-            continue
-        except OSError as error:
-            raise file_error(path, error) from None
-        if copy is not None:
-            # The view has the name that DuckDB gives to a file, so that `cities.land` is a column
-            # of 'cities.csv'.
-            schema = f"raftlog_csv_{number}"
-            alias = path.name.strip(".").partition(".")[0]
-            rows = database.sql(copy.query)
-            has_unnamed = uses.of_table(name).has_unnamed
-            texts = {
-                column: _text_column(database, copy.query, name, column)
-                for column, kind in zip(rows.columns, map(str, rows.types), strict=True)
-                if kind == "VARCHAR" and column in copy.number_columns
-                if has_unnamed or column.lower() in words
-            }
-            views.append(FileView(name, schema, alias, rows.columns, texts, copy.query))
-            _warn_of_bignums(rows, name, uses, warn)
-    return views
+            database.sql(file.query)
+        except duckdb.Error:
+            raise InvalidArgument(f"{file.name}: {problem}") from None
+        warn(
+            f"{file.name} is parsed by DuckDB, because `produce --csv` would refuse it: {problem}; "
+            "read_csv() takes DuckDB's options"
+        )
+        return None
+
+
+def _ambiguous_dates(
+    database: Any, rows: Any, texts: str, file: FileReference
+) -> Iterator[tuple[str, str]]:
+    for kind, option in FORMAT_OPTIONS.items():
+        columns = columns_of_type(rows, kind)
+        if columns and option not in file.options:
+            advice = partial(file.with_option, "read_csv", option)
+            yield from ambiguous_dates(database.sql(texts), columns, advice)
 
 
 def with_bignums_as_text(relation: Any) -> Any:
@@ -198,7 +243,7 @@ def _keep_casts_from_reader(database: Any) -> None:
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _text_column(database: Any, rows: str, file: str, column: str) -> TextColumn:
+def _text_column(database: Any, rows: str, file: FileReference, column: str) -> TextColumn:
     """Find the type for the numbers in a column of text."""
     name = quoted_name(column)
     query = f"""
@@ -241,18 +286,22 @@ def _text_column(database: Any, rows: str, file: str, column: str) -> TextColumn
     if has_codes:
         return TextColumn()
     if odd_number is not None:
+        fix = f"convert them, as with replace({name}, ',', '.')::double"
+        if sign := re.search("[$€£%' ]", odd_number.strip()):
+            fix = f"convert them, as with replace({name}, {quoted_string(sign[0])}, '')::double"
+        elif NUMBER_OPTIONS.isdisjoint(file.options):
+            fix = f"write {advice_for_marks(file)}"
         refusal = (
-            f"{file}: {column} has numbers such as {quoted(odd_number)}, "
-            "which would be compared as text; "
-            f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
+            f"{file.name}: {column} has numbers such as {quoted(odd_number)}, "
+            f"which would be compared as text; {fix}; {name}::varchar keeps the text"
         )
-        return TextColumn(UsualType("varchar"), refusal=refusal)
+        return TextColumn(UsualType("varchar", refusal=refusal))
     if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
         return TextColumn()
     warnings = []
     if odd_count:
         warnings.append(
-            f"{file}: {column} is null in {counted(odd_count, 'row')} without a number. "
+            f"{file.name}: {column} is null in {counted(odd_count, 'row')} without a number. "
             f"The first is row {first_row}, with {quoted(first_cell)}; "
             f"{name}::varchar keeps the text"
         )
@@ -260,7 +309,7 @@ def _text_column(database: Any, rows: str, file: str, column: str) -> TextColumn
         return TextColumn(UsualType("bigint" if is_bigint else "hugeint"), warnings)
     if is_whole:
         warnings.append(
-            f"{file}: {column} has more than 38 digits, so it is a double, which keeps 15; "
+            f"{file.name}: {column} has more than 38 digits, so it is a double, which keeps 15; "
             f"{name}::varchar keeps all"
         )
     return TextColumn(UsualType("double"), warnings)
@@ -268,7 +317,7 @@ def _text_column(database: Any, rows: str, file: str, column: str) -> TextColumn
 
 def _is_missing(cell: str) -> bool:
     """True for a cell such as `n/a` or `-`, which says nothing about its column."""
-    return cell.strip().lower() in NULL_WORDS or not any(map(str.isalnum, cell))
+    return is_null_word(cell) or not any(map(str.isalnum, cell))
 
 
 class Votes:
@@ -294,17 +343,24 @@ class Votes:
         return {name for name, count in self._numbers.items() if 2 * count >= self._values[name]}
 
 
-def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> Copy | None:
+def _copied(
+    file: FileReference, copy: Path, words: Set[str], warn: Callable[[str], None]
+) -> Copy | None:
     """Write the rows to `copy` as plain CSV. Return None if DuckDB should parse the file itself."""
+    path = file.path
+    encoding = file.options.get("encoding")
+    fix = FIX
+    if encoding is None:
+        fix += f", or name its encoding, as with {file.with_options(encoding='windows-1252')}"
     notes: list[str] = []
     row_count = 0
     has_unnamed = False
     with opened(path) as source, copy.open("w", encoding="utf-8", newline="") as output:
         table = Table(
-            lines_from(source, None),
+            lines_from(source, encoding, spell=as_keyword),
             Options(),
             note=notes.append,
-            fix="save the file as UTF-8",
+            fix=fix,
             can_name_columns=False,
         )
         if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
@@ -329,10 +385,53 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
         nulls = ", ".join(f"null::varchar as {column}" for column in columns)
-        return Copy(f"select {nulls} limit 0", set())
+        query = f"select {nulls} limit 0"
+        return Copy(query, set(), query, table.separator)
+
+    options = [PLAIN_CSV, f"names = [{', '.join(map(quoted_string, names))}]"]
+    forms = {option: file.options.get(option) for option in FORMAT_OPTIONS.values()}
+    options += [f"{option} = {quoted_string(form)}" for option, form in forms.items() if form]
+    unfit = []
+    if not NUMBER_OPTIONS.isdisjoint(file.options):
+        unfit = [names[index] for index in _make_numbers_plain(copy, file.options)]
+    if unfit:
+        kinds = ", ".join(f"{quoted_string(name)}: 'varchar'" for name in unfit)
+        options.append(f"types = {{{kinds}}}")
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
-    query = (
-        f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, "
-        f"names = [{', '.join(map(quoted_string, names))}])"
-    )
-    return Copy(query, votes.number_columns())
+    start = f"select {selected} from read_csv({quoted_string(str(copy))}, {', '.join(options)}"
+    numbers = votes.number_columns().intersection(names).difference(unfit)
+    return Copy(f"{start})", numbers, f"{start}, all_varchar = true)", table.separator)
+
+
+def _make_numbers_plain(copy: Path, options: Mapping[str, str | None]) -> set[int]:
+    """Rewrite the columns of numbers with a decimal point and without thousands separators.
+
+    Return the indexes of the columns that must stay text, although DuckDB would see numbers.
+    """
+    mark = options.get("decimal_separator") or "."
+    gap = options.get("thousands") or ""
+    grouped = rf"[0-9]{{1,3}}({re.escape(gap)}[0-9]{{2,3}})*{re.escape(gap)}[0-9]{{3}}"
+    whole = f"[0-9]*|{grouped}" if gap else "[0-9]*"
+    number = re.compile(rf" *[+-]?({whole})({re.escape(mark)}[0-9]*)?([eE][+-]?[0-9]+)? *")
+    others = set()
+    with_points = set()
+    original = copy.replace(copy.with_suffix(".original"))
+    with original.open(encoding="utf-8", newline="") as source:
+        for row in csv.reader(source):
+            for index, cell in enumerate(row):
+                if not number.fullmatch(cell) and not _is_missing(cell):
+                    others.add(index)
+                    if "." in cell and PLAIN_NUMBER.fullmatch(cell.strip()):
+                        with_points.add(index)
+        source.seek(0)
+        with copy.open("w", encoding="utf-8", newline="") as output:
+            writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
+            for row in csv.reader(source):
+                writer.writerow(
+                    cell
+                    if index in others or _is_missing(cell)
+                    else cell.replace(gap, "").replace(mark, ".")
+                    for index, cell in enumerate(row)
+                )
+    original.unlink()
+    return with_points

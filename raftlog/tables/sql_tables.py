@@ -16,8 +16,9 @@ from raftlog.records.schemas.declared_types import Place
 from . import sql_text
 from .confinement import check_node
 from .sql_csv import FileView, csv_views
+from .sql_files import FileReference, file_calls
+from .sql_json import json_views
 from .sql_overflow import Operand
-from .sql_parquet import parquet_views
 from .sql_scopes import Column, Untraceable, columns_of
 from .sql_tracing import with_conversions
 from .sql_uses import ColumnUses, name_in_query
@@ -96,6 +97,13 @@ def _words_in(node: Any) -> Iterator[str]:
         yield from _words_in(inner)
 
 
+def files_in(text: str, tables: Tables, topics: Sequence[str]) -> list[FileReference]:
+    """Return the tables that are not topics, and the calls that read files, each once."""
+    names = [".".join(parts) for parts in tables.names if not topics_among([parts], topics)]
+    files = [*(FileReference(name, name) for name in names), *file_calls(text, tables.nodes)]
+    return list({file.text: file for file in files}.values())
+
+
 def views_of_files(
     database: Any,
     text: str,
@@ -104,19 +112,30 @@ def views_of_files(
     folder: Path,
     warn: Callable[[str], None],
 ) -> list[FileView]:
-    """Return a view for each local CSV file of the query, and for Parquet with mixed numbers.
+    """Return a view for each local file of the query that DuckDB alone would misread.
 
     Copies of the files are written to `folder`. Raises ClientError.
     """
-    files = [".".join(parts) for parts in tables.names if not topics_among([parts], topics)]
+    files = files_in(text, tables, topics)
     tokens = sql_text.tokens_of(text)
     words = {
         token.name.lower()
         for token in tokens
         if not token.is_string and not token.text[0].isdecimal()
     }
-    views = csv_views(database, files, words, tables.uses, folder, warn)
-    return [*views, *parquet_views(database, files)]
+
+    def on_ambiguous(file: FileReference, column: str, problem: str) -> None:
+        if not file.may_give(column, tables.nodes):
+            return
+        if file.is_for_duckdb or tokens[0].text.lower() in ("describe", "desc"):
+            warn(f"{file.name}: {problem}")
+        else:
+            raise InvalidArgument(f"{file.name}: {problem}")
+
+    return [
+        *csv_views(database, files, words, tables.uses, folder, warn, on_ambiguous),
+        *json_views(database, files, folder, on_ambiguous),
+    ]
 
 
 def rewritten(
@@ -133,6 +152,8 @@ def rewritten(
         starts = tables.uses.starts_in_expressions(operand.name, operand.topic)
         edits += sql_text.cast_edits(tokens, starts, operand.wider_type)
     edits += sql_text.table_edits(tokens, tables.starts, views)
+    calls = file_calls(text, tables.nodes)
+    edits += [call.replaced_by(views[call.text]) for call in calls if call.text in views]
     return sql_text.edited(text, edits)
 
 
@@ -178,7 +199,7 @@ def converted_text(
             usual.is_compared = name_in_query(place) in uses.of_table(name).compared
             fields.append(usual)
 
-    failures = []
+    failures: list[Exception] = []
     while True:
         for usual in fields:
             usual.forget_uses()
@@ -193,7 +214,8 @@ def converted_text(
             for usual in problem.sources:
                 usual.stop_tracing()
         except (duckdb.BinderException, duckdb.ParserException) as error:
-            failures.append(error)
+            refusals = (each.refusal for each in fields if each.is_computed and each.refusal)
+            failures += [*map(InvalidArgument, refusals), error]
             if not fall_back(fields):
                 raise failures[0] from None
         else:

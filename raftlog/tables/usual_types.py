@@ -31,6 +31,7 @@ class UsualType:
     form: Literal["traced", "number", "text"] = "traced"
     is_compared: bool = False  # The query seems to sort a column of this name, or compute with it.
     is_filled: bool = False  # This stands for the default of a `coalesce`, and not for a field.
+    refusal: str | None = None  # Why a query must not compute with the field.
     is_computed: bool = False
     is_sorted: bool = False
     is_in_result: bool = False

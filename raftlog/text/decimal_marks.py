@@ -17,7 +17,7 @@ POINT: Final = "point"
 SEMICOLON: Final = ";"  # Separates the columns in spreadsheets that write decimal commas.
 CHARS_MAX: Final = 4000
 _SPACES: Final = " \u00a0\u202f'\u2019"  # These group digits, whatever the decimal mark is.
-_TWO_MEANINGS: Final = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
+TWO_MEANINGS: Final = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 
 
 def _number_pattern(*, mark: str, grouping: str) -> re.Pattern[str]:
@@ -59,7 +59,7 @@ class DecimalMarks:
         Raises ValueError if the number has two meanings, or not the mark of its file.
         """
         try:
-            if self._mark is None and _TWO_MEANINGS.fullmatch(text):
+            if self._mark is None and TWO_MEANINGS.fullmatch(text):
                 self._assume_point(text, is_integer=is_integer)
                 return text
             return self._converted(text) if len(text) <= CHARS_MAX else text

@@ -31,6 +31,7 @@ from ..sql_csv import FileView, with_bignums_as_text
 from ..sql_scopes import Column, columns_of
 from ..sql_tables import (
     converted_text,
+    files_in,
     register_views,
     rewritten,
     tables_in,
@@ -99,7 +100,6 @@ class Query:
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
             if options.target is not None:
                 syntax.refuse_clock(self._tables.nodes)
-            syntax.refuse_file_functions(self._tables.nodes)
             self.topic = self._only_topic(topics)
             self._views = self._read_files(topics, Path(folder))
             views = {view.file: str(view) for view in self._views}
@@ -188,13 +188,12 @@ class Query:
         views = views_of_files(
             database, self._options.text, self._tables, topics, folder, self._warn
         )
-        files = {".".join(parts) for parts in self._tables.names} - {self.topic}
-        for number, file in enumerate(sorted(files - {view.file for view in views})):
-            if not FILE_MARKS.isdisjoint(file) and file.lower() != self.topic.lower():
-                query = f"from {sql_text.quoted_string(file)}"
-                alias = Path(file).name.strip(".").partition(".")[0]
-                names = database.sql(query).columns
-                views.append(FileView(file, f"raftlog_file_{number}", alias, names, {}, query))
+        known = {view.file for view in views}
+        for number, file in enumerate(files_in(self._options.text, self._tables, topics)):
+            if file.text not in known and (file.function or not FILE_MARKS.isdisjoint(file.name)):
+                names = database.sql(file.query).columns
+                schema = f"raftlog_file_{number}"
+                views.append(FileView(file.text, schema, file.alias, names, {}, file.query))
         for view in views:
             database.execute(f"create table {view.schema}_rows as {view.query}")
         return [view._replace(query=f"from {view.schema}_rows") for view in views]

@@ -114,21 +114,6 @@ def _receiver_of(node: Mapping[str, Any]) -> str | None:
     return None if name in ("", "main") else name
 
 
-def refuse_file_functions(nodes: Nodes) -> None:
-    """Raise InvalidArgument if the query has a function such as `read_csv`.
-
-    It would read the file at each step, and its errors would look like those of records.
-    """
-    for node in nodes:
-        if node.get("type") != "TABLE_FUNCTION" or "function" not in node:
-            continue
-        name = node["function"]["function_name"]
-        if name.lower().startswith("read_") or name.lower().endswith("_scan"):
-            raise InvalidArgument(
-                f"a continuous query can't use {name}; name the file, as in join 'cities.csv'"
-            )
-
-
 def whole_operands(nodes: Nodes) -> set[str]:
     """Return the columns and fields whose whole value the query computes with, in lower case.
 

@@ -74,7 +74,6 @@ def test_an_answer_that_depends_on_the_steps(clicks: Pipeline, query: str, cause
         ("selec id from clicks", (), "syntax error"),
         ("select id from clicks; select id from clicks", (), "one"),
         ("from clicks join 'absent.csv' using (page)", (), "absent.csv"),
-        ("from clicks join read_csv('pages.csv') using (page)", (), "name the file"),
         (SLOW, ("--key", "ms"), "no column 'ms' for --key; it has: id, page"),
         ("select 1 window_start from clicks", BY_MINUTE, "rename yours"),
         (COUNT, ("--window", "1ms"), "at least 10ms"),

@@ -1,0 +1,141 @@
+"""A file, or a word for "no value", means the same in every tool."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pyarrow.parquet as pq
+import pytest
+
+from raftlog import Admin
+from tests.in_process import run_here
+from tests.tables.lakes import Lake
+from tests.tables.test_read import avro_file, read
+from tests.tables.test_types import objects, sql
+
+TopicWith = Callable[..., str]
+ADVICE = re.compile(r"read_\w+\('.*?'\)")
+pytestmark = pytest.mark.usefixtures("cluster")
+
+
+@pytest.fixture(autouse=True)
+def in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def values_of(admin: Admin, topic: str) -> list[Any]:
+    return [json.loads(record.value or "") for record in admin.consume(topic)]
+
+
+@pytest.mark.parametrize("gaps", [[0], [2], [0, 1, 4]], ids=["first", "late", "whole sample"])
+def test_no_value_is_null_and_another_word_stays(gaps: list[int], topic_with: TopicWith) -> None:
+    prices = [None if row in gaps else 997.5 + row for row in range(5)]
+    rooms = [1, 2, "12B", 4, 5]
+    rows = [
+        {"price": price or "n/a", "at": {"all": [price or "", price], "n": 1}, "room": room}
+        | {"land": "NA", "title": 1776 if room == "12B" else "Up"}
+        for price, room in zip(prices, rooms, strict=True)
+    ]
+    topic = topic_with(*map(json.dumps, rows))
+    with pytest.warns(RuntimeWarning):
+        table = read(topic, sample=2)
+    run_here("sql", f"from {topic}", "--sample", "2", "--output", "a.parquet")
+    for found in (table.to_pydict(), pq.ParquetFile("a.parquet").read().to_pydict()):
+        assert found["price"] == prices
+        assert found["at"] == [{"all": [price, price], "n": 1} for price in prices]
+        assert list(map(json.loads, found["room"])) == rooms
+        assert (found["land"][2], found["title"][2]) == ("NA", "1776")
+        assert json.loads(found["_raw_value"][gaps[0]]) == rows[gaps[0]]
+
+
+def test_a_query_can_still_ask_for_the_word(topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", 9, "n/a", 100))
+    found, warning = sql(f"select x from {topic}")
+    assert found == [9, None, 100]
+    assert "'n/a' in x, which is null among numbers; --types x=string keeps" in warning
+    assert sql(f"select x from {topic}", "--types", "x=string")[0] == ["9", "n/a", "100"]
+    assert sql(f"select max(x) from {topic} where x <> 'n/a'", "--sample", "2")[0] == [100]
+    assert sql(f"select x from {topic} where x like 'n%'")[0] == ["n/a"]
+
+
+def test_a_sink_keeps_the_row(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    lake.sink(topic := topic_with('{"n": "n/a", "at": {"x": ["NA"]}}'))
+    admin.produce(topic, ['{"n": 9, "at": {"x": [1.5]}}', '{"n": "NULL"}'])
+    assert "'NULL' in n, which is null among numbers" in lake.notes(topic)
+    assert lake.column() == [None, 9, None]
+    assert lake.column("at") == [{"x": [None]}, {"x": [1.5]}, None]
+
+
+def test_a_continuous_query_keeps_the_row_and_takes_advice(
+    topic_with: TopicWith, admin: Admin
+) -> None:
+    topic = topic_with(*objects("n", "n/a", 2))
+    Path("a.csv").write_bytes("Prices\nunit;price;since\n€;1.004,50;2/1/2026\n".encode("cp1252"))
+    Path("b.csv").write_text("b\n1\n")
+    query = f"select n * price total, unit, since, b from {topic}, {{}} p, read_csv('b.csv')"
+    into = ("--into", f"{topic}_out", "--until-end")
+    file = "'a.csv'"
+    for problem in ("line 3", "since has dates", "price has numbers"):
+        _, refusal = run_here("sql", query.format(file), *into, status=2)
+        assert f"a.csv: {problem}" in refusal
+        file = ADVICE.findall(refusal)[0]
+    assert "'n/a' in n, which is null" in run_here("sql", query.format(file), *into)[1]
+    row = {"unit": "€", "since": "2026-02-01", "b": 1}
+    assert values_of(admin, f"{topic}_out") == [row | {"total": None}, row | {"total": 2009}]
+
+
+@pytest.mark.parametrize(
+    ("name", "cell", "meanings"),
+    [
+        ("a.csv", "2/1/2026", ["2026-02-01", "2026-01-02"]),
+        ("*.csv", "2/1/2026", ["2026-02-01", "2026-01-02"]),
+        ("a.json", "02-01-2026", ["2026-02-01", "2026-01-02"]),
+        ("a.csv", "31.01.26", ["2026-01-31", "2031-01-26"]),
+        ("a.csv", "2/1/2026 01:00:00 PM", ["2026-02-01 13:00:00", "2026-01-02 13:00:00"]),
+        ("a.csv", "1.250", ["1250", "1.25"]),
+    ],
+)
+def test_two_meanings_are_refused_with_a_way_to_each(
+    name: str, cell: str, meanings: list[str]
+) -> None:
+    Path("a.csv").write_text(f"id;x\n1;{cell}\n")
+    Path("a.json").write_text(json.dumps([{"id": 1, "x": cell}]))
+    _, refusal = run_here("sql", f"from '{name}'", status=2)
+    assert f"{name}: x has" in refusal
+    both = ", ".join(f"(select x::varchar from {call})" for call in ADVICE.findall(refusal))
+    assert sql(f"select [{both}]")[0] == [meanings]
+    assert sql(f"select * exclude (x) from '{name}'") == ([1], "")
+
+
+@pytest.mark.parametrize(
+    ("row", "meaning"),
+    [("2/1/2026;\n2/13/2026;", "2026-02-01"), ("1.2.2026;", "2026-02-01"), ("1.250;9.5", "1.25")],
+)
+def test_one_meaning_needs_no_option(row: str, meaning: str) -> None:
+    Path("a.csv").write_text(f"x;y\n{row}\n")
+    assert sql("select min(x)::varchar from 'a.csv'") == ([meaning], "")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_json_is_the_same_as_input_and_as_a_lookup(encoding: str, topic_with: TopicWith) -> None:
+    rows = [{"x": x} for x in ("n/a", "NA", 9, 100)]
+    Path("a.json").write_text(json.dumps(rows, indent=2), encoding=encoding)
+    run_here("produce", topic := topic_with(), "--file", "a.json")
+    for table in (topic, "'a.json'"):
+        assert sql(f"select [count(*), max(x)] from {table}")[0] == [[4, 100]]
+
+
+def test_a_declared_type_applies_to_the_key(
+    topic_with: TopicWith, admin: Admin, tmp_path: Path
+) -> None:
+    Path("a.csv").write_text("id,x\n7,1\n7.0,n/a\n")
+    produce = ("produce", topic := topic_with(), "--csv", "--file", "a.csv", "--key-field", "id")
+    assert "column x: cells such as 'n/a'" in run_here(*produce, "--types", "id=long,x=long")[1]
+    assert "a.csv, line 2, column x" in run_here(*produce, "--types", "x=list<long>", status=1)[1]
+    schema = avro_file(tmp_path, id="long", x="string")
+    run_here(*produce, "--registry", "local", "--schema", str(schema))
+    assert [record.key for record in admin.consume(topic)] == [b"7"] * 4
