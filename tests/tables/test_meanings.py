@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow.parquet as pq
 import pytest
 
-from raftlog import Admin
+from raftlog import Admin, Record
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
 from tests.tables.test_read import avro_file, read
@@ -68,6 +68,14 @@ def test_a_sink_keeps_the_row(lake: Lake, topic_with: TopicWith, admin: Admin) -
     assert "'NULL' in n, which is null among numbers" in lake.notes(topic)
     assert lake.column() == [None, 9, None]
     assert lake.column("at") == [{"x": [None]}, {"x": [1.5]}, None]
+
+
+def test_an_upsert_keeps_the_row(lake: Lake, topic_with: TopicWith) -> None:
+    rows = [{"n": "n/a", "room": 1}, {"n": 9.5, "room": "12B"}, {"n": "", "room": "NA"}]
+    topic = topic_with(*(Record(json.dumps(row), key=str(row["room"])) for row in rows))
+    assert "'n/a' in n, which is null among numbers" in lake.notes(topic, "--upsert")
+    assert lake.column() == [None, 9.5, None]
+    assert lake.column("room") == ["1", "12B", "NA"]
 
 
 def test_a_continuous_query_keeps_the_row_and_takes_advice(

@@ -141,7 +141,7 @@ def test_plain_numbers_are_compared_as_numbers(
     is_computed = "order by" not in query
     found, warning = sql(query.format(topic_with("9", "100", "n/a")))
     assert found == expected
-    assert bool(re.search("offset 2: .*--types value=string would hold it", warning)) == is_computed
+    assert bool(re.search("offset 2: .*--types value=string keeps all", warning)) == is_computed
     (path := tmp_path / "a.csv").write_text("id,value\n1,9\n2,100\n3,n/a\n4,\n")
     found, warning = sql(query.format(f"'{path}'"))
     assert found == expected

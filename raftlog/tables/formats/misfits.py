@@ -63,9 +63,7 @@ def explained(
         return reason
     place = _place_of(problem, columns, schema)
     if isinstance(problem, NullWord):
-        reason = (
-            f"has {quoted(problem.value)} in {text_of_place(place)}, which is null among numbers"
-        )
+        reason = null_word_reason(problem.value, place)
         if option is not None:
             reason += f"; {option(declaration_of(place, pa.string()))} keeps all values as text"
         return Misfit.of(reason, place, problem.value, pa.string(), is_evolved=False)
@@ -86,6 +84,10 @@ def explained(
             if re.fullmatch(r"-?[0-9.]+,[0-9]+", str(problem.value)):
                 reason += "; `produce --csv --types` and SQL's replace() convert a decimal comma"
     return Misfit.of(reason, place, problem.value, needed, is_evolved=is_evolved)
+
+
+def null_word_reason(word: str, place: Place) -> str:
+    return f"has {quoted(word)} in {text_of_place(place)}, which is null among numbers"
 
 
 def _place_of(problem: Mismatch, columns: Type, schema: Type) -> Place:

@@ -31,6 +31,7 @@ from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_del
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..declared import as_option
+from ..decoding import null_word_warner
 from ..formats.json_values import surely_fit
 from ..formats.misfits import declaration_of
 from ..formats.types import JSON, VALUE
@@ -43,6 +44,7 @@ from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .migrations import Migration, migration_between
 from .missed_deletes import MissedDeletes
+from .null_word_rows import clear_null_words
 from .reading import several_types
 from .repair import Repair
 from .replaced_records import RecordId, are_newest
@@ -94,6 +96,7 @@ class ChangeSink(Sink):
         self._parser = ChangeParser(client, topic, options.registry)
         self._current = Layout(may_widen=True, changes=ChangeLayout(options.upserts))
         self._warn_once = cache(warn)
+        self._on_null_word = null_word_warner(topic, warn)
         self._missed = MissedDeletes(client, topic, self._warn_once)
         self._unresolved = UnresolvedRecords(client, self._parser, self.errors, self.RETRIED)
         self._lacking = LackingValues(self._rows_lacking, waits=not options.until_end)
@@ -159,6 +162,7 @@ class ChangeSink(Sink):
         if (problem := self._obstacle(changes[0])) is not None:
             raise self._stop_at(changes[0], problem)
         with_fields = _with_fields(changes)
+        clear_null_words(with_fields, ChangeLayout(self._is_upsert))
         layout = ChangeLayout(self._is_upsert).grown_for_all(
             with_fields or changes, self.NAMING, self._warn_of_mixed
         )
@@ -183,6 +187,7 @@ class ChangeSink(Sink):
                 if surely_fit(raw["value"], pa.struct(fields)):
                     continue
                 changes = _with_fields(self._parser.parse(raw))
+                clear_null_words(changes, layout)
                 layout = layout.grown_for_all(
                     changes, self.NAMING, self._warn_of_mixed, has_table=False
                 )
@@ -226,6 +231,7 @@ class ChangeSink(Sink):
             self._events.warn(f"{self._store.place}: {warning}")
 
     def _grown(self, changes: list[Change]) -> ChangeLayout:
+        clear_null_words(changes, self._changes_layout, self._on_null_word)
         return self._changes_layout.grown_for_all(changes, self.NAMING, self._warn_of_mixed)
 
     # --- replaced records ---
