@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftlog.records.formats.problems import quoted
 from raftlog.text.decimal_marks import SEMICOLON, TWO_MEANINGS
 
-from .sql_files import FileReference
+from .sql_files import NUMBER_OPTIONS, FileReference
 from .sql_text import quoted_name, quoted_string
 
 SHORT_DATE: Final = re.compile(r"^[0-9]{1,2}([-/. ])[0-9]{1,2}[-/. ]([0-9]{4}|[0-9]{2})")
@@ -104,10 +104,17 @@ def ambiguous_numbers(
     for column, cell in doubtful.items():
         if column not in with_points:
             problem = f"{column} has numbers such as {quoted(cell)}, with two meanings"
-            yield column, f"{problem}; write {advice_for_marks(file)}"
+            yield column, f"{problem}; {advice_for_number(file, column, cell)}"
 
 
-def advice_for_marks(file: FileReference) -> str:
-    comma = file.with_options(decimal_separator=",", thousands=".")
-    point = file.with_options(decimal_separator=".", thousands=",")
-    return f"{comma} for a decimal comma, or {point} for a decimal point"
+def advice_for_number(file: FileReference, column: str, cell: str) -> str:
+    """Return how to read a column with numbers like this one, for each decimal mark."""
+    if re.search("[$€£%]", cell) or not NUMBER_OPTIONS.isdisjoint(file.options):
+        name = quoted_name(column)
+        comma = f"replace(regexp_replace({name}, '[^0-9,-]', '', 'g'), ',', '.')::double"
+        point = f"regexp_replace({name}, '[^0-9.-]', '', 'g')::double"
+    else:
+        gap = re.search(r"[\s']", cell.strip())
+        comma = file.with_options(decimal_separator=",", thousands=gap[0] if gap else ".")
+        point = file.with_options(decimal_separator=".", thousands=gap[0] if gap else ",")
+    return f"write {comma} for a decimal comma, or {point} for a decimal point"

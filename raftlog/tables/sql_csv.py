@@ -33,7 +33,7 @@ from raftlog.text.tables import Table
 
 from .columns import distinct
 from .formats.simple_values import PLAIN_NUMBER
-from .sql_ambiguity import advice_for_marks, ambiguous_dates, ambiguous_numbers, columns_of_type
+from .sql_ambiguity import advice_for_number, ambiguous_dates, ambiguous_numbers, columns_of_type
 from .sql_files import FORMAT_OPTIONS, NUMBER_OPTIONS, FileReference
 from .sql_text import quoted_name, quoted_string
 from .sql_uses import ColumnUses
@@ -50,7 +50,8 @@ PLAIN_CSV: Final = (
 # A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
 NUMBER: Final = re.compile(
     r" *([+-]?[$€£]|[$€£]?[+-])? ?"
-    r"((0|[1-9][0-9]*)([.,' ][0-9]{3})*([.,][0-9]+)?|[.][0-9]+)([eE][+-]?[0-9]+)? ?[$€£%]? *"
+    "((0|[1-9][0-9]*)([.,' \u00a0\u202f][0-9]{3})*([.,][0-9]+)?|[.][0-9]+)"
+    r"([eE][+-]?[0-9]+)? ?[$€£%]? *"
 )
 # A number would lose the zero of a zip code, and the plus of a phone number.
 CODE: Final = "^(0[0-9]|[+][0-9]+$)"
@@ -257,7 +258,7 @@ def _text_column(database: Any, rows: str, file: FileReference, column: str) -> 
                 and regexp_matches(cell, '[\\pL\\pN]')
                 and not list_contains(?, lower(trim(cell)))
             ),
-            any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
+            arg_max(cell, length(cell)) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
             arg_min(cell, place) filter (is_odd)
@@ -286,11 +287,7 @@ def _text_column(database: Any, rows: str, file: FileReference, column: str) -> 
     if has_codes:
         return TextColumn()
     if odd_number is not None:
-        fix = f"convert them, as with replace({name}, ',', '.')::double"
-        if sign := re.search("[$€£%' ]", odd_number.strip()):
-            fix = f"convert them, as with replace({name}, {quoted_string(sign[0])}, '')::double"
-        elif NUMBER_OPTIONS.isdisjoint(file.options):
-            fix = f"write {advice_for_marks(file)}"
+        fix = advice_for_number(file, column, odd_number)
         refusal = (
             f"{file.name}: {column} has numbers such as {quoted(odd_number)}, "
             f"which would be compared as text; {fix}; {name}::varchar keeps the text"

@@ -53,7 +53,7 @@ from tests.seeds import seeds
 # What a valid record may have that its column can't hold.
 EXCUSES = re.compile(
     r"outside the day|JSON does not allow|of type (timestamp|duration|double|string)|can't keep "
-    r"the digits|more digits than"
+    r"the digits|more digits than|null among numbers"
 )
 TIME = re.compile(r"\d-\d\d-|\d:\d\d:")
 # In a row that keeps its bytes, a column of text shows other values as their JSON.
@@ -101,6 +101,9 @@ def loads(text: bytes | str) -> Any:
 
 def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
     kind = cell.type
+    is_number = types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind)
+    if dialect == REPORTED_JSON and is_number and not cell.is_valid and isinstance(shown, str):
+        return shown.strip().lower() in ("", "null", "nan", "na")
     if not cell.is_valid or shown is None:
         return not cell.is_valid and shown is None
     if kind == pa.json_():

@@ -128,6 +128,16 @@ def test_one_meaning_needs_no_option(row: str, meaning: str) -> None:
     assert sql("select min(x)::varchar from 'a.csv'") == ([meaning], "")
 
 
+@pytest.mark.parametrize("cell", ["1\u00a0234,5", "1.234,5 €", "$1,234.5", "1'234.5"])
+def test_the_advice_for_other_numbers_works(cell: str) -> None:
+    Path("a.csv").write_text(f"id;x\n1;{cell}\n2;4\n", encoding="utf-8")
+    _, refusal = run_here("sql", "select sum(x) from 'a.csv'", status=2)
+    comma, point = re.findall(r"(?:write|, or) (.+?) for a decimal", refusal)
+    way = comma if ",5" in cell else point
+    value, file = ("x", way) if ADVICE.match(way) else (way, "'a.csv'")
+    assert sql(f"select sum({value}) from {file}")[0] == [1238.5]
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_json_is_the_same_as_input_and_as_a_lookup(encoding: str, topic_with: TopicWith) -> None:
     rows = [{"x": x} for x in ("n/a", "NA", 9, 100)]

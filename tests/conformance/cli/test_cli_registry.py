@@ -437,7 +437,9 @@ def test_a_csv_into_a_schema_and_out_again(cli: CommandLine, registry: str, tmp_
         "--file",
         table,
     )[-1]
-    assert error.startswith("line 5, column amount: 'much' is not of type double (schema ")
+    assert error.startswith(
+        f"{table}, line 5, column amount: 'much' is not of type double (schema "
+    )
     corrected = "id,amount\n1.0,2.5\n\n2,\n"
     output(
         cli.cluster,
