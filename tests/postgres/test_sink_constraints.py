@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftlog import Record
-from raftlog.tables.sinks import postgres_store, postgres_writer
+from raftlog.tables.sinks import postgres_store, postgres_writer, retries
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import UNCHANGED, change
@@ -93,11 +93,13 @@ def test_a_refused_row_leaves_the_earlier_one(target: Target, database: Database
 
 
 @pytest.mark.parametrize("parent", ["customers", "orders"])
-def test_a_foreign_key_between_copies_gets_the_sql_that_drops_it(
+def test_a_cascade_between_copies_gets_the_sql_that_drops_it(
     target: Target, database: Database, parent: str
 ) -> None:
     database.run("CREATE TABLE customers (id int PRIMARY KEY)")
-    database.run(f"CREATE TABLE orders (id int PRIMARY KEY, n int REFERENCES {parent})")
+    database.run(
+        f"CREATE TABLE orders (id int PRIMARY KEY, n int REFERENCES {parent} ON DELETE SET NULL)"
+    )
     notes = target.sink(change("r", 1, n=7), options=UPSERT, status=1)
     assert database.value("SELECT to_regclass('raftlog_sinks')") is None
     follow_advice(database, notes)
@@ -105,10 +107,46 @@ def test_a_foreign_key_between_copies_gets_the_sql_that_drops_it(
     assert database.run("SELECT id, n FROM orders") == [(1, 7)]
 
 
+def test_a_plain_foreign_key_within_a_copy(split: Target, database: Database) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int REFERENCES orders)")
+    assert "differs" in split.sink(change("r", 1, n=2, partition=1), options=UPSERT, status=1)
+    split.sink(change("r", 2), options=UPSERT)
+    split.sink(change("c", 3), change("d", 2), change("u", 1, n=3, partition=1), options=UPSERT)
+    assert database.run("SELECT id, n FROM orders ORDER BY 1") == [(1, 3), (3, None)]
+
+
+def test_copies_with_a_plain_foreign_key_wait_for_each_other(
+    target: Target, cluster: Cluster, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    database.run(
+        "CREATE TABLE orders (id int PRIMARY KEY)",
+        "CREATE TABLE items (id int, n int REFERENCES orders ON DELETE RESTRICT ON UPDATE CASCADE)",
+    )
+    items, both = Target(target.admin, database), Target(target.admin, database)
+    items.topic = f"{database.name}.items"
+    both.topic = f"{database.name}.*"
+    cluster.create_topic(items.topic)
+    target.sink(change("r", 1), options=UPSERT)
+    items.sink(change("r", 7, n=1), options=UPSERT)
+
+    # Neither table can take all its changes before the other has taken some.
+    target.admin.produce(target.topic, [change("c", 2), change("d", 1)])
+    target.admin.produce(items.topic, [change("u", 7, n=2)])
+    both.sink(options=UPSERT)
+    assert database.run("SELECT id FROM orders") == database.run("SELECT n FROM items") == [(2,)]
+
+    monkeypatch.setattr(retries, "RETRY_S_MAX", -1)
+    follow_advice(database, target.sink(change("d", 2), options=UPSERT, status=1).splitlines()[-1])
+    target.sink(options=UPSERT)
+    assert database.run("SELECT id FROM orders") == []
+
+
 def test_a_check_finds_a_foreign_key_before_the_first_start(
     target: Target, database: Database, tmp_path: Path
 ) -> None:
-    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int REFERENCES orders)")
+    database.run(
+        "CREATE TABLE orders (id int PRIMARY KEY, n int REFERENCES orders ON DELETE CASCADE)"
+    )
     jobs = tmp_path / "jobs.toml"
     jobs.write_text(f'[copy]\nsink = "{target.topic}"\npostgres = "{database.url}"\nupsert = true')
     printed = "".join(run_here("jobs", "check", str(jobs), status=1))

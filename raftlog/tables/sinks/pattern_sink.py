@@ -63,6 +63,7 @@ class _Table:
         self.copied_count = 0  # Without the records of the current `sink`.
         self.read_end: TopicEnd | None = None  # What the last turn has read up to.
         self.delivered_s: float | None = None
+        self.ended_s = -math.inf  # When the last turn began that has reached the end.
         self.due_s = 0.0  # It gets no turn before this.
         self.look_s = 0.0  # It gets a turn then, even without news.
         self.failing_since_s: float | None = None
@@ -125,6 +126,7 @@ class PatternSink:
         self._topics = TopicEnds(client, pattern)
         self._ends: dict[str, TopicEnd] = {}
         self._tables: dict[str, _Table] = {}
+        self._changed_s = -math.inf  # When a turn has last changed a table.
         self._forgotten_count = 0  # The copied records of topics that were deleted.
         self._error: str | None = None  # Why the ends of the topics are not known.
         self._waiting: SimpleQueue[_Turn | None] = SimpleQueue()
@@ -274,6 +276,7 @@ class PatternSink:
             table.sink = self._new_sink(table.topic, store)
         sink = table.sink
         copied_count = table.report.copied_count
+        differences = table.report.differences
         is_at_end = sink.take_turn(
             self._must_stop.is_set, table.note, duration_s=TURN_S, long_turns=self._long_turns
         )
@@ -288,9 +291,21 @@ class PatternSink:
             if not table.report.is_idle and table.report.copied_count == copied_count:
                 table.due_s = time.monotonic() + self._pause_s  # It waits for a long turn.
         table.look_s = time.monotonic() + (DIFFERING_S if table.report.differences else QUIET_S)
-        if is_at_end:
+        if (table.report.copied_count, table.report.differences) != (copied_count, differences):
+            self._changed_s = time.monotonic()
+        if not is_at_end:
+            return
+        table.ended_s = turn.began_s
+        if not sink.awaits_other_tables or self._is_settled:
             self._on_end(table.topic, sink)
             table.is_done = True
+        else:
+            table.due_s = time.monotonic() + self._pause_s
+
+    @property
+    def _is_settled(self) -> bool:
+        """True if each table has reached its end since the last change of any."""
+        return all(each.is_done or each.ended_s > self._changed_s for each in self._tables.values())
 
     def _fail(self, table: _Table, error: ClientError) -> None:
         """Drop the table's sink. The next turn makes a new one, unless the table must stop."""

@@ -16,12 +16,15 @@ from ..columns import OFFSET
 from .postgres_store import PostgresStore, quote
 
 # The foreign keys from and to a table. A table that a sink fills has the column $2.
+# ON UPDATE never acts for a primary key, because a new key arrives as a delete and an insert.
 FOREIGN_KEYS_QUERY: Final = """
 SELECT conname::text, conrelid::regclass::text, confrelid::regclass::text,
     conrelid = to_regclass($1), EXISTS (
         SELECT FROM pg_attribute WHERE attname::text = $2
         AND attrelid = CASE conrelid WHEN to_regclass($1) THEN confrelid ELSE conrelid END
-    ), has_table_privilege(confrelid, 'SELECT')
+    ), has_table_privilege(confrelid, 'SELECT'),
+    confdeltype NOT IN ('a', 'r') OR confupdtype NOT IN ('a', 'r')
+        AND NOT (SELECT indisprimary FROM pg_index WHERE indexrelid = conindid)
 FROM pg_constraint
 WHERE contype = 'f' AND conparentid = 0 AND to_regclass($1) IN (conrelid, confrelid) ORDER BY 2, 1
 """
@@ -70,23 +73,46 @@ def refuse_generated_columns(
 
 
 def refuse_foreign_keys(store: PostgresStore) -> None:
-    """Raise ClientError if a foreign key links this table to a copy, or to itself.
+    """Raise ClientError if a foreign key between copies, or within one, would change rows.
 
-    Topics and partitions have no common order. So a row can arrive before its parent, and a
-    cascade can delete a row that is current. An empty parent counts as a copy that has not begun.
+    Topics and partitions have no common order, so a cascade can delete a row that is current.
+    An empty parent counts as a copy that has not begun.
     """
     run = store.database.run
     fixes = []
-    for name, child, parent, is_child, is_copy, may_read in run(
+    for name, child, parent, is_child, is_copy, may_read, has_action in run(
         FOREIGN_KEYS_QUERY, store.sql_name, OFFSET
     ):
+        if not has_action:
+            continue
         if is_copy or (is_child and may_read and not run(f"SELECT 1 FROM {parent} LIMIT 1")):
-            fixes.append(f"ALTER TABLE {child} DROP CONSTRAINT {quote(name)};")
+            fixes.append(_drop_statement(child, name))
     if fixes:
         raise ClientError(
-            f"{store.place}: a foreign key between copies can't be kept, because a row may arrive "
-            f"before its parent. The source checks it already, so drop it: {' '.join(fixes)}"
+            f"{store.place}: CASCADE, SET NULL or SET DEFAULT in a foreign key between copies "
+            "could delete or change rows that are current. The topics have the source's own "
+            f"cascades already, so drop it: {' '.join(fixes)}"
         )
+
+
+def advice_for_references(store: PostgresStore) -> str | None:
+    """Return what to do about a row that a copy still refers to, or None if no copy can."""
+    found = store.database.run(FOREIGN_KEYS_QUERY, store.sql_name, OFFSET)
+    fixes = [
+        _drop_statement(child, name)
+        for name, child, parent, is_child, is_copy, *_ in found
+        if is_copy and (child == parent or not is_child)
+    ]
+    if not fixes:
+        return None
+    return (
+        "The rows that refer to it must be copied first. "
+        f"If that does not help, drop the foreign key: {' '.join(fixes)}"
+    )
+
+
+def _drop_statement(table: str, constraint: str) -> str:
+    return f"ALTER TABLE {table} DROP CONSTRAINT {quote(constraint)};"
 
 
 def refuse_unfilled_columns(store: PostgresStore, written: Collection[str]) -> None:

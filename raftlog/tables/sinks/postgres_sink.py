@@ -14,7 +14,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -26,7 +26,7 @@ from raftlog.text.display import counted
 from ..changes.change import NO_HORIZON, Change, Refusal, RowId, split_key_warning
 from ..changes.layout import UNAVAILABLE
 from ..columns import KEY, OFFSET, PARTITION
-from ..scan import Scanner
+from ..scan import Offsets, Scanner
 from .change_sink import size_as_changes
 from .copy_sink import CopySink
 from .last_records import last_records_of
@@ -39,7 +39,7 @@ from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
 from .postgres_store import NAMING, PostgresStore, quote
 from .postgres_text import Unfit
-from .postgres_writer import CONFLICTING, Writer
+from .postgres_writer import CONFLICTING, UNMATCHED, StillReferenced, Writer
 from .repair import Repair
 from .replaced_records import RecordId
 from .store import Overtaken, RowsRefused, State
@@ -64,7 +64,7 @@ class _NeedsChanges(Exception):
 
 class PostgresSink(CopySink):
     NAMING = NAMING
-    RETRIED = (CONFLICTING,)
+    RETRIED = (CONFLICTING, UNMATCHED)
     _store: PostgresStore
     # The types of the table's columns in the last transaction. The user may change them any time.
     _types: Mapping[str, str] = {}
@@ -212,7 +212,13 @@ class PostgresSink(CopySink):
         if not changes:
             return
         writer = self._new_writer()
-        writer.apply_in_order(changes)
+        try:
+            writer.apply_in_order(changes)
+        except StillReferenced as error:
+            if self._is_repairing:
+                raise
+            self._held[error.change.partition] = error
+            raise RowsRefused(writer.refused) from None
         if writer.refused:
             raise RowsRefused(writer.refused)
         self._warn_of_rows(writer)
@@ -239,26 +245,60 @@ class PostgresSink(CopySink):
 
     # --- conflicts ---
 
+    @cached_property
+    def _held(self) -> dict[int, StillReferenced]:
+        """The delete before which the next scan ends, by partition."""
+        return {}
+
+    def _unread(self) -> Offsets:
+        unread = dict(super()._unread())
+        for partition in self._held.keys() & unread.keys():
+            offsets = unread[partition]
+            end = min(offsets.stop, self._held[partition].change.offset)
+            unread[partition] = range(offsets.start, end)
+        return unread
+
+    def _scan(self, scanner: Scanner) -> bool:
+        """Commit all that precedes a held delete, because the other copy may need those rows."""
+        complete_ms = self._missed.complete_ms
+        is_done = super()._scan(scanner)
+        if not is_done or not self._held:
+            return is_done
+        self._missed.complete_ms = complete_ms
+        self._commit()
+        self._retry_all(scanner)
+        _, error = self._held.popitem()
+        self._held.clear()
+        raise error
+
+    @property
+    def awaits_other_tables(self) -> bool:
+        return bool(self._unresolved.to_retry())
+
     def _review(self, scanner: Scanner) -> None:
         """Also try the rows again that have conflicted with others, with exponential backoff.
 
-        A row can arrive before another partition has released its unique value.
+        A row can arrive before its parent, or before another partition releases its unique value.
         """
         super()._review(scanner)
-        conflicts = self._unresolved.to_retry()
-        if not conflicts:
+        if not self._unresolved.to_retry():
             self._retry_pause_s = RETRY_PAUSE_S_MIN
             return
         is_due = self._options.until_end or time.monotonic() >= self._retry_due_s
         # A buffered record may be newer than a bad one.
         if is_due and self._progress.read_s is not None and not self._rows:
-            self._retry(conflicts)
-            super()._review(scanner)
+            self._retry_all(scanner)
             self._retry_due_s = time.monotonic() + self._retry_pause_s
             self._retry_pause_s = min(2 * self._retry_pause_s, RETRY_PAUSE_S_MAX)
 
-    def _retry(self, records: set[RecordId]) -> None:
-        """Move those of these bad records to the table that it takes now. Raises Overtaken."""
+    def _retry_all(self, scanner: Scanner) -> None:
+        """Repeat while that helps, because each row may be the parent of another."""
+        super()._review(scanner)
+        while (records := self._unresolved.to_retry()) and self._retry(records):
+            super()._review(scanner)
+
+    def _retry(self, records: set[RecordId]) -> bool:
+        """Move the bad records that the table takes now. Return False if none. Raises Overtaken."""
         repair = Repair(self._store, self.errors, self._topic_id)
         applied = []
         self._is_loaded = False
@@ -284,3 +324,4 @@ class PostgresSink(CopySink):
                 f"{self._store.place}: applied {counted(len(applied), 'bad record')}, "
                 "whose conflict with other rows has ended"
             )
+        return bool(applied)

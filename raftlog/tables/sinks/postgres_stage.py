@@ -10,15 +10,18 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from raftlog.client.errors import ClientError
+from raftlog.postgres.connections import reason_of
+
 from ..changes.change import Change, Refusal
 from ..changes.layout import ChangeLayout
 from ..columns import KEY, PARTITION
 from .migrations import Migration
 from .postgres_columns import Columns, ensure_index
-from .postgres_constraints import refuse_foreign_keys
+from .postgres_constraints import advice_for_references, refuse_foreign_keys
 from .postgres_rows import wanted_columns
 from .postgres_store import PostgresStore, quote
-from .postgres_writer import SAME_ROW, Writer
+from .postgres_writer import REFERENCES, SAME_ROW, Writer
 from .replaced_records import RecordId
 from .store import State
 
@@ -60,17 +63,32 @@ class PostgresStage:
         store.database.run(f"ANALYZE {TABLE} ({KEY}, {PARTITION})")
         self._follow_keys()
         # These rows go first, because they may have a unique value that another row takes over.
-        store.database.run(
-            f"DELETE FROM {store.sql_name} t "
-            f"WHERE NOT EXISTS (SELECT FROM {TABLE} s WHERE {SAME_ROW})"
-        )
+        problem = self._delete_gone_rows()
         # To give up loses the stage, so the wait may take as long as that has.
         spent_s = time.monotonic() - self._started_s
         with self._columns.migrated(self._wanted, keeps_values=False, lock_wait_s=spent_s):
             writer = Writer(store, self._layout)
             writer.merge(TABLE)
             ensure_index(store, self._migration.new_key)
+        # The new values may have ended the references within the table.
+        if problem and (problem := self._delete_gone_rows()):
+            raise ClientError(problem)
         return self._writer.refused | writer.refused
+
+    def _delete_gone_rows(self) -> str | None:
+        """Delete the rows that the source no longer has, or return which key prevents that."""
+        store = self._store
+        try:
+            with store.database.connection.transaction():
+                store.database.run(
+                    f"DELETE FROM {store.sql_name} t "
+                    f"WHERE NOT EXISTS (SELECT FROM {TABLE} s WHERE {SAME_ROW})"
+                )
+        except REFERENCES as error:
+            if (advice := advice_for_references(store)) is None:
+                raise
+            return f"{store.place}: can't remove a row: {reason_of(error)}. {advice}"
+        return None
 
     def _follow_keys(self) -> None:
         """Give each row that the source still has its new key and partition.

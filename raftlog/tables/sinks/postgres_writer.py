@@ -27,10 +27,11 @@ from ..changes.arrow_rows import misfit_reason
 from ..changes.change import DELETE, TOMBSTONE, TRUNCATE, Change, NetChanges, Refusal
 from ..changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from ..columns import KEY, OFFSET, PARTITION
-from .postgres_constraints import has_cascades, refuse_generated_columns
+from .postgres_constraints import advice_for_references, has_cascades, refuse_generated_columns
 from .postgres_rows import newest_rows, rows_of_changes, wanted_columns
 from .postgres_store import PostgresStore, quote
 from .postgres_text import Unfit, as_array, as_csv, texts_of, unsized
+from .retries import OtherTableBehind
 
 # The classes of SQLSTATE that the values of a row cause: wrong data, constraints, check options,
 # limits such as the size of an index entry, and exceptions of triggers.
@@ -40,12 +41,22 @@ SYNTAX_ERROR: Final = "42601"
 CONFLICTS: Final = (psycopg.errors.UniqueViolation, psycopg.errors.ExclusionViolation)
 REFUSED: Final = "PostgreSQL has refused the row"
 CONFLICTING: Final = f"{REFUSED}, which conflicts with another"
+REFERENCES: Final = (psycopg.errors.ForeignKeyViolation, psycopg.errors.RestrictViolation)
+UNMATCHED: Final = f"{REFUSED}, because of a foreign key"
 # COPY is faster for many rows, but needs a temporary table. One for each small commit would bloat
 # the catalogs, and one that stays would be left in the sessions of a pooler.
 STAGED_ROWS_MIN: Final = 2000
 STAGE: Final = "pg_temp.raftlog_stage"
 COPY_ROWS: Final = 16_384
 SAME_ROW: Final = f"t.{KEY} = s.{KEY} AND t.{PARTITION} = s.{PARTITION}"
+
+
+class StillReferenced(OtherTableBehind):
+    """A change removes a row that a copy refers to."""
+
+    def __init__(self, message: str, change: Change) -> None:
+        super().__init__(message)
+        self.change = change
 
 
 class _Rows(NamedTuple):
@@ -96,10 +107,13 @@ class Writer:
         (change,) = changes
         if self._layout.is_upsert and change.op in (DELETE, TOMBSTONE, TRUNCATE):
             # To skip this would leave a row that looks current.
-            raise ClientError(
+            problem = (
                 f"{self._place}: can't remove the row for partition {change.partition}, "
                 f"offset {change.offset}: {reason}"
             )
+            if reason.startswith(UNMATCHED) and (advice := advice_for_references(self._store)):
+                raise StillReferenced(f"{problem}. {advice}", change)
+            raise ClientError(problem)
         refusal = Refusal(reason)
         if self._layout.is_upsert and not change.misfits:
             refusal = self._misfits_of(change) or refusal
@@ -174,6 +188,8 @@ class Writer:
             is_of_value = context.startswith("COPY") or (self._is_parsing and not context)
             if not state.startswith(ROW_STATES) and not (state == SYNTAX_ERROR and is_of_value):
                 raise
+            if isinstance(error, REFERENCES):
+                return f"{UNMATCHED}: {reason_of(error)}"
             return f"{CONFLICTING if isinstance(error, CONFLICTS) else REFUSED}: {reason_of(error)}"
         return None
 

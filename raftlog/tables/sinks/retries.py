@@ -23,6 +23,10 @@ class PossiblyTruncated(PossiblyStale, PossibleLoss):
     """A partition ends before the table. That is a loss unless the broker is stale."""
 
 
+class OtherTableBehind(ClientError):
+    """An error that ends when another copy has caught up, so the sink retries."""
+
+
 class Failures:
     """The errors since the last successful step. They decide when the sink stops retrying."""
 

@@ -47,7 +47,7 @@ from .moves import move_bad_records, not_moved
 from .partitions import PartitionField
 from .progress import LagGroup, Progress
 from .refusals import refuse_other_mode, refuse_other_partitions, refuse_other_tables
-from .retries import Failures, PossiblyStale, PossiblyTruncated
+from .retries import Failures, OtherTableBehind, PossiblyStale, PossiblyTruncated
 from .store import (
     BUFFER_BYTES,
     ERRORS_SUFFIX,
@@ -285,6 +285,11 @@ class Sink(ABC):
         return self._store.state is not None
 
     @property
+    def awaits_other_tables(self) -> bool:
+        """True if the table has refused rows that it may take once others have changed."""
+        return False
+
+    @property
     def place(self) -> str:
         return self._store.place
 
@@ -312,7 +317,14 @@ class Sink(ABC):
                 )
             except NotAuthorized:
                 raise
-            except (Unreachable, Refused, Failing, PossiblyStale, UnknownEpoch) as error:
+            except (
+                Unreachable,
+                Refused,
+                Failing,
+                PossiblyStale,
+                UnknownEpoch,
+                OtherTableBehind,
+            ) as error:
                 self._progress.error = str(error)
                 self._are_positions_checked = False  # The cluster may come back with other logs.
                 if failures.is_empty:
