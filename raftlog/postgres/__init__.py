@@ -25,6 +25,7 @@ What can go wrong:
     continuity.py      PURE: whether the slot and the WAL continue at the position
     upgrades.py        continues on the new server after `pg_upgrade`
     silent_changes.py  PURE: what changes rows without events
+    column_names.py    PURE: whether each name in events still stands for one column
     verdicts.py        PURE: whether a topic differs from its table, and what to do
     losses.py          the error for a loss, and what --accept-loss does
 

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Final
 
 from msgspec.structs import replace
+from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -15,7 +16,7 @@ from raftlog.jobs.work import Difference
 from .catalog import Table
 from .checks import primary_of, requirements_of
 from .continuity import check_publication
-from .database import Database, Survey
+from .database import NO_BLOCKER, Database, Survey
 from .encodings import Encodings
 from .options import CaptureOptions
 from .pgoutput import Lsn
@@ -29,12 +30,7 @@ from .tables import FollowedTables
 from .topics import read_requests
 
 SURVEY_INTERVAL_S: Final = 5.0
-# How long the stream pauses at first while a snapshot waits for open transactions.
-SNAPSHOT_WAIT_S_FIRST: Final = 10.0
-
-
-class _Blocked(Exception):
-    """A snapshot has waited too long for a transaction, which the message names."""
+LOCKED_PAUSE_S: Final = 0.5  # Between two tries while there is no stream yet.
 
 
 class Attempt:
@@ -54,9 +50,9 @@ class Attempt:
         self._database = database
         self._progress = progress
         self._stream: Stream | None = None
-        self._snapshot_wait_s = SNAPSHOT_WAIT_S_FIRST
-        self._snapshot_due_s = 0.0
-        self._blocked: list[str] = []
+        self._surveyed_s = 0.0
+        self._followed_lsn: Lsn = 0
+        self._blocked: list[str] = []  # What the snapshots wait for.
         server = primary_of(database)
         self._writer = starter.start(brokers, database, server, self._wait_for_cluster)
         self._state = self._writer.state
@@ -79,26 +75,35 @@ class Attempt:
     def run(self) -> None:
         """Copy and stream until an error. With `until_end`, return once it has caught up."""
         while True:
-            survey = self._database.survey()
-            self._tables.note_survey(survey)
-            self._follow_to(survey.start_lsn)
-            self._tables.note_survey_start()
-            if survey.lsn != survey.start_lsn:
-                self._follow_to(survey.lsn)
-            self._tables.take_requests(read_requests(self._brokers, self._options.name))
-            pending = self._review(survey)
-            if pending and time.monotonic() >= self._snapshot_due_s:
-                self._copy(pending)
+            pending = self._survey()
+            if self._copy(pending):
+                continue
+            if pending and not self._state.position.lsn:
+                self._progress.check_stop()
+                time.sleep(LOCKED_PAUSE_S)
             elif not self._state.position.lsn:
                 raise ClientError("; ".join(self._tables.problems.values()) or "there is no table")
             elif self._options.until_end and not self._progress.is_copying:
                 self._finish()
                 return
             else:
-                if self._stream is not None and self._stream.is_finish_due:
-                    self._finish_stream()
                 self._open_stream().follow_for(SURVEY_INTERVAL_S)
                 self._writer.check_ends()
+
+    def _survey(self) -> list[Table]:
+        """Stream up to a new survey, and return the tables that need a snapshot."""
+        survey = self._database.survey()
+        self._tables.note_survey(survey)
+        self._follow_to(survey.start_lsn)
+        self._tables.note_survey_start()
+        if survey.lsn != survey.start_lsn:
+            self._follow_to(survey.lsn)
+        self._tables.take_requests(read_requests(self._brokers, self._options.name))
+        pending = self._review(survey)
+        if self._stream is not None and self._stream.is_finish_due:
+            self._finish_stream()
+        self._surveyed_s = time.monotonic()
+        return pending
 
     def _finish(self) -> None:
         self._progress.failure = None
@@ -111,6 +116,7 @@ class Attempt:
         # Before the first snapshot, no change has a topic to go to.
         if self._state.position.lsn:
             self._open_stream().follow_to(lsn)
+            self._followed_lsn = lsn
 
     def _open_stream(self) -> Stream:
         if self._stream is None:
@@ -151,7 +157,7 @@ class Attempt:
         self._progress.differences = [Difference(*each) for each in reasons.items()]
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
         self._progress.warnings = [
-            *self._blocked,
+            *(f"a snapshot waits for {each} to end" for each in self._blocked if pending),
             *(f"{name}: {differing[name].difference}" for name in repairs),
             *server_warnings(self._database.server()),
             *(text for name, text in problems if name not in (*options.tables, *repairs, *reasons)),
@@ -164,27 +170,22 @@ class Attempt:
         self._progress.report()
         return pending
 
-    def _copy(self, pending: list[Table]) -> None:
-        """Do one step of the snapshots."""
-        for table in pending:
-            if table.membership_oid is None:
-                self._database.publish(table)
+    def _copy(self, pending: list[Table]) -> bool:
+        """Do one step of the snapshots. Return False if there is no table that is not locked."""
+        locked = [table.name for table in pending if not self._publish(table)]
+        self._note_locks(locked)
+        if len(locked) == len(pending):
+            return False
         started_s = time.monotonic()
-        try:
-            session, lsn = self._database.open_snapshot(
-                lambda blocker: self._wait_for_transaction(blocker, time.monotonic() - started_s)
-            )
-        except _Blocked as blocked:
-            # Stream for as long as the snapshot has waited. The next wait is twice as long.
-            self._blocked = [f"a snapshot waits for {blocked} to end"]
-            self._snapshot_due_s = time.monotonic() + self._snapshot_wait_s
-            self._snapshot_wait_s *= 2
-            return
-        self._blocked = []
-        self._snapshot_wait_s = SNAPSHOT_WAIT_S_FIRST
+        session, lsn = self._database.open_snapshot(
+            lambda blocker: self._wait_for_transaction(blocker, time.monotonic() - started_s)
+        )
+        self._note_locks(locked)
         self._progress.failure = None
 
         with closing(session):
+            if self._followed_lsn > lsn:  # Its rows could be older than events in the topics.
+                return True
             self._follow_to(lsn)
             self._tables.note_survey_start()
             if not self._state.position.lsn:
@@ -203,14 +204,35 @@ class Attempt:
                 self._progress,
             )
             step.copy([table for table in pending if table.membership_oid is not None])
+        locked += step.locked
+        self._note_locks(locked)
+        return not locked or len(locked) < len(pending)
+
+    def _publish(self, table: Table) -> bool:
+        """Return False if a lock keeps the table out of the publication."""
+        try:
+            if table.membership_oid is None:
+                self._database.publish(table)
+        except LockNotAvailable:
+            return False
+        return True
+
+    def _note_locks(self, names: list[str]) -> None:
+        self._blocked = [f"the lock on {name}" for name in names]
 
     def _wait_for_transaction(self, blocker: str, waited_s: float) -> None:
+        """Keep streaming, because the snapshot's LSN comes after the end of its blocker."""
         self._progress.check_stop()
-        self._progress.note_wait(f"{blocker} to end", waited_s)
-        if self._stream is not None:
-            self._stream.keep_alive()
-            if waited_s >= self._snapshot_wait_s:
-                raise _Blocked(blocker)
+        if blocker == NO_BLOCKER or not self._state.position.lsn:
+            self._progress.note_wait(f"{blocker} to end", waited_s)
+            if self._stream is not None:
+                self._stream.keep_alive()
+        elif time.monotonic() - self._surveyed_s < SURVEY_INTERVAL_S:
+            self._follow_to(self._database.wal_lsn())
+        else:
+            self._blocked = [blocker]
+            self._survey()
+            self._writer.check_ends()
 
     def _wait_for_cluster(self, waited_s: float) -> None:
         self._progress.note_wait("the cluster", waited_s)

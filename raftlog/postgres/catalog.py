@@ -21,6 +21,7 @@ from .values import ValueType
 # From this version on, a publication can include stored generated columns.
 GENERATED_VERSION: Final = 180000
 TEXT: Final = ValueType("text", "text")
+SPELLED_AS: Final = {"varchar": "text", "varbit": "bit"}
 
 NAMES_QUERY: Final = """
 SELECT c.oid, nspname || '.' || relname, relkind IN ('r', 'p') AND NOT relispartition
@@ -58,7 +59,10 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
         SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing
     ) AS filled,
     relnatts, reltoastrelid,
-    ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped) AS dropped,
+    ARRAY(
+        SELECT ARRAY[attnum, xmin::text::int8] FROM pg_attribute
+        WHERE attrelid = c.oid AND attisdropped
+    ) AS dropped,
     pg_has_role(relowner, 'USAGE') AS is_owned,
     has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
     relrowsecurity AND row_security_active(c.oid) AS hides_rows,
@@ -178,7 +182,7 @@ class Table:
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
     unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
-    dropped_numbers: tuple[int, ...]  # The `attnum` of each column that it once had.
+    dropped_numbers: dict[int, int]  # The transaction that dropped each column, by `attnum`.
     shape: Shape
     base_types: dict[str, str]  # The type of each column for SQL, without domains.
     operator_schemas: tuple[str, ...]  # Where the operators are that compare its keys.
@@ -208,6 +212,11 @@ class Table:
         only = sql.SQL("" if self.root.kind == "p" else "ONLY ")
         name = sql.Identifier(self.schema, self.table)
         return sql.SQL("SELECT {} FROM {}{}").format(sql.SQL(", ").join(columns), only, name)
+
+    def where_key_in(self, keys: Iterable[tuple[str, ...]]) -> sql.Composed:
+        rows = (sql.SQL("({})").format(self.typed_key(map(sql.Literal, each))) for each in keys)
+        columns = self.typed_key(map(sql.Identifier, self.root.key))
+        return sql.SQL(" WHERE ({}) IN ({})").format(columns, sql.SQL(", ").join(rows))
 
     def typed_key(self, values: Iterable[sql.Composable]) -> sql.Composed:
         """Without the casts, a composite type or a domain over an enum has no operators."""
@@ -281,7 +290,7 @@ def _table_of(
         unpublished=tuple(each.attname for each in columns if each.attgenerated not in streamed),
         unreadable=tuple(each.attname for each in sent if not each.may_read),
         filled=frozenset(name for part in parts for name in part.filled),
-        dropped_numbers=tuple(root.dropped),
+        dropped_numbers=dict(root.dropped),
         shape=shape,
         base_types={each.attname: each.base_type for each in sent},
         operator_schemas=tuple(root.operator_schemas),
@@ -319,6 +328,11 @@ class Types:
             rows: Any = self._cursor.execute(LABELS_QUERY, [enum_oid]).fetchall()
             self._labels[enum_oid] = dict(rows)
         return self._labels[enum_oid].get(label)
+
+    def are_alike(self, oid: int, other_oid: int) -> bool:
+        """True if the same stored value gives the same event with both types."""
+        both = (self.of(each, -1) for each in (oid, other_oid))
+        return len({(SPELLED_AS.get(each.kind, each.kind), each.delimiter) for each in both}) == 1
 
     def of(self, oid: int, modifier: int) -> ValueType:
         if (oid, modifier) not in self._known:

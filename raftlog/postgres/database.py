@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 import psycopg
+from psycopg.errors import LockNotAvailable
 from psycopg.rows import namedtuple_row
 
 from raftlog.client.errors import ClientError
@@ -25,11 +26,16 @@ from .pgoutput import Lsn, lsn_text, parse_lsn
 APPLICATION: Final = "raftlog capture"
 FAILOVER_VERSION: Final = 170000  # From this version on, a standby can keep a copy of a slot.
 CANCEL_S_MAX: Final = 5.0
+LOCK_WAIT_MS_MAX: Final = 20  # For a table. The changes of all others wait meanwhile.
+# An autovacuum gives way only to a statement that has waited for `deadlock_timeout`, usually 1 s.
+AUTOVACUUM_WAIT_MS_MAX: Final = 2000
+USUAL_LOCK_TIMEOUT: Final = "lock_timeout = '5s'"
+NO_BLOCKER: Final = "the open transactions"
 # search_path: users' functions must not replace those of our queries.
-# lock_timeout: a wait must not hold up the other tables, or the statements that queue behind it.
+# lock_timeout: for the catalogs. A statement that locks a table runs in `without_waiting`.
 # default_transaction_read_only: the capture alters its publication, but writes nothing else.
 SESSION_SQL: Final = (
-    "SET search_path = pg_catalog; SET lock_timeout = '5s'; SET jit = off; "
+    f"SET search_path = pg_catalog; SET {USUAL_LOCK_TIMEOUT}; SET jit = off; "
     "SET default_transaction_read_only = off"
 )
 SERVER_QUERY: Final = """
@@ -53,6 +59,12 @@ SELECT coalesce(sum(pg_table_size(oid)), 0)::int8,
     coalesce(sum(pg_relation_size(nullif(reltoastrelid, 0))), 0)::int8
 FROM pg_class WHERE oid = ANY(%s::oid[])
 """
+# The same as of the last VACUUM or ANALYZE. It needs no lock.
+ESTIMATE_QUERY: Final = """
+SELECT coalesce(sum(part.relpages), 0) * current_setting('block_size')::int8
+FROM pg_class c JOIN pg_class part ON part.oid IN (c.oid, c.reltoastrelid)
+WHERE c.oid = ANY(%s::oid[])
+"""
 LOCKS_QUERY: Final = """
 SELECT EXISTS (
     SELECT FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation = ANY(%s::oid[])
@@ -62,6 +74,10 @@ SELECT EXISTS (
 LOCKED_QUERY: Final = """
 SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND granted
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+"""
+AUTOVACUUM_QUERY: Final = """
+SELECT pid FROM pg_locks JOIN pg_stat_activity USING (pid)
+WHERE relation = %s::oid AND datname = current_database() AND granted AND usesysid IS NULL
 """
 SLOT_QUERY: Final = """
 SELECT database, plugin, confirmed_flush_lsn::text, active_pid,
@@ -152,6 +168,7 @@ class Database:
     def __init__(self, options: CaptureOptions) -> None:
         self._options = options
         self._application = APPLICATION
+        self._autovacuums: dict[int, object] = {}  # The last one that was awaited, by table.
         self.connection = self.open_session()
         self.version = self.connection.info.server_version
 
@@ -247,7 +264,7 @@ class Database:
     def _blocker_of(self, pid: int) -> str:
         (pids,) = self._row("SELECT pg_blocking_pids(%s)", pid)
         if not pids:
-            return "the open transactions"
+            return NO_BLOCKER
         if pids[0] == 0:
             return "a prepared transaction, which pg_prepared_xacts shows"
         return f"the open transaction of process {pids[0]}"
@@ -280,20 +297,27 @@ class Database:
             ) from None
 
     def publish(self, table: Table) -> None:
+        """Raises LockNotAvailable."""
         with suppress(psycopg.errors.UndefinedTable):  # A migration was faster.
-            self.connection.execute(
-                f"ALTER PUBLICATION {self._options.slot} ADD TABLE ONLY {table.root.quoted}"
-            )
+            self._alter_publication(table.root.oid, f"ADD TABLE ONLY {table.root.quoted}")
 
     def unpublish(self, oid: int) -> bool:
-        """Remove a table from the publication. Return False if that is not possible."""
+        """Remove a table from the publication, or return False. Raises LockNotAvailable."""
         (quoted,) = self._row("SELECT %s::oid::regclass::text", oid)
         with suppress(psycopg.ProgrammingError):
-            self.connection.execute(
-                f"ALTER PUBLICATION {self._options.slot} DROP TABLE ONLY {quoted}"
-            )
+            self._alter_publication(oid, f"DROP TABLE ONLY {quoted}")
             return True
         return False
+
+    def _alter_publication(self, oid: int, change: str) -> None:
+        wait_ms = LOCK_WAIT_MS_MAX
+        autovacuum = self._row(AUTOVACUUM_QUERY, oid)
+        # One that prevents a wraparound never gives way, so each gets one chance.
+        if autovacuum not in (None, self._autovacuums.get(oid)):
+            self._autovacuums[oid] = autovacuum
+            wait_ms = AUTOVACUUM_WAIT_MS_MAX
+        with without_waiting(self.connection, wait_ms):
+            self.connection.execute(f"ALTER PUBLICATION {self._options.slot} {change}")
 
     def survey(self) -> Survey:
         start_lsn = self.wal_lsn()
@@ -322,8 +346,10 @@ class Database:
         return dict(self.connection.execute(query, [oid]).fetchall())
 
     def is_empty(self, oid: int) -> bool:
-        """True if a table has never had a row, or has none after a VACUUM."""
-        return bool(self._row("SELECT pg_relation_size(%s::oid) = 0", oid)[0])
+        """True if a table has never had a row, or has none after a VACUUM. False if locked."""
+        with suppress(LockNotAvailable), without_waiting(self.connection):
+            return bool(self._row("SELECT pg_relation_size(%s::oid) = 0", oid)[0])
+        return False
 
     def is_being_altered(self, table: Table) -> bool:
         """True if a statement such as ALTER TABLE has locked the table, or waits for that."""
@@ -331,12 +357,17 @@ class Database:
 
     def size_of(self, table: Table) -> int | None:
         """Return the bytes of a table's rows, or None if the query would wait for a lock."""
-        if self.is_being_altered(table):
-            return None
-        return int(self._row(SIZE_QUERY, list(table.part_oids))[0])
+        with suppress(LockNotAvailable), without_waiting(self.connection):
+            return int(self._row(SIZE_QUERY, list(table.part_oids))[0])
+        return None
 
-    def has_large_values(self, table: Table) -> bool:
-        return bool(self._row(SIZE_QUERY, list(table.part_oids))[1])
+    def estimated_size_of(self, table: Table) -> int:
+        return int(self._row(ESTIMATE_QUERY, list(table.part_oids))[0])
+
+    def may_have_large_values(self, table: Table) -> bool:
+        with suppress(LockNotAvailable), without_waiting(self.connection):
+            return bool(self._row(SIZE_QUERY, list(table.part_oids))[1])
+        return any(map(table.shape.toast_oid_of, table.shape.files))
 
     def takes_any_standby(self) -> bool:
         """True if any replication connection can become the synchronous standby."""
@@ -353,6 +384,14 @@ class Database:
 
     def _row(self, query: str, *parameters: object) -> Any:
         return self.connection.execute(query, parameters or None).fetchone()
+
+
+@contextmanager
+def without_waiting(connection: Connection, wait_ms: int = LOCK_WAIT_MS_MAX) -> Iterator[None]:
+    """Begin a transaction or a savepoint, in which a locked table raises LockNotAvailable."""
+    with connection.transaction():
+        connection.execute(f"SET LOCAL lock_timeout = {wait_ms}")
+        yield
 
 
 def application_of(capture_id: str) -> str:

@@ -18,6 +18,7 @@ from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicName
 
 VERSION: Final = 1
+RENAMING_VERSION: Final = 2
 TOPIC_SUFFIX: Final = "._definitions"
 # The `t` that begins a snapshot has the snapshot's number in this header, as decimal digits. The
 # `t` of a TRUNCATE does not. A reader may get the `t` before the definition with that number.
@@ -84,6 +85,8 @@ class Definition(Struct, frozen=True, kw_only=True):
     topic_id: str = ""
     columns: tuple[ColumnDefinition, ...]  # Those that events have, in the table's order.
     omitted: tuple[str, ...] = ()  # The names of the others: excluded or generated columns.
+    # The present field for each one that events since the snapshot have under an earlier name.
+    renamed_fields: dict[str, str] = {}
     key: tuple[str, ...] = ()  # Names of columns, not of fields.
     # Where the topic ended at a look at the catalog that found these columns. An event with other
     # columns is older than this definition if it is before these offsets, and else newer. Sinks
@@ -111,6 +114,11 @@ class Definition(Struct, frozen=True, kw_only=True):
 
 class _Version(Struct):
     version: int
+
+
+def version_for(renamed_fields: Mapping[str, str]) -> int:
+    """A reader that knows only the first version would lose the values of a renamed field."""
+    return RENAMING_VERSION if renamed_fields else VERSION
 
 
 def definitions_topic(prefix: str) -> TopicName:
@@ -151,7 +159,7 @@ def decode_definition(topic: TopicName, value: bytes) -> Definition:
     """Return the definition of the table in `topic`. Raises ClientError."""
     try:
         version = msgspec.json.decode(value, type=_Version).version
-        if version != VERSION:
+        if version not in (VERSION, RENAMING_VERSION):
             raise ClientError(
                 f"the definition of {topic} has version {version}, and needs a newer raftlog"
             )

@@ -126,8 +126,14 @@ class Descriptions:
             for name, oid, modifier in table.columns
             if name not in hidden
         )
+        numbered = {table.declarations[name].number: field for name, field in fields.items()}
+        renamed = {
+            self._encodings.fields_of([name])[name]: numbered[number]
+            for name, number in known.former_names.items()
+            if number in numbered
+        }
         omitted = (*(name for name in names if name in hidden), *table.unpublished)
-        self._state.describe(table.name, columns=columns, omitted=omitted)
+        self._state.describe(table.name, columns=columns, omitted=omitted, renamed_fields=renamed)
         if (topic := identity_of(self._brokers, known.topic)) is not None:
             topic_id = str(UUID(topic.topic_id))
             self._state.describe(table.name, cluster_id=topic.cluster_id, topic_id=topic_id)

@@ -197,8 +197,12 @@ class TableEvents:
         """Give an event the values that it lacks. Return False if one has another type now."""
         after = gap.envelope.after
         assert after is not None
+        dropped = []
         for (column, _), (field, convert) in zip(self._text_fields, self.fields, strict=True):
             if column is None or field is None or after[field] != self._types[field].placeholder:
+                continue
+            if column not in texts:
+                dropped.append(field)
                 continue
             text = texts[column]
             try:
@@ -208,7 +212,7 @@ class TableEvents:
         key, old_value, headers = gap.records[gap.place]
         value = self._encoding.value(gap.envelope)
         others = [each for each in headers or () if each[0] != LITERALS_HEADER]
-        gap.records[gap.place] = (key, value, self._with_literals(others, after))
+        gap.records[gap.place] = (key, value, self._with_literals(others, after, dropped))
         self._batch.size_bytes += len(value) - len(old_value or b"")
         return True
 

@@ -3,21 +3,26 @@
 Compaction keeps only the newest event of a key, so that event must have the whole row. The table
 has only the row as it is now. Its values are used if its other columns are those of the event, so
 an event never mixes two versions of a row. Otherwise a later event follows, which gets them.
+
+If the table is locked or has just lost a column, the event keeps its placeholders. Its key is
+committed with it, and a later step of the snapshots sends that row again.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import psycopg
-from psycopg import sql
+from psycopg import errors, sql
 
 from raftlog.client.errors import Unreachable
 
 from .catalog import Table
+from .column_names import numbers_by_name
 from .connections import Connection, is_temporary, reason_of
+from .database import without_waiting
 from .events import BATCH_BYTES_MAX, Batch, Gap, TableEvents
 from .pgoutput import Row
 from .tables import FollowedTables
@@ -58,40 +63,41 @@ class LargeValues:
     def _fill_table(self, events: TableEvents, gaps: list[Gap]) -> None:
         table = self._tables.surveyed(events.table)
         texts = [events.texts_of(gap) for gap in gaps]
-        rows = None if table is None else self._current_rows(table, events.shown, texts)
+        keys = [tuple(sent[column] for column in events.table.key) for sent in texts]
+        rows = None
+        try:
+            if table is not None:
+                rows = self._current_rows(table, _present_names(events, table), set(keys))
+        except (errors.LockNotAvailable, errors.UndefinedColumn):
+            self._tables.note_unfilled(events.table.name, keys)
+            return
+        except psycopg.Error as error:
+            if is_temporary(error):
+                raise Unreachable(
+                    f"can't read the large values of {events.table.name}: {reason_of(error)}"
+                ) from None
         if rows is None:
             self._tables.note_other_columns(events.table)
             return
-        for gap, sent in zip(gaps, texts, strict=True):
-            row = rows.get(tuple(sent[column] for column in events.table.key))
-            is_same = row is not None and all(row[name] == text for name, text in sent.items())
+        for gap, key, sent in zip(gaps, keys, texts, strict=True):
+            row = rows.get(key)
+            is_same = row is not None and all(row[name] == sent[name] for name in row.keys() & sent)
             if row is None or not is_same:
                 events.leave_gap(gap)
             elif not events.fill_gap(gap, row):
                 self._tables.note_other_columns(events.table)
 
     def _current_rows(
-        self, table: Table, columns: Sequence[str], wanted: list[Row]
-    ) -> dict[tuple[str, ...], Row] | None:
-        """Return the texts of rows by key, or None if the table no longer has these columns."""
-        key = table.root.key
-        keys = {tuple(row[column] for column in key) for row in wanted}
-        query = sql.SQL("SET LOCAL search_path = {}; {} WHERE ({}) IN ({})").format(
+        self, table: Table, columns: Mapping[str, str], keys: set[tuple[str, ...]]
+    ) -> dict[tuple[str, ...], Row]:
+        """Return the texts of rows by key. `columns` is the result of `_present_names`."""
+        query = sql.SQL("SET LOCAL search_path = {}; {}{}").format(
             sql.SQL(table.search_path),
-            table.select(map(sql.Identifier, columns)),
-            table.typed_key(map(sql.Identifier, key)),
-            sql.SQL(", ").join(
-                sql.SQL("({})").format(table.typed_key(map(sql.Literal, each))) for each in keys
-            ),
+            table.select(map(sql.Identifier, columns.values())),
+            table.where_key_in(keys),
         )
-        try:
+        with without_waiting(self._connection):
             cursor = self._connection.execute(query)
-        except psycopg.Error as error:
-            if is_temporary(error):
-                raise Unreachable(
-                    f"can't read the large values of {table.name}: {reason_of(error)}"
-                ) from None
-            return None
         cursor.nextset()
         result = cursor.pgresult
         assert result is not None
@@ -101,5 +107,17 @@ class LargeValues:
             for place, column in enumerate(columns):
                 value = result.get_value(number, place)
                 row[column] = None if value is None else value.decode()
-            rows[tuple(row[column] for column in key)] = row
+            rows[tuple(row[column] for column in table.root.key)] = row
         return rows
+
+
+def _present_names(events: TableEvents, table: Table) -> dict[str, str]:
+    """Return the name in the last survey for each column of the events, unless it was dropped."""
+    numbers = numbers_by_name(events.table)
+    names = {}
+    for name in events.shown:
+        if name in table.declarations or name not in numbers:
+            names[name] = name
+        elif (renamed := table.shape.columns.get(numbers[name])) is not None:
+            names[name] = renamed.name
+    return names

@@ -34,6 +34,11 @@ class Rereads:
         self._first_change_s.pop(name, None)
         self._last_change_s.pop(name, None)
 
+    def is_small(self, table: Table) -> bool:
+        """True if the table would be read again unasked."""
+        size_bytes = self._database.size_of(table) or self._database.estimated_size_of(table)
+        return size_bytes <= TABLE_BYTES_MAX
+
     def is_due(self, table: Table) -> bool:
         """Call this regularly for each table that needs a snapshot. It updates `too_large`."""
         size_bytes = self._database.size_of(table)

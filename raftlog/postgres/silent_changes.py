@@ -6,7 +6,8 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final, NamedTuple
 
 from .catalog import Table
-from .state import Shape
+from .column_names import AreAlike, numbers_by_name
+from .state import Shape, TableState
 
 # The OIDs of smallint, integer and bigint, as pairs of a type and a wider one.
 WIDENINGS: Final = frozenset({(21, 23), (21, 20), (23, 20)})
@@ -18,25 +19,29 @@ class SilentChange(NamedTuple):
 
 
 def silent_changes(
-    old: Shape,
+    known: TableState,
     table: Table,
     *,
     hidden: Collection[str],
-    was_truncated: bool,
+    may_rename: bool,
+    are_alike: AreAlike,
     is_empty: Callable[[int], bool],
 ) -> Iterator[SilentChange]:
-    """Yield what has happened since a table had the shape `old`.
+    """Yield what has happened since the last survey of a table.
 
-    `was_truncated` means that a TRUNCATE had an event. That explains a new file, but not a new
-    TOAST table. `is_empty` gets the OID of a partition.
+    With `may_rename`, its definition tells readers of new names. `is_empty` gets a partition's OID.
     """
+    yield from _name_changes(known, table, hidden, may_rename=may_rename)
+    old = known.shape
     new = table.shape
     # A new partition's `relfilenode` equals its OID until it is rewritten.
     rewritten = {oid for oid, file in new.files.items() if old.files.get(oid, oid) != file}
     # A column may have been altered after the TRUNCATE, so that explains no change of a column.
-    column_changes = list(_column_changes(old, table, hidden, is_rewritten=bool(rewritten)))
+    column_changes = list(
+        _column_changes(old, table, hidden, are_alike, is_rewritten=bool(rewritten))
+    )
     yield from column_changes
-    if was_truncated:
+    if known.truncated_lsn:  # That explains a new file, but not a new TOAST table.
         rewritten = {oid for oid in rewritten if _has_new_toast_table(oid, old, new)}
     if old.toast_oid:
         may_have_been_unlogged = _has_new_toast_table(table.root.oid, old, new)
@@ -82,22 +87,37 @@ def _has_alterable_key(table: Table) -> bool:
     return any(column.has_alterable_type for column in key)
 
 
+def _name_changes(
+    known: TableState, table: Table, hidden: Collection[str], *, may_rename: bool
+) -> Iterator[SilentChange]:
+    columns = table.shape.columns
+    key = table.root.key
+    for number, before in known.shape.columns.items():
+        now = columns.get(number)
+        if before.name in hidden:
+            continue
+        # Only a definition tells readers to leave out what earlier events have.
+        if now is None and known.description is None:
+            yield SilentChange(f"the column {before.name} was dropped")
+        elif now is not None and now.name != before.name and not may_rename:
+            yield SilentChange(f"the column {before.name} was renamed to {now.name}")
+    numbers = numbers_by_name(known)
+    for number, now in columns.items():
+        if now.name not in hidden and numbers.get(now.name, number) != number:
+            yield SilentChange(f"another column has taken the name {now.name}", now.name in key)
+
+
 def _column_changes(
-    old: Shape, table: Table, hidden: Collection[str], *, is_rewritten: bool
+    old: Shape, table: Table, hidden: Collection[str], are_alike: AreAlike, *, is_rewritten: bool
 ) -> Iterator[SilentChange]:
     columns = table.shape.columns
     key = table.root.key
     for number, before in old.columns.items():
         now = columns.get(number)
-        if before.name in hidden:
+        if now is None or now == before or before.name in hidden:
             continue
-        if now is None:
-            yield SilentChange(f"the column {before.name} was dropped", before.name in key)
-        elif now.name != before.name:
-            text = f"the column {before.name} was renamed to {now.name}"
-            yield SilentChange(text, removes_keys=before.name in key)
-        # With USING, a column can get new values and keep its type.
-        elif now.type_oid != before.type_oid or (is_rewritten and now.xmin != before.xmin):
+        # With USING, a column can get new values and keep its type. That rewrites the table.
+        if is_rewritten or not are_alike(before.type_oid, now.type_oid):
             text = f"the type of the column {now.name} was changed"
             # Widening an id is an ordinary migration, and a `t` stops some consumers. If USING has
             # also changed the keys, sinks are still right: they keep only the new snapshot.
@@ -108,6 +128,3 @@ def _column_changes(
         was_generated = number <= old.last_number  # The stream has it since DROP EXPRESSION.
         if is_new and (is_rewritten or was_generated or added.name in table.filled):
             yield SilentChange(f"the column {added.name} was added with a value")
-    # Its values are in events, and would pass for those of a later column with its name.
-    if old.last_number and any(number > old.last_number for number in table.dropped_numbers):
-        yield SilentChange("a column was added and dropped again")

@@ -23,8 +23,9 @@ from raftlog.text.shell import shell_command
 from .catalog import Table
 from .connections import Connection, reason_of
 from .copy_stream import WAIT_S, CopyStream
-from .database import Database
+from .database import USUAL_LOCK_TIMEOUT, Database, without_waiting
 from .events import Moment, TableEvents
+from .large_values import GAPS_MAX
 from .losses import Loss
 from .options import CaptureOptions
 from .pgoutput import Lsn
@@ -60,6 +61,7 @@ class Step:
         writer: Writer,
         progress: Progress,
     ) -> None:
+        self.locked: list[str] = []  # The tables that it has skipped.
         self._options = options
         self._session = session
         self._lsn = lsn
@@ -76,22 +78,26 @@ class Step:
         self._session.execute("SAVEPOINT unlocked")
         for table in tables:
             self._progress.check_stop()
-            if not self._copy_table(table) or time.monotonic() >= self._deadline_s:
+            if not self._try_lock(table):
+                self.locked.append(table.name)
+            elif not self._copy_table(table) or time.monotonic() >= self._deadline_s:
                 return
             self._session.execute("ROLLBACK TO unlocked")
 
     def _copy_table(self, table: Table) -> bool:
         """Return True if the snapshot of the table is complete."""
         self._writer.batch.set_time(time.time_ns())
+        if (events := self._tables.begin_filling(table)) is not None:
+            return self._fill(table, events)
         events = self._tables.continue_snapshot(table) or self._begin(table)
         known = self._writer.state.tables[table.name]
-        self._lock(table, known)
+        self._check_unchanged(table, known)
 
         source = events.source(self._moment, self._lsn)
         batch = self._writer.batch
         places = {column.name: place for place, column in enumerate(table.columns)}
         count = 0
-        for count, values in enumerate(self._rows(table, known), 1):
+        for count, values in enumerate(self._rows(table, known, _after_last_key(table, known)), 1):
             events.add_row(values, source)
             if not batch.is_full:
                 continue
@@ -106,6 +112,23 @@ class Step:
         self._writer.complete_snapshot(table.name)
         self._commit(table)
         self._progress.say(f"{table.name}: copied {counted(count, 'row')}; following its changes")
+        return True
+
+    def _fill(self, table: Table, events: TableEvents) -> bool:
+        """Send the rows again whose events lack large values. Return True if none is left."""
+        known = events.table
+        self._check_unchanged(table, known)
+        source = events.source(self._moment, self._lsn)
+        for start in range(0, len(known.unfilled_keys), GAPS_MAX):
+            keys = known.unfilled_keys[start : start + GAPS_MAX]
+            for values in self._rows(table, known, table.where_key_in(keys)):
+                events.add_row(values, source)
+                if self._writer.batch.is_full:
+                    self._commit(table)
+            self._tables.note_filled(table.name, len(keys))
+            self._commit(table)
+            if self._must_pause(table):
+                return False
         return True
 
     def _must_pause(self, table: Table) -> bool:
@@ -144,27 +167,36 @@ class Step:
             self._progress.say(f"{table.name}: the WAL lacks the generated column {column}")
         return events
 
-    def _lock(self, table: Table, known: TableState) -> None:
-        """Lock the table. Raise Unreachable if it was rewritten since the LSN.
+    def _try_lock(self, table: Table) -> bool:
+        try:
+            with without_waiting(self._session):
+                # Unlike LOCK TABLE, this needs no right to the columns that are left out.
+                self._session.execute(table.select([]) + sql.SQL(" LIMIT 0"))
+        except (errors.LockNotAvailable, errors.UndefinedTable):
+            return False
+        self._session.execute(f"SET LOCAL {USUAL_LOCK_TIMEOUT}")
+        return True
+
+    def _check_unchanged(self, table: Table, known: TableState) -> None:
+        """Raise Unreachable if the table was rewritten since the LSN.
 
         A rewritten table would look empty to the snapshot.
         """
         changed = Unreachable(f"{table.name} was altered while its snapshot began")
         try:
-            # Unlike LOCK TABLE, this needs no right to the columns that are left out.
             self._session.execute(_select(table, known) + sql.SQL(" LIMIT 0"))
-        except (errors.UndefinedTable, errors.UndefinedColumn):
+        except errors.UndefinedColumn:
             raise changed from None
         files = table.shape.files
         parameters = [table.root.quoted, table.root.oid, list(files), list(files.values())]
         if self._session.execute(IS_UNCHANGED_QUERY, parameters).fetchone() != (True,):
             raise changed
 
-    def _rows(self, table: Table, known: TableState) -> Iterator[Values]:
+    def _rows(self, table: Table, known: TableState, clauses: sql.Composable) -> Iterator[Values]:
         self._session.execute(
             f"SET LOCAL search_path = {table.search_path}; SET LOCAL enable_sort = off"
         )
-        query = _select(table, known) + _after_last_key(table, known)
+        query = _select(table, known) + clauses
         copy = CopyStream(self._session)
         try:
             copy.run(f"COPY ({query.as_string(self._session)}) TO STDOUT", self._while_waiting)

@@ -19,7 +19,7 @@ from msgspec import Struct
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 
-from .definitions import ColumnDefinition, Definition, Snapshot, Status
+from .definitions import ColumnDefinition, Definition, Snapshot, Status, version_for
 from .options import Format, distinct_topic, usual_topic
 from .pgoutput import Lsn, Transaction
 
@@ -85,6 +85,17 @@ class Shape(Struct, frozen=True):
         return self.partition_toast_oids.get(oid, self.toast_oid)
 
 
+class SentColumns(Struct, frozen=True):
+    """The columns that the stream has announced for the next changes of a table."""
+
+    columns: tuple[tuple[str, int], ...]  # The name and the type's OID of each, in order.
+    surveyed: dict[int, ColumnShape]  # The columns of the survey before, by `attnum`.
+    last_number: int  # The highest `attnum` of that survey, even if it was dropped.
+    # The first and the last transaction for which the stream has announced them.
+    first_xid: int
+    last_xid: int
+
+
 class Description(Struct, frozen=True):
     """What the definition of a table has beyond the rest of its state. See `Definition`."""
 
@@ -93,6 +104,7 @@ class Description(Struct, frozen=True):
     topic_id: str = ""
     columns: tuple[ColumnDefinition, ...] = ()
     omitted: tuple[str, ...] = ()
+    renamed_fields: dict[str, str] = {}
     checked_offsets: dict[int, Offset] = {}
     status: Status = "followed"
     renamed_to: str = ""
@@ -126,6 +138,12 @@ class TableState(Struct, frozen=True):
     is_repair: bool = False  # True if the topic is wrong until the running snapshot is complete.
     doubted: tuple[str, ...] = ()  # The hidden columns that only may be excluded ones.
     description: Description | None = None  # None unless the capture follows migrations.
+    # The `attnum` for each name that a column has lost since the snapshot. See column_names.py.
+    former_names: dict[str, int] = {}
+    unchecked: tuple[SentColumns, ...] = ()  # Those that no survey has explained yet.
+    # The keys of the rows whose large values could not be read. See large_values.py.
+    unfilled_keys: tuple[tuple[str, ...], ...] = ()
+    must_unpublish: bool = False  # True until a table that is not wanted has left the publication.
 
     @property
     def name(self) -> str:
@@ -207,6 +225,7 @@ class State:
         if self.identity is None or table.description is None:
             return None
         return Definition(
+            version=version_for(table.description.renamed_fields),
             capture=capture,
             system_id=self.identity.system_id,
             database=self.identity.database,

@@ -8,14 +8,17 @@ the table stays followed, and has a warning until it is read again (rereads.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
+from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
 
 from .catalog import Table, Types
+from .column_names import UNKNOWN, awaits_survey, former_names, is_explained, numbers_by_name
 from .database import Database, Survey
 from .descriptions import Descriptions
 from .encodings import Encodings
@@ -33,11 +36,20 @@ from .pgoutput import Column, Lsn, Relation
 from .requirements import Requirements, lacks_identity
 from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
-from .state import ColumnShape, State, TableState
-from .verdicts import NEEDS_SNAPSHOT, OTHER_COLUMNS, Verdict, judge_followed, judge_unfollowed
+from .state import ColumnShape, SentColumns, State, TableState
+from .verdicts import (
+    LACKS_VALUES,
+    NEEDS_SNAPSHOT,
+    OTHER_COLUMNS,
+    Verdict,
+    judge_followed,
+    judge_unfollowed,
+)
 from .visibility import wait_until_visible
 
 KEY_CHANGED = "its key has changed"
+# They must fit the record with a table's state. With more, the whole table is read again.
+UNFILLED_KEYS_BYTES_MAX = 200_000
 
 
 class BegunSnapshot(NamedTuple):
@@ -72,7 +84,8 @@ class FollowedTables:
         self._advised: set[str] = set()
         self._rereads = Rereads(database, waits=not options.until_end)
         self._surveyed: dict[str, Table] = {}
-        self._before_survey: dict[str, TableState] = {}
+        self._relations: dict[int, Relation] = {}  # The last one of each table, by OID.
+        self._sent_since_survey: set[tuple[str, int]] = set()  # Tables, with a `last_xid`.
         self._new_events = partial(
             TableEvents,
             prefix=options.prefix,
@@ -87,7 +100,7 @@ class FollowedTables:
 
     def note_survey_start(self) -> None:
         """Call this when the stream is at the LSN at which the survey began."""
-        self._before_survey = dict(self._state.tables)
+        self._sent_since_survey.clear()
         self._descriptions.note_survey_start()
 
     def surveyed(self, known: TableState) -> Table | None:
@@ -105,6 +118,7 @@ class FollowedTables:
         for name, known in self._state.tables.items():
             if known.is_followed:
                 self._review_table(name, known, survey)
+        self._unpublish_unwanted(survey)
         self._protect_application(survey)
         self._refuse_shared_topics(survey)
         pending = [
@@ -169,8 +183,22 @@ class FollowedTables:
         known = self._state.tables.get(table.name)
         if known is None or not known.is_followed or known.snapshot != "done":
             return True
-        is_stale = bool(known.warnings) and self._state.follows_migrations
-        return is_stale and self._rereads.is_due(table)
+        if not known.warnings:
+            return bool(known.unfilled_keys)
+        if LACKS_VALUES in known.warnings:  # A lock must leave no work for an operator.
+            self._rereads.forget(table.name)
+            return True
+        return self._state.follows_migrations and self._rereads.is_due(table)
+
+    def _unpublish_unwanted(self, survey: Survey) -> None:
+        # Under a new name a table may still be wanted, and only its owner could publish it again.
+        wanted = {table.root.oid for table in survey.tables.values()}
+        for name, known in self._state.tables.items():
+            if known.must_unpublish:
+                with suppress(LockNotAvailable):  # The next survey tries again.
+                    if known.oid not in wanted:
+                        self._database.unpublish(known.oid)
+                    self._state.change_table(name, must_unpublish=False)
 
     def _protect_application(self, survey: Survey) -> None:
         """Stop publishing the tables whose UPDATEs fail because they are published."""
@@ -180,15 +208,16 @@ class FollowedTables:
             if table.membership_oid is None or not lacks_identity(table):
                 continue
             known = self._state.tables.get(name)
-            if known and self._database.unpublish(table.root.oid) and known.is_followed:
+            has_left = False
+            with suppress(LockNotAvailable):  # The next survey tries again.
+                has_left = known is not None and self._database.unpublish(table.root.oid)
+            if known and has_left and known.is_followed:
                 self._give_up(name, "it has lost its replica identity, and left the publication")
 
     def _review_table(self, name: str, known: TableState, survey: Survey) -> None:
         table = survey.tables.get(name)
         if table is None or table.root.oid != known.oid:
-            # Under a new name it may still be wanted, and only its owner could publish it again.
-            if all(each.root.oid != known.oid for each in survey.tables.values()):
-                self._database.unpublish(known.oid)
+            self._state.change_table(name, must_unpublish=True)
             is_wanted = self._options.wants(name)
             self._give_up(name, "it was dropped or renamed" if is_wanted else "it is not named")
         elif table.membership_oid != known.membership_oid or table.is_filtered:
@@ -203,7 +232,10 @@ class FollowedTables:
             if table.shape != known.shape or known.truncated_lsn:
                 self._compare(name, known, table, survey)
             is_current = survey.is_current(table)
-            if is_current and _has_lost_column(self._before_survey[name], table.columns):
+            if is_current:
+                self._check_sent_columns(table)
+            unsurveyed = set(known.columns).difference(known.hidden, numbers_by_name(known))
+            if unsurveyed and not known.unchecked:  # An earlier release has written those events.
                 self.note_other_columns(known)
             has_changed = table.shape != known.shape
             self._descriptions.review(table, has_changed=has_changed, is_current=is_current)
@@ -213,16 +245,19 @@ class FollowedTables:
         # It did not record whether its warnings are about keys.
         self._state.change_table(table.name, needs_truncation=bool(known.warnings))
         has_whole_events = all(part.identity == "f" for part in (table.root, *table.partitions))
-        if not has_whole_events and self._database.has_large_values(table):
+        if not has_whole_events and self._database.may_have_large_values(table):
             self._state.warn(table.name, "its earlier events may lack large values")
 
     def _compare(self, name: str, known: TableState, table: Table, survey: Survey) -> None:
         hidden = {*known.hidden, *self._excluded(name, table.columns)}
+        # A small table is read again, so that consumers without definitions get the new name too.
+        may_rename = known.description is not None and not self._rereads.is_small(table)
         for change in silent_changes(
-            known.shape,
+            known,
             table,
             hidden=hidden,
-            was_truncated=bool(known.truncated_lsn),
+            may_rename=may_rename,
+            are_alike=self._types.are_alike,
             is_empty=self._database.is_empty,
         ):
             self._note_silent_change(name, change)
@@ -230,7 +265,27 @@ class FollowedTables:
         # Keep the TRUNCATE until a survey has begun after it, and so shows the new files.
         is_truncation_seen = known.truncated_lsn < survey.start_lsn and survey.is_current(table)
         truncated_lsn = 0 if is_truncation_seen else known.truncated_lsn
-        self._state.change_table(name, shape=table.shape, truncated_lsn=truncated_lsn)
+        former = former_names(known, table.shape, may_rename=may_rename)
+        self._state.change_table(
+            name, shape=table.shape, truncated_lsn=truncated_lsn, former_names=former
+        )
+
+    def _check_sent_columns(self, table: Table) -> None:
+        """Compare the columns that the stream had before a survey began with what that found."""
+        name = table.name
+        known = self._state.tables[name]
+        later = tuple(
+            each for each in known.unchecked if (name, each.last_xid) in self._sent_since_survey
+        )
+        unknown: set[str] = set()
+        for sent in (each for each in known.unchecked if each not in later):
+            unknown |= dict(sent.columns).keys() - numbers_by_name(known)
+            if not is_explained(sent, known, table, self._types.are_alike):
+                self.note_other_columns(known)
+        if known.description is None and unknown.difference(known.hidden):
+            self.note_other_columns(known)
+        former = known.former_names | dict.fromkeys(sorted(unknown), UNKNOWN)
+        self._state.change_table(name, unchecked=later, former_names=former)
 
     def _note_silent_change(self, name: str, change: SilentChange) -> None:
         self._state.warn(name, f"{change.text}, which can change rows without events")
@@ -272,6 +327,30 @@ class FollowedTables:
     def note_other_columns(self, known: TableState) -> None:
         if not self._state.tables[known.name].warnings:
             self._warn(known.name, OTHER_COLUMNS)
+
+    def note_unfilled(self, name: str, keys: Iterable[tuple[str, ...]]) -> None:
+        """Remember rows whose events lack large values, unless the table needs a snapshot."""
+        known = self._state.tables[name]
+        if known.warnings or not known.is_followed:
+            return
+        unfilled = tuple(dict.fromkeys((*known.unfilled_keys, *keys)))
+        if len(msgspec.json.encode(unfilled)) > UNFILLED_KEYS_BYTES_MAX:
+            self._state.warn(name, LACKS_VALUES)
+            unfilled = ()
+        self._state.change_table(name, unfilled_keys=unfilled)
+        self._judge(name)
+
+    def begin_filling(self, table: Table) -> TableEvents | None:
+        """Return the events for the unfilled rows, or None if the table needs all its rows."""
+        known = self._state.tables.get(table.name)
+        if known is None or not known.is_followed or known.snapshot != "done" or known.warnings:
+            return None
+        events = self._events(table.name, table.columns)
+        return events if events.key_form == known.key_form else None
+
+    def note_filled(self, name: str, count: int) -> None:
+        self._state.change_table(name, unfilled_keys=self._state.tables[name].unfilled_keys[count:])
+        self._judge(name)
 
     def take_requests(self, request_ids: Mapping[str, str]) -> None:
         for name, request_id in request_ids.items():
@@ -347,7 +426,7 @@ class FollowedTables:
         if has_key and relation.identity.issuperset(known.key):
             events = self._events(name, relation.columns, self._catalog_names(known, xid))
             if events.key_form == known.key_form:
-                self._check_columns(known, relation)
+                self._note_relation(known, relation, xid)
                 return events
         self._give_up(name, KEY_CHANGED)
         return None
@@ -359,13 +438,20 @@ class FollowedTables:
         wait_until_visible(self._database.connection, [xid])
         return self._database.column_names(known.oid)
 
-    def _check_columns(self, known: TableState, relation: Relation) -> None:
-        """A column that is renamed and gets its name back between two surveys shows only here."""
-        sent = {(each.name, each.type_oid) for each in relation.columns}
-        surveyed = [each for each in known.shape.columns.values() if each.name not in known.hidden]
-        lacks_surveyed = any((each.name, each.type_oid) not in sent for each in surveyed)
-        if lacks_surveyed or _has_lost_column(known, relation.columns):
-            self.note_other_columns(known)
+    def _note_relation(self, known: TableState, relation: Relation, xid: int) -> None:
+        """Keep the columns for the next survey. The stream announces them after each migration."""
+        if self._relations.get(relation.oid) is relation:
+            return
+        self._relations[relation.oid] = relation
+        columns = tuple((each.name, each.type_oid) for each in relation.columns)
+        last_number = max([known.shape.last_number, *known.shape.columns])
+        unchecked = {each.columns: each for each in known.unchecked}
+        new = SentColumns(columns, known.shape.columns, last_number, xid, xid)
+        unchecked[columns] = msgspec.structs.replace(unchecked.get(columns, new), last_xid=xid)
+        self._sent_since_survey.add((known.name, xid))
+        self._state.change_table(known.name, unchecked=tuple(unchecked.values()))
+        if not known.warnings and awaits_survey(self._state.tables[known.name]):
+            self._judge(known.name)
 
     def note_truncation(self, oid: int, lsn: Lsn) -> None:
         if (name := self._name_of(oid)) is not None:
@@ -424,14 +510,6 @@ class FollowedTables:
                 f"{name}: updates have a placeholder for large values that they do not change; "
                 "they have the values with --follow-migrations, or with REPLICA IDENTITY FULL"
             )
-
-
-def _has_lost_column(known: TableState, columns: Iterable[Column]) -> bool:
-    """True if the latest events have a column that is not among these later ones.
-
-    Two surveys can't tell a new column that was filled and then renamed from an empty one.
-    """
-    return bool(set(known.columns).difference(known.hidden, (each.name for each in columns)))
 
 
 def _has_same_keys(old: TableState, key_form: str, table: Table, new: TableState) -> bool:

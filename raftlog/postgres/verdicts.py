@@ -7,13 +7,15 @@ from typing import Final, NamedTuple
 from raftlog.text.shell import shell_command
 
 from .catalog import Table
+from .column_names import awaits_survey
 from .database import Survey
 from .definitions import Status
 from .options import CaptureOptions
 from .state import TableState
 
-# The stream notices this before a survey finds the cause, which then says more.
+# Only the stream has shown this. A cause that a survey has found says more.
 OTHER_COLUMNS: Final = "its columns were changed"
+LACKS_VALUES: Final = "some events lack large values, which a lock or a migration has kept back"
 NEEDS_SNAPSHOT: Final = "its topic continues only with a new snapshot"
 
 
@@ -40,7 +42,7 @@ def judge_followed(
     is_held_back = not follows_migrations or is_too_large
     causes = "; ".join([each for each in known.warnings if each != OTHER_COLUMNS] or known.warnings)
     is_running = known.snapshot == "running"
-    if problem is not None and (causes or is_running):
+    if problem is not None and (causes or is_running or known.unfilled_keys):
         return Verdict(difference=f"it needs a snapshot, but {problem}")
     if causes and is_held_back and not is_requested:
         why = "it is too large for that to happen unasked"
@@ -70,6 +72,10 @@ def judge_followed(
         return Verdict(difference=f"{causes}. The capture will copy it again", is_repairing=True)
     if is_running and known.is_repair:
         return Verdict(difference="the capture is copying it again", is_repairing=True)
+    if known.unfilled_keys:
+        return Verdict(difference=f"{LACKS_VALUES}. The capture will send them", is_repairing=True)
+    if awaits_survey(known):
+        return Verdict(difference=f"{OTHER_COLUMNS}. The capture will check how", is_repairing=True)
     return Verdict()
 
 

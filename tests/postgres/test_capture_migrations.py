@@ -57,6 +57,32 @@ MIGRATIONS = {
         ],
     ),
     "Django AlterField longer": (NOTHING, [f"{ALTER} ALTER name TYPE varchar(150)"]),
+    "Django TextField": (NOTHING, [f"{ALTER} ALTER name TYPE text USING name::text"]),
+    "same type with new values": (REREAD, [f"{ALTER} ALTER name TYPE text USING upper(name)"]),
+    "temporary column": (
+        NOTHING,
+        [f"{ALTER} ADD tmp int", "UPDATE users SET tmp = id", f"{ALTER} DROP tmp"],
+    ),
+    "last column replaced": (
+        NOTHING,
+        ["UPDATE users SET age = 1", f"{ALTER} DROP age, ADD n int", "UPDATE users SET n = 1"],
+    ),
+    "name of a later column": (
+        REREAD,
+        [f"{ALTER} RENAME age TO n", "UPDATE users SET n = 1", f"{ALTER} DROP n, ADD n int"],
+    ),
+    "replacement rolled back": (
+        REREAD,
+        [
+            f"{ALTER} RENAME age TO old; {ALTER} ADD age int",
+            "UPDATE users SET age = 1",
+            f"{ALTER} DROP age; {ALTER} RENAME old TO age",
+        ],
+    ),
+    "borrowed name": (
+        REREAD,
+        [f"{ALTER} DROP age, ADD age int; UPDATE users SET age = 5; {ALTER} RENAME age TO n"],
+    ),
     "Django AlterField not null": (
         NOTHING,
         [f"UPDATE users SET age = 1 WHERE age IS NULL; {ALTER} ALTER age SET NOT NULL"],
@@ -64,7 +90,7 @@ MIGRATIONS = {
     "Django AlterField type": (REREAD, [f"{ALTER} ALTER age TYPE boolean USING age::boolean"]),
     "Django BigAutoField": (REREAD, [f"{ALTER} ALTER id TYPE bigint USING id::bigint"]),
     "Django RenameField": (REREAD, [f"{ALTER} RENAME name TO full_name"]),
-    "Django RemoveField": (REREAD, [f"{ALTER} DROP age CASCADE"]),
+    "Django RemoveField": (NOTHING, [f"{ALTER} DROP age CASCADE"]),
     "Django ForeignKey": (
         NOTHING,
         [
@@ -165,7 +191,7 @@ def check_equal(pipeline: Pipeline, table: str) -> None:
     assert columns == pipeline.database.run(COLUMNS.format(table))
 
     def rows_of(events: list[Event]) -> list[dict[str, Any]]:
-        return [dict.fromkeys(name for name, _, _ in columns) | row for row in replay(events)]
+        return [{name: row.get(name) for name, _, _ in columns} for row in replay(events)]
 
     events = pipeline.events(table)
     snapshot = definition.snapshot
@@ -398,8 +424,8 @@ def test_a_running_capture_reads_once_after_the_last_migration(
         capture.wait_until_caught_up()
         database.run(ADD_ACTIVE)
         capture.wait_for(lambda: "active was added" in pipeline.definition("users").difference)
-        database.run(f"{ALTER} DROP age", "UPDATE users SET name = 'Cy' WHERE id = 3")
-        capture.wait_for(lambda: "age was dropped" in "".join(capture.report.warnings))
+        database.run(f"{ALTER} RENAME age TO n", "UPDATE users SET name = 'Cy' WHERE id = 3")
+        capture.wait_for(lambda: "age was renamed" in "".join(capture.report.warnings))
         assert pipeline.definition("users").is_repairing
         assert capture.report.lag_records is None
 

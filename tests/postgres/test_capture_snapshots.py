@@ -88,10 +88,11 @@ def test_a_snapshot_begins_again_if_its_key_gets_another_order(
     statements = ['ALTER TABLE t ALTER id TYPE text COLLATE "und-x-icu"']
     copy = Attempt._copy
 
-    def copy_and_alter(attempt: Attempt, pending: list) -> None:
-        copy(attempt, pending)
+    def copy_and_alter(attempt: Attempt, pending: list) -> bool:
+        has_copied = copy(attempt, pending)
         if statements:
             pipeline.database.run(statements.pop())
+        return has_copied
 
     monkeypatch.setattr(Attempt, "_copy", copy_and_alter)
     pipeline.capture("t")
@@ -206,8 +207,7 @@ def long(*values: object) -> object:
         long(ORDERS, "ALTER TABLE orders ADD c serial", "c was added with a value"),
         long(ORDERS, "ALTER TABLE orders ALTER n TYPE int USING n + 1", "type of the column n"),
         long(ORDERS, "ALTER TABLE orders ALTER n TYPE text", "type of the column n"),
-        long(ORDERS, "ALTER TABLE orders DROP n", "n was dropped"),
-        long(ORDERS, "ALTER TABLE orders RENAME n TO m", "n was renamed to m"),
+        long(ORDERS, "ALTER TABLE orders DROP n, ADD n int", "has taken the name n"),
         long(
             f"{ORDERS}; CREATE TYPE mood AS ENUM ('sad'); "
             "ALTER TABLE orders ADD m mood DEFAULT 'sad'",
@@ -313,7 +313,6 @@ def test_a_snapshot_names_the_transaction_that_blocks_it(
     """Trap 19. The other tables continue meanwhile."""
     monkeypatch.setattr("raftlog.postgres.progress.PATIENCE_S", 0)
     monkeypatch.setattr("raftlog.postgres.progress.REPORT_INTERVAL_S", 0)
-    monkeypatch.setattr("raftlog.postgres.attempt.SNAPSHOT_WAIT_S_FIRST", 0.3)
     database = pipeline.database
     database.run(ORDERS)
     with database.server.connect(database.name) as blocker:

@@ -12,6 +12,8 @@ import pyarrow as pa
 import pytest
 from psycopg.rows import dict_row
 
+import raftlog
+from raftlog.postgres import rereads
 from tests.seeds import seeds
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import eventually
@@ -194,6 +196,53 @@ def test_copies_have_the_names_of_an_empty_table_and_then_its_new_types(
         pipeline.capture("t", "--format", "avro", "--registry", "local")
         copies.follow()
         copies.check()
+
+
+@pytest.mark.parametrize(("form", "has_begun"), [("json", True), ("avro", False)])
+def test_copies_of_a_large_table_follow_what_changes_no_value(
+    pipeline: Pipeline, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, form: str, has_begun: bool
+) -> None:
+    monkeypatch.setattr(rereads, "TABLE_BYTES_MAX", -1)
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", pipeline.servers)
+    database = pipeline.database
+    options = ("--format", "avro", "--registry", "local") if form == "avro" else ()
+    database.run(
+        'CREATE TABLE t (id int PRIMARY KEY, a varchar(9), pad text, "größe" text, n numeric(5,2))',
+        'ALTER TABLE t ALTER pad SET STORAGE EXTERNAL, ALTER "größe" SET STORAGE EXTERNAL',
+        "INSERT INTO t SELECT n, 'a', repeat('p', 5000), repeat('g', 5000), n "
+        "FROM generate_series(1, 2) n",
+    )
+    copies = Copies(pipeline, tmp_path)
+    pipeline.capture("t", *options)
+    if has_begun:
+        copies.follow()
+    snapshot = pipeline.definition("t").snapshot
+    database.run(
+        "UPDATE t SET a = 'before' WHERE id = 1",
+        "ALTER TABLE t ALTER a TYPE text, DROP pad, ALTER n TYPE numeric(10,2), ADD c text",
+        'ALTER TABLE t RENAME "größe" TO b',
+        "INSERT INTO t VALUES (3, 'longer than nine', 'b', 12345, 'c')",
+    )
+    pipeline.capture("t", *options)
+    assert pipeline.definition("t").snapshot == snapshot
+    copies.follow()
+    copies.check()
+    latest = raftlog.read(pipeline.topic("t"), latest="rows").read_all().sort_by("id").to_pylist()
+    rows = [tuple(value for name, value in row.items() if name[0] != "_") for row in latest]
+    assert rows == database.run("TABLE t ORDER BY id")
+
+    # Earlier events have other values under this name.
+    database.run("ALTER TABLE t ADD pad text")
+    assert "has taken the name pad" in pipeline.capture("t", *options)
+
+
+def test_another_spelling_needs_a_snapshot_even_without_a_rewrite(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run("CREATE TABLE t (id int PRIMARY KEY, at timestamp); INSERT INTO t VALUES (1)")
+    pipeline.capture("t")
+    database.run("SET TimeZone = 'UTC'", "ALTER TABLE t ALTER at TYPE timestamptz")
+    pipeline.capture("t")
+    assert pipeline.ops("t") == "rr"
 
 
 def test_a_copy_follows_a_rename_with_its_views(pipeline: Pipeline) -> None:

@@ -1,4 +1,4 @@
-"""Version 1 of the tables' definitions. The sample never changes: later releases must read it."""
+"""The tables' definitions. The samples never change: later releases must read them."""
 
 from pathlib import Path
 
@@ -11,8 +11,8 @@ from raftlog.postgres.state import decode_state
 TOPIC = "shop.public.orders"
 
 
-def values_in(name: str) -> dict[bytes, bytes]:
-    lines = (Path(__file__).with_name("definitions-1") / name).read_bytes().splitlines()
+def values_in(name: str, version: int = 1) -> dict[bytes, bytes]:
+    lines = (Path(__file__).with_name(f"definitions-{version}") / name).read_bytes().splitlines()
     return dict(line.split(b"\t") for line in lines)
 
 
@@ -51,8 +51,21 @@ def test_the_state_of_the_capture_gives_the_same_definition():
     assert found == decode_definition(TOPIC, VALUES[b"public.orders"])
 
 
+def test_a_renamed_column_and_the_work_that_a_lock_has_left():
+    value = values_in("records.tsv", version=2)[b"public.orders"]
+    definition = decode_definition(TOPIC, value)
+    assert (definition.version, definition.renamed_fields) == (2, {"n": "views"})
+    state = decode_state("_capture.shop", values_in("state.tsv", version=2))
+    orders = state.tables["public.orders"]
+    assert state.definition_of(orders, capture="shop") == definition
+    assert (orders.former_names, orders.unfilled_keys) == ({"n": 2}, (("1",),))
+    (sent,) = orders.unchecked
+    assert (sent.columns, sent.last_number) == ((("id", 23), ("views", 23), ("body", 25)), 3)
+    assert state.tables["public.old"].must_unpublish
+
+
 @pytest.mark.parametrize(
-    ("value", "problem"), [(b'{"version":2}', "newer raftlog"), (b"[", "not written by")]
+    ("value", "problem"), [(b'{"version":3}', "newer raftlog"), (b"[", "not written by")]
 )
 def test_an_unknown_value_is_refused(value, problem):
     with pytest.raises(ClientError, match=problem):

@@ -64,6 +64,7 @@ class LatestRows(TopicTable):
         self._declared = by_field(declared_kinds(wanted), self._definition)
         self._parser = ChangeParser(client, topic.name, registry)
         self._parser.use(self._declared, has_fields=False)
+        self._parser.rename(self._definition.renamed_fields if self._definition else {})
         self._net = NetChanges()
         self._errors: dict[RowId, tuple[int, str]] = {}  # With the offset of the bad record.
         self._horizon = NO_HORIZON

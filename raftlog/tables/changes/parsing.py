@@ -99,6 +99,7 @@ class ChangeParser:
         self._registry: SchemaRegistry | None = None
         self._has_looked = False  # True once this batch has looked for the registry.
         self._declared: Mapping[str, str] = {}
+        self._renamed: Mapping[str, str] = {}
         self._takes_whole = True
         self._literals: bytes | None = None  # That header of the record that is being parsed.
         self._plan = lru_cache(PLANS_KEPT_MAX)(self._make_plan)
@@ -109,6 +110,17 @@ class ChangeParser:
         if declared != self._declared:
             self._declared = declared
             self._plan.cache_clear()
+
+    def rename(self, fields: Mapping[str, str]) -> None:
+        """Set the present name for each former field of a capture's events."""
+        if fields != self._renamed:
+            self._renamed = fields
+            self._plan.cache_clear()
+
+    def _with_present_names(self, fields: dict[str, Any]) -> dict[str, Any]:
+        # Before the snapshot, the two names may have been two columns.
+        names = {old: new for old, new in self._renamed.items() if new not in fields}
+        return {names.get(name, name): value for name, value in fields.items()}
 
     def parse(self, raw: pa.RecordBatch) -> list[Change]:
         """Return one change for each record of a Scanner. Raises ClientError."""
@@ -323,6 +335,8 @@ class ChangeParser:
             if op != DELETE:
                 raise Mismatch("the envelope has no row in `after`")
             row = {}
+        if self._renamed and header is not None:
+            row = self._with_present_names(row)
         is_typed = header is not None or schema is not None
         plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
         if op != "r" and (plan is None or plan.suspects or PLACEHOLDER in row.values()):
@@ -339,6 +353,7 @@ class ChangeParser:
         if not fields:
             return
         literals = msgspec.json.decode(self._literals or b"[]", type=set[str])
+        literals |= {self._renamed.get(field, field) for field in literals}
         change.unavailable = tuple(field for field in fields if field not in literals)
         row |= dict.fromkeys(change.unavailable)
 
@@ -356,7 +371,7 @@ class ChangeParser:
     ) -> Plan:
         """Return the plan for rows with these fields. `classes` are those of untyped values."""
         if header is not None:
-            encodings = _encodings_in_header(header)
+            encodings = self._with_present_names(_encodings_in_header(header))
         elif schema is not None:
             encodings = _encodings_in(schema, is_envelope=is_envelope)
         else:

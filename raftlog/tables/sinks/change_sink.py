@@ -148,6 +148,7 @@ class ChangeSink(Sink):
         columns = self._changes_layout.columns
         has_fields = bool(columns) and all(column.field != VALUE for column in columns)
         self._parser.use(self._changes_layout.declared, has_fields=has_fields)
+        self._parser.rename(layout.origin.renamed_fields if layout.origin else {})
         self._parser.decodes_keys = self._changes_layout.decodes_keys
 
     def _create(self, scanner: Scanner) -> bool:

@@ -343,7 +343,8 @@ class CopySink(ChangeSink):
         # compaction may have removed what it has read. It has no row from before the first offsets.
         snapshot = definition.snapshot
         is_whole_topic = not any(snapshot.start_offsets.values())
-        return (is_whole_topic or snapshot.is_read_at(self._offsets)) and not migration.retyped
+        has_same_columns = not migration.retyped and not definition.renamed_fields
+        return (is_whole_topic or snapshot.is_read_at(self._offsets)) and has_same_columns
 
     def _lost_columns(self, migration: Migration) -> list[str]:
         """Return the columns that somebody has dropped or renamed, although the source has them."""

@@ -163,6 +163,7 @@ class Provenance(msgspec.Struct, frozen=True):
     key: tuple[str, ...] = ()
     required: tuple[str, ...] = ()  # The columns that are NOT NULL in the source.
     is_partial: bool = False  # True if the topic had lost the start of that snapshot.
+    renamed_fields: dict[str, str] = {}  # See `Definition`.
 
 
 class Layout(NamedTuple):

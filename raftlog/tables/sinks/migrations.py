@@ -73,6 +73,7 @@ def defined_layout(
         definition.key_fields,
         tuple(column.field for column in definition.columns if not column.is_nullable),
         is_partial=old_origin.is_partial,
+        renamed_fields=definition.renamed_fields,
     )
     earlier = _predecessors(before, origin.numbers)
     # Without a definition, a column was named after its field, which Avro may have garbled.
