@@ -52,10 +52,10 @@ from tests.seeds import seeds
 
 # What a valid record may have that its column can't hold.
 EXCUSES = re.compile(
-    r"outside the day|JSON does not allow|of type (timestamp|duration|double|string)|can't keep "
-    r"the digits|more digits than|null among numbers"
+    r"outside the day|JSON does not allow|of type (date32|timestamp|duration|double|string)|"
+    r"can't keep the digits|more digits than|null among numbers"
 )
-TIME = re.compile(r"\d-\d\d-|\d:\d\d:")
+TIME = re.compile(r"\d-\d\d-|\d:\d\d:|^-?[\d.]+s$")
 # In a row that keeps its bytes, a column of text shows other values as their JSON.
 REPORTED_JSON = "reported JSON"
 
@@ -134,9 +134,11 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
             * {"D": 86_400 * 10**9, "ms": 10**6, "us": 1000, "ns": 1}[getattr(kind, "unit", "D")]
         )
     value = cell.as_py()
+    # Also without a report, a column of text has the JSON of a time that is out of range.
+    if dialect != "JSON" and isinstance(value, str) and not isinstance(shown, str):
+        return value == str(shown) or loads(value) == shown
     if dialect == REPORTED_JSON:
-        is_as_text = isinstance(value, str) and not isinstance(shown, str)
-        return loads(value) == shown if is_as_text else is_same(cell, shown, "JSON")
+        return is_same(cell, shown, "JSON")
     if (
         dialect != "JSON"
         and type(value) in (int, float, Decimal)
@@ -164,15 +166,15 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
         )
     if dialect != "JSON" and isinstance(shown, str) and type(value) in (int, Decimal):
         return value == Decimal(shown)
-    return (value == shown and isinstance(value, bool) == isinstance(shown, bool)) or (
-        dialect == "PROTOBUF" and value == str(shown)
-    )
+    return value == shown and isinstance(value, bool) == isinstance(shown, bool)
 
 
 def stored_numbers_of(shown: str | bool) -> list[int]:
     """Return the number of a boolean, or that of a time in each unit."""
     if isinstance(shown, bool):
         return [shown]
+    if shown.endswith("s"):
+        return [nanoseconds_of(shown, pa.duration("ns"))]
     nanoseconds = nanoseconds_of(shown, pa.date32() if "-" in shown else pa.time64("us"))
     return [nanoseconds // unit for unit in (86_400 * 10**9, 10**6, 1000, 1)]
 
@@ -351,6 +353,13 @@ def test_protobuf(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
                     for _ in range(10)
                 ]
         check(rng, values, "PROTOBUF", texts)
+
+
+def test_a_field_mask_fits_a_column_of_bytes() -> None:
+    start = 'syntax = "proto3"; import "google/protobuf/field_mask.proto"; message M'
+    texts = [f"{start} {{ {kind} a = 1; }}" for kind in ("google.protobuf.FieldMask", "bytes")]
+    table, problems, _ = table_of([framed(0, b"\0\n\3\n\1x")], Registry("PROTOBUF", texts), 1)
+    assert (table["a"].to_pylist(), problems) == ([b"x"], {})
 
 
 @pytest.mark.parametrize("seed", seeds(60, short=2, long=8))

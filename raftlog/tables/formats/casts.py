@@ -28,7 +28,8 @@ def cast_for(source: Type, target: Type) -> Convert | None:
     types.
     """
     if source == pa.string() and target == pa.binary():
-        return utf_8_of
+        # The parser of JSON's strings has encoded them already.
+        return lambda text: text if isinstance(text, bytes) else utf_8_of(text)
     if source == pa.binary() and target == pa.string():
         return string_of
     if is_same_time(source, target):
