@@ -52,7 +52,7 @@ def documents_unless_lines(
     Args:
         ahead: Gets the lines that were read.
         is_json: The input is meant to be JSON, so a mistake in it does not make it text.
-        has_records: Says whether to split an array that is the only line.
+        has_records: Says whether to split an array that is the only line of such input.
     """
 
     def remembered() -> Iterator[bytes]:
@@ -72,7 +72,8 @@ def documents_unless_lines(
         else:
             is_split = _spans_lines(first, numbered)
     else:
-        is_split = isinstance(found, list) and has_records(found) and next(numbered, None) is None
+        is_array = is_json and isinstance(found, list)
+        is_split = is_array and has_records(found) and next(numbered, None) is None
     return _over_lines(numbered_lines(chain(ahead, lines))) if is_split else None
 
 
@@ -191,8 +192,12 @@ def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, by
         if rest:
             parts.append(rest)
             start = start or number
-    if parts:
-        yield start, _in_one_line(parts)
+    last = _in_one_line(parts)
+    if outside and (not last or _is_document(last)):
+        # The array is cut off. With its bracket, the parser reports that.
+        yield start or number, b"[" + last
+    elif last:
+        yield start, last
 
 
 def _in_one_line(parts: list[bytes]) -> bytes:

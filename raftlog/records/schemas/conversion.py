@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from raftlog.client.errors import ClientError
 from raftlog.records.text.lines import Consumed, Record, Refuse, Respelled, take_or_raise
-from raftlog.text import exact_json
 
 from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
 
@@ -155,24 +154,10 @@ def encoded(
                     named = frame_of(b"", part, record.headers, subject)
                 choices = schemas[part] if named is None else [named.schema_id, *schemas[part]]
                 record = _with_encoded(codec, record, part, choices, number, is_exact=is_exact)
-            if schemas["value"] and not schemas["key"]:
-                record = _with_typed_key(codec, record, topic)
         except ClientError as problem:
             take_or_raise(refuse, record.line, problem)
         else:
             yield record
-
-
-def _with_typed_key(codec: Codec, record: Record, topic: str) -> Record:
-    """Give the key of an encoded row of a CSV the type that the schema has for its column."""
-    if record.row is None or record.row.key_column is None or record.value is None:
-        return record
-    frame = frame_of(record.value, "value", record.headers, subject_of(topic, "value"))
-    try:
-        fields = exact_json.loads(codec.decode_frame(frame))
-    except Unconvertible:  # The value is beyond a limit of the reader.
-        return record
-    return record._replace(key=record.row.typed_key(fields))
 
 
 def _with_encoded(

@@ -37,6 +37,7 @@ from raftlog.text.passwords import without_passwords
 from .codec import Codec, Format, IdInSubject, Part, Schema, SchemaId, format_of
 from .conversion import PARTS, Decoder, encoded, subject_of
 from .round_trip_checks import RoundTripChecks
+from .typed_cells import finish_encoded_rows
 
 RETRIES: Final = {"max.retries": 2, "retries.wait.ms": 100}
 # The type of a schema, by the suffix of its file.
@@ -232,7 +233,7 @@ class SchemaRegistry:
             original: The topic that the records were read from. If `topic` has no schema for its
                 values yet, it gets the schemas of the original.
             note: Gets the schemas that are copied from the original.
-            warn: Gets a warning if keys that had a schema are sent as text.
+            warn: Gets a warning if keys that had a schema are sent as text, or words as null.
 
         Raises:
             ClientError: The topic has no usable schema, or a request to the registry has failed.
@@ -262,7 +263,7 @@ class SchemaRegistry:
         checks = RoundTripChecks(
             self.codec, lambda source, part: self._protobuf_versions(source, topic, part)
         )
-        return encoded(
+        records = encoded(
             self.codec,
             records,
             topic,
@@ -272,6 +273,7 @@ class SchemaRegistry:
             is_exact=is_exact,
             check=checks,
         )
+        return finish_encoded_rows(self.codec, records, subject, warn, has_key_schema=bool(keys))
 
     def _copy_schema(
         self, original: str, topic: str, part: Part, note: Callable[[str], None]

@@ -6,6 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -47,6 +48,7 @@ AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are sent as 
 JSON_NAME: Final = re.compile(
     r"(?i).*\.(?:json|(?P<lines>jsonl|ndjson))(\.(gz|zst|xz|bz2|lz4|zip))?"
 )
+ARRAY_OF_OBJECTS: Final = re.compile(rb'\s*\[\s*\{\s*"')
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
 
@@ -57,14 +59,6 @@ class Row(NamedTuple):
     line: int
     marks: DecimalMarks | None = None  # Shared by all rows of the file.
     key_column: str | None = None
-
-    def typed_key(self, fields: Any) -> bytes:
-        """Return the key as the converted `fields` spell it, so that `7.0` and `7` are one key."""
-        assert self.key_column is not None
-        value = fields.get(self.key_column) if isinstance(fields, dict) else None
-        if value is None or isinstance(value, dict | list):
-            value = self.cells[self.key_column]
-        return exact_json.text_of(value).encode()
 
 
 class Record(NamedTuple):
@@ -137,6 +131,7 @@ def records_of_lines(
     encoding.
     """
     is_utf_8 = True
+    is_json = False
     kept = _kept(refuse)
     try:
         lines = iter(lines)
@@ -146,9 +141,16 @@ def records_of_lines(
         if key_field is not None and not key_field.partition(".")[0].isdecimal():
             documents = documents_in(lines)
         elif key_separator is None and not is_verbatim:
-            documents = _documents_among(
-                lines, ahead, name, has_index=key_field is not None, has_schema=has_schema
+            named = JSON_NAME.fullmatch(name)
+            is_json = named is not None and not named["lines"]
+            has_records = partial(
+                _has_records, has_index=key_field is not None, has_schema=has_schema
             )
+            documents = documents_unless_lines(
+                lines, ahead, is_json=is_json, has_records=has_records
+            )
+            if documents is None and not (named or key_field or has_schema):
+                _warn_of_json(ahead, note, spell)
         lines = chain(ahead, lines)
 
         if documents is not None or key_field is not None:
@@ -166,8 +168,6 @@ def records_of_lines(
                     yield Record(key, document, headers, partition, line=kept(document))
             return
 
-        if any(line.strip() in (b"[", b"{") for line in ahead):
-            note("the input begins like JSON, but is not valid, so each line is sent as a record")
         for number, raw in enumerate(lines, 1):
             line = raw.rstrip(b"\r\n")
             # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
@@ -176,6 +176,12 @@ def records_of_lines(
                 is_utf_8 = False
                 if problem:
                     note(f"line {number}: {problem}")
+            if is_json and line.strip():
+                try:
+                    _check_document(line.decode(errors="replace"), number, spell)
+                except ClientError as error:
+                    take_or_raise(refuse, line, error)
+                    continue
             if key_separator is None:
                 yield Record(key, line, headers, partition, line=kept(line))
                 continue
@@ -190,25 +196,26 @@ def records_of_lines(
         raise ClientError(str(error)) from None
 
 
-def _documents_among(
-    lines: Iterator[bytes], ahead: list[bytes], name: str, *, has_index: bool, has_schema: bool
-) -> Iterator[tuple[int, bytes]] | None:
-    """Call `documents_unless_lines` with what the name of the file and the options tell."""
-    named = JSON_NAME.fullmatch(name)
-    is_json = named is not None and not named["lines"]
-
-    def has_records(array: list[Any]) -> bool:
-        forms = set(map(type, array))
-        if has_index:
-            return is_json and forms == {list}
-        if has_schema:  # The schema may be that of an array.
-            return is_json and forms == {dict}
-        return is_json if named else forms == {dict}
-
-    return documents_unless_lines(lines, ahead, is_json=is_json, has_records=has_records)
+def _has_records(array: list[Any], *, has_index: bool, has_schema: bool) -> bool:
+    """False if the options suggest that the only array of a JSON file is one record."""
+    forms = set(map(type, array))
+    if has_index:
+        return forms == {list}
+    return forms == {dict} or not has_schema
 
 
-def _check_document(document: bytes, number: int, spell: Spelling) -> None:
+def _warn_of_json(start: list[bytes], note: Callable[[str], None], spell: Spelling) -> None:
+    """Warn if input that is sent line by line may be meant as one JSON file."""
+    if any(line.strip() in (b"[", b"{") for line in start):
+        note("the input begins like JSON, but is not valid, so each line is sent as a record")
+    elif any(map(ARRAY_OF_OBJECTS.match, start)):
+        note(
+            "a line with a JSON array is sent as one record; to send its elements, "
+            f"give {spell('key_field')}, or a file whose name ends in .json"
+        )
+
+
+def _check_document(document: bytes | str, number: int, spell: Spelling) -> None:
     """Raise ClientError if a part of a JSON file is not JSON."""
     try:
         exact_json.loads(document)

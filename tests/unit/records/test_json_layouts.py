@@ -35,7 +35,14 @@ def values(lines: str | Iterable[bytes], **options: Any) -> Iterator[str]:
 def test_each_layout_has_the_same_records(layout: str) -> None:
     for name in ("", "a.json"):
         for key_field in (None, "id"):
-            assert list(values(LAYOUTS[layout], name=name, key_field=key_field)) == LINES
+            if name or key_field or layout not in ("one line", "blank lines"):
+                assert list(values(LAYOUTS[layout], name=name, key_field=key_field)) == LINES
+
+
+def test_a_line_of_a_pipe_stays_whole_with_a_warning() -> None:
+    notes: list[str] = []
+    assert list(values(json.dumps(ROWS), note=notes.append)) == [json.dumps(ROWS)]
+    assert "--key-field, or a file whose name ends in .json" in notes[0]
 
 
 @pytest.mark.parametrize("indent", [None, 2])
@@ -58,7 +65,8 @@ def test_the_only_line_of_json_lines_stays_whole() -> None:
 
 
 @pytest.mark.parametrize(
-    "start", [b"[INFO] up", b"[2026-01-01] up", b"[1, 2]", b"{}", b'[\n{"a": 1},', b'{\n"a": 1\n}']
+    "start",
+    [b"[INFO] up", b"[2026-01-01] up", b'[{"a": 1}]', b"{}", b'[\n{"a": 1},', b'{\n"a": 1\n}'],
 )
 def test_a_pipe_is_not_read_ahead(start: bytes) -> None:
     def pipe() -> Iterator[bytes]:
@@ -68,7 +76,23 @@ def test_a_pipe_is_not_read_ahead(start: bytes) -> None:
     assert next(values(pipe()))
 
 
-@pytest.mark.parametrize("text", ['[{"a": 1},\n{"a": ', '[{"a": 1}, {"a', '{\n"a": 1,\n}'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[{"a": 1},\n{"a": ',
+        '[{"a": 1}, {"a',
+        '{\n"a": 1,\n}',
+        "// rows\n[\n{}\n]",
+        "[\n{},",
+        "[{}, {}",
+        "[\n1,\n2",
+        "[1, 2,]",
+        '{}\n{"a',
+        "{},\n{},",
+        "{a: 1}",
+        "[",
+    ],
+)
 def test_broken_json_is_refused_unless_lines_are_wanted(text: str) -> None:
     with pytest.raises(ClientError, match=r"is not JSON.*--encoding bytes"):
         list(values(text, name="a.json"))
