@@ -43,6 +43,7 @@ sql_tree.py        edits DuckDB's syntax trees
 sql_files.py       the names and calls with which a query refers to local files
 sql_csv.py         its CSV files
 sql_json.py        its JSON files, and the JSON columns of its Parquet files
+sql_nested.py      finds and converts the fields within the columns of these
 sql_ambiguity.py   finds their dates and numbers that have two meanings
 sql_times.py       finds times that DuckDB can't compute with
 sql_overflow.py    finds the column that made a query overflow

@@ -23,7 +23,7 @@ import duckdb
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.formats.problems import quoted
 from raftlog.records.formats.values import NULL_WORDS, is_null_word
-from raftlog.records.schemas.declared_types import Place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.records.text.input import lines_from, opened
 from raftlog.text.decoding import FIX, NotText
 from raftlog.text.display import counted
@@ -35,6 +35,7 @@ from .columns import distinct
 from .formats.simple_values import PLAIN_NUMBER
 from .sql_ambiguity import advice_for_number, ambiguous_dates, ambiguous_numbers, columns_of_type
 from .sql_files import FORMAT_OPTIONS, NUMBER_OPTIONS, FileReference
+from .sql_nested import with_replaced
 from .sql_text import quoted_name, quoted_string
 from .sql_uses import ColumnUses
 from .usual_types import UsualType
@@ -81,7 +82,7 @@ class FileView(NamedTuple):
     schema: str
     alias: str
     names: list[str]
-    texts: dict[str, TextColumn]
+    texts: dict[Place, TextColumn]
     query: str  # It selects the rows, with all their values.
 
     def __str__(self) -> str:
@@ -89,37 +90,36 @@ class FileView(NamedTuple):
 
     @property
     def usual_types(self) -> dict[Place, UsualType]:
-        return {(name,): text.usual for name, text in self.texts.items() if text.usual}
+        return {place: text.usual for place, text in self.texts.items() if text.usual}
 
     def create(self, database: Any) -> None:
         """Create or replace the view. Its columns have the forms of their usual types."""
-        casts = [
-            f"{usual.as_usual} as _0".replace("_0", quoted_name(name))
-            for (name,), usual in self.usual_types.items()
-            if usual.form == "number"
-        ]
-        query = (
-            f"select * replace ({', '.join(casts)}) from ({self.query})" if casts else self.query
-        )
+        usual_types = self.usual_types.items()
+        casts = {place: usual.as_usual for place, usual in usual_types if usual.form == "number"}
+        query = with_replaced(self.query, casts)
         database.execute(f"create schema if not exists {self.schema}").fetchall()
         database.execute(f"create or replace view {self} as {query}").fetchall()
 
     @property
     def computed(self) -> dict[str, UsualType]:
         """The columns of text that the query computes with."""
-        found = ((name, text.usual) for name, text in self.texts.items())
-        return {name: usual for name, usual in found if usual and usual.is_computed}
+        found = self.usual_types.items()
+        return {place[0]: usual for place, usual in found if len(place) == 1 and usual.is_computed}
 
     def report(self, warn: Callable[[str], None], *, is_saved: bool) -> None:
         """Say how the converted query treats the columns of text. Raises InvalidArgument."""
-        for column, (usual, warnings) in self.texts.items():
+        for place, (usual, warnings) in self.texts.items():
+            column = place[0] if len(place) == 1 else text_of_place(place)
             refusal = usual.refusal if usual else None
             if is_saved and usual and usual.is_in_result and refusal is None:
+                cast = (
+                    f"try_cast({quoted_name(column)} as double)" if len(place) == 1 else "try_cast"
+                )
                 warn(
                     f"{self.file}: {column} is saved as {'JSON' if usual.is_json else 'text'}; "
-                    f"try_cast({quoted_name(column)} as double) makes numbers"
+                    f"{cast} makes numbers"
                 )
-            if column in self.computed:
+            if usual and usual.is_computed:
                 if refusal is not None:
                     raise InvalidArgument(refusal)
                 for warning in warnings:
@@ -170,8 +170,8 @@ def csv_views(
                 on_ambiguous(file, *found)
 
         has_unnamed = uses.of_table(file.text).has_unnamed
-        columns = {
-            column: _text_column(database, copy.query, file, column)
+        columns: dict[Place, TextColumn] = {
+            (column,): _text_column(database, copy.query, file, column)
             for column in columns_of_type(rows, "VARCHAR")
             if column in copy.number_columns and (has_unnamed or column.lower() in words)
         }

@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.formats.values import NULL_WORDS
+from raftlog.records.schemas.declared_types import text_of_place
 from raftlog.records.text.input import lines_from, opened
 from raftlog.records.text.lines import JSON_NAME
 from raftlog.text.compression import START_BYTES
@@ -22,6 +23,7 @@ from raftlog.text.file_kinds import kind_of
 from .sql_ambiguity import ambiguous_dates, columns_of_type
 from .sql_csv import VOTES_MAX, FileView, TextColumn
 from .sql_files import FORMAT_OPTIONS, FileReference
+from .sql_nested import json_fields, with_replaced
 from .sql_text import quoted_name, quoted_string
 from .usual_types import UsualType
 
@@ -47,17 +49,20 @@ def json_views(
         for column, problem in _ambiguities(database, rows, file, path) if is_json else ():
             on_ambiguous(file, column, problem)
         texts = {}
-        items = []
+        spellings = {}
         for column, kind in zip(rows.columns, map(str, rows.types), strict=True):
-            text = _json_column(rows, name, column) if kind == "JSON" else TextColumn()
-            item = "_0"
-            if usual := text.usual:
-                texts[column] = text
-                is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
-                item = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0) as _0"
-            items.append(item.replace("_0", quoted_name(column)))
+            if "JSON" not in kind:
+                continue
+            for place, values in json_fields(rows, quoted_name(column), (column,)):
+                text = _json_column(values, name, text_of_place(place))
+                if usual := text.usual:
+                    texts[place] = text
+                    is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
+                    spellings[place] = (
+                        f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
+                    )
         if texts or path != file.path:
-            query = f"select {', '.join(items)} {source}"
+            query = with_replaced(source, spellings)
             yield FileView(name, f"raftlog_json_{number}", file.alias, rows.columns, texts, query)
 
 
@@ -92,8 +97,7 @@ def _ambiguities(
                 yield column, problem + condition
 
 
-def _json_column(rows: Any, file: str, column: str) -> TextColumn:
-    values = rows.project(f"{quoted_name(column)} as _0").filter("_0 is not null")
+def _json_column(values: Any, file: str, column: str) -> TextColumn:
     whole, double = (UsualType.of(kind, is_json=True) for kind in (pa.int64(), pa.float64()))
     counts = f"count(*), count({whole.as_usual}), count({double.as_usual})"
     words = ", ".join(map(quoted_string, sorted(NULL_WORDS)))

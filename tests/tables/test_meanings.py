@@ -78,6 +78,64 @@ def test_an_upsert_keeps_the_row(lake: Lake, topic_with: TopicWith) -> None:
     assert lake.column("room") == ["1", "12B", "NA"]
 
 
+@pytest.mark.parametrize("has_table", [False, True])
+def test_the_first_words_decide_no_type_of_an_upsert(
+    has_table: bool,
+    lake: Lake,
+    topic_with: TopicWith,
+    admin: Admin,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("raftlog.tables.sinks.change_sink.FIRST_SAMPLE", 1)
+    words = '{"n": "n/a", "land": "NA", "room": "12B"}'
+    topic = topic_with(Record(words, key="1"))
+    if has_table:
+        lake.notes(topic, "--upsert")
+    others = '{"n": 9.5, "land": "DE", "room": 1}'
+    admin.produce(topic, [Record(others, key="2"), Record('{"n": "NA", "land": "NA"}', key="3")])
+    assert ("changes from text" in lake.notes(topic, "--upsert")) == has_table
+    assert lake.column() == [None, 9.5, None]
+    assert lake.column("land") == ["NA", "DE", "NA"]
+    assert lake.column("room") == ["12B", "1", None]
+
+
+def test_a_large_table_keeps_its_text_with_a_warning(
+    lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.tables.sinks.lake_upserts.YOUNG_ROWS_MAX", 1)
+    lake.notes(topic := topic_with(Record('{"n": "n/a"}', key="1")), "--upsert")
+    admin.produce(topic, [Record('{"n": 9}', key="2")])
+    assert "--types n=double" in lake.notes(topic, "--upsert")
+    assert lake.column() == ["n/a", "9"]
+    lake.notes(topic, "--upsert", "--types", "n=double")
+    assert lake.column() == [None, 9]
+
+
+def test_the_first_words_are_like_nulls_for_a_continuous_query(
+    topic_with: TopicWith, admin: Admin
+) -> None:
+    rows = [{"n": n, "land": "NA", "gap": None} for n in ("n/a", "NA", 2, "", "")]
+    topic = topic_with(*map(json.dumps, rows))
+    into = ("--into", f"{topic}_out", "--until-end", "--sample", "1")
+    _, notes = run_here("sql", f"select n + 1 n, land, gap from {topic}", *into)
+    assert re.findall(r"(\w+) has had no value yet", notes) == ["land", "gap"]
+    found = values_of(admin, f"{topic}_out")
+    assert [row["n"] for row in found] == [None, None, 3, None, None]
+    assert {row["land"] for row in found} == {"NA"}
+
+
+def test_nested_numbers_of_a_lookup_are_numbers() -> None:
+    rows = [{"o": {"x": x, "y": [{"z": [x]}], "land": "NA"}} for x in ("n/a", "NA", 9, 100)]
+    Path("a.json").write_text(json.dumps([*rows, {"o": None}]))
+    found, warning = sql(
+        "select [max(o.x), max(o.y[1].z[1]), count(o), count(o.land)] from 'a.json'"
+    )
+    assert found == [[100, 100, 4, 4]]
+    assert "o.x is null in 2 rows" in warning
+    assert sql("select max(list_max(o.y[1].z)) from 'a.json'")[0] == [100]
+    assert sql("select count(*) from 'a.json' where o.x = 'n/a'")[0] == [1]
+
+
 def test_a_continuous_query_keeps_the_row_and_takes_advice(
     topic_with: TopicWith, admin: Admin
 ) -> None:
@@ -147,13 +205,32 @@ def test_json_is_the_same_as_input_and_as_a_lookup(encoding: str, topic_with: To
         assert sql(f"select [count(*), max(x)] from {table}")[0] == [[4, 100]]
 
 
-def test_a_declared_type_applies_to_the_key(
-    topic_with: TopicWith, admin: Admin, tmp_path: Path
-) -> None:
+def test_a_declared_type_applies_to_the_key(topic_with: TopicWith, admin: Admin) -> None:
     Path("a.csv").write_text("id,x\n7,1\n7.0,n/a\n")
     produce = ("produce", topic := topic_with(), "--csv", "--file", "a.csv", "--key-field", "id")
     assert "column x: cells such as 'n/a'" in run_here(*produce, "--types", "id=long,x=long")[1]
     assert "a.csv, line 2, column x" in run_here(*produce, "--types", "x=list<long>", status=1)[1]
-    schema = avro_file(tmp_path, id="long", x="string")
-    run_here(*produce, "--registry", "local", "--schema", str(schema))
-    assert [record.key for record in admin.consume(topic)] == [b"7"] * 4
+    for kind in ("double", "decimal(9,2)"):
+        run_here(*produce, "--types", f"id={kind}")
+    assert [record.key for record in admin.consume(topic)] == [b"7"] * 6
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "long",
+        "double",
+        "string",
+        {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},
+    ],
+)
+def test_a_schema_gives_the_same_keys_and_warnings(
+    kind: Any, topic_with: TopicWith, admin: Admin, tmp_path: Path
+) -> None:
+    Path("a.csv").write_text("id,x,land\n7,1,NA\n7.00,n/a,NA\n")
+    schema = avro_file(tmp_path, id=kind, x=["null", "long"], land=["null", "string"])
+    produce = ("produce", topic := topic_with(), "--csv", "--file", "a.csv", "--key-field", "id")
+    _, notes = run_here(*produce, "--registry", "local", "--schema", str(schema))
+    assert re.findall(r"column (\w+): cells such as", notes) == ["x"]
+    keys = {record.key for record in admin.consume(topic)}
+    assert keys == ({b"7", b"7.00"} if kind == "string" else {b"7"})

@@ -44,7 +44,7 @@ from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .migrations import Migration, migration_between
 from .missed_deletes import MissedDeletes
-from .null_word_rows import clear_null_words
+from .null_word_rows import UndecidedColumns, clear_null_words
 from .reading import several_types
 from .repair import Repair
 from .replaced_records import RecordId, are_newest
@@ -97,6 +97,7 @@ class ChangeSink(Sink):
         self._current = Layout(may_widen=True, changes=ChangeLayout(options.upserts))
         self._warn_once = cache(warn)
         self._on_null_word = null_word_warner(topic, warn)
+        self._undecided = UndecidedColumns()
         self._missed = MissedDeletes(client, topic, self._warn_once)
         self._unresolved = UnresolvedRecords(client, self._parser, self.errors, self.RETRIED)
         self._lacking = LackingValues(self._rows_lacking, waits=not options.until_end)
@@ -130,6 +131,10 @@ class ChangeSink(Sink):
 
     def _prepare(self, changes: list[Change]) -> None:
         """Convert the values for the table, and set the error of the changes that do not fit."""
+
+    def _rewritable_values(self, column: Column) -> list[Any] | None:
+        """Return all values of a column, or None if only the user may change its type."""
+        return None
 
     # --- columns ---
 
@@ -181,17 +186,20 @@ class ChangeSink(Sink):
 
     def _covering_topic(self, layout: ChangeLayout, scanner: Scanner) -> ChangeLayout:
         """Return a first layout whose guessed types hold all values that the topic has."""
+        undecided = UndecidedColumns()
         with closing(scanner.chunks(self._topic.offsets, bytes_max=self.CHUNK_BYTES_MAX)) as chunks:
             for raw, _ in chunks:
                 fields = {each.field: CHECKED_TYPES.get(each.kind, JSON) for each in layout.columns}
-                if surely_fit(raw["value"], pa.struct(fields)):
+                if not undecided.among(layout) and surely_fit(raw["value"], pa.struct(fields)):
                     continue
                 changes = _with_fields(self._parser.parse(raw))
                 clear_null_words(changes, layout)
                 layout = layout.grown_for_all(
                     changes, self.NAMING, self._warn_of_mixed, has_table=False
                 )
-        return layout
+                undecided.add(changes, layout)
+        self._undecided = undecided
+        return layout.replacing(undecided.as_numbers(layout))
 
     def _declare(self) -> None:
         if not self._is_declared:
@@ -230,7 +238,27 @@ class ChangeSink(Sink):
         for warning in migration.warnings():
             self._events.warn(f"{self._store.place}: {warning}")
 
+    def _decide_columns(self, changes: list[Change]) -> None:
+        """Give a column that has only words such as `n/a` the type of its first numbers."""
+        layout = self._changes_layout
+        undecided = self._undecided
+        undecided.add(changes, layout)
+        for column in undecided.as_numbers(layout):
+            values = self._rewritable_values(column)
+            if values is None:
+                undecided.keep_text(column)
+                self._warn_once(
+                    f"{self._store.place}: the column {column.name} is text, so its numbers are "
+                    "stored as text; for numbers, fill a new table"
+                    f" with {as_option(declaration_of((column.field,), pa.float64()))}"
+                )
+            else:
+                undecided.add_values(column, values)
+        if numbers := undecided.as_numbers(layout):
+            self._adopt(layout.replacing(numbers))
+
     def _grown(self, changes: list[Change]) -> ChangeLayout:
+        self._decide_columns(changes)
         clear_null_words(changes, self._changes_layout, self._on_null_word)
         return self._changes_layout.grown_for_all(changes, self.NAMING, self._warn_of_mixed)
 

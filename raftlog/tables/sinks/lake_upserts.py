@@ -31,6 +31,8 @@ from ..changes.change import (
 from ..changes.layout import EVENT_US, UNAVAILABLE, Column
 from ..changes.open_decimals import too_narrow, widened
 from ..columns import KEY, PARTITION
+from ..formats.null_words import without_null_words
+from .column_choice import YOUNG_ROWS_MAX
 from .copy_sink import CopySink
 from .lake_stage import LakeStage
 from .migrations import Migration
@@ -85,6 +87,12 @@ class LakeUpsertSink(CopySink):
         if isinstance(self._stage, LakeStage):
             return (rows[column.name].to_pylist() for rows in self._stage.tables())
         return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
+
+    def _rewritable_values(self, column: Column) -> list[Any] | None:
+        self._commit()  # The values in memory count, too.
+        if not self._layout.may_widen or self._store.row_count() >= YOUNG_ROWS_MAX:
+            return None
+        return list(chain.from_iterable(self._values_of(column)))
 
     def _new_stage(self, migration: Migration) -> LakeStage:
         return LakeStage(self._store, lambda: self._changes_layout, migration)
@@ -153,7 +161,12 @@ class LakeUpsertSink(CopySink):
             name = name_of(column.name)
             if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 index = rows.schema.get_field_index(name)
-                rows = rows.set_column(index, name, retyped(rows[name], column))
+                values = rows[name]
+                if values.type == pa.string() and not self._layout.origin:
+                    kind = pa.list_(arrow_type(column.arrow_kind))
+                    texts = without_null_words(values.to_pylist(), kind)
+                    values = pa.chunked_array([texts], pa.string())
+                rows = rows.set_column(index, name, retyped(values, column))
         return rows
 
     def _commit_changes(self, changes: list[Change]) -> None:
