@@ -213,6 +213,9 @@ def test_a_declared_type_applies_to_the_key(topic_with: TopicWith, admin: Admin)
     for kind in ("double", "decimal(9,2)"):
         run_here(*produce, "--types", f"id={kind}")
     assert [record.key for record in admin.consume(topic)] == [b"7"] * 6
+    Path("a.csv").write_text("id,x\n7.5,1\n7.50,1\n")
+    run_here(*produce, "--types", "id=json")
+    assert {record.key for record in admin.consume(topic)} == {b"7", b"7.5"}
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ registry_access.py    finds the registry and the login for it
 round_trip_checks.py  finds the records that mirroring would change
 declared_types.py     parses --types
 typed_cells.py        gives the declared types to the cells of a CSV
+typed_rows.py         the keys of such rows, and warnings about their nulls
 
 The codec's rule: a valid record that is decoded and encoded again is the same value of the same
 type. Any other record is refused with the reason.

@@ -37,7 +37,7 @@ from raftlog.text.passwords import without_passwords
 from .codec import Codec, Format, IdInSubject, Part, Schema, SchemaId, format_of
 from .conversion import PARTS, Decoder, encoded, subject_of
 from .round_trip_checks import RoundTripChecks
-from .typed_cells import finish_encoded_rows
+from .typed_rows import finish_encoded_rows
 
 RETRIES: Final = {"max.retries": 2, "retries.wait.ms": 100}
 # The type of a schema, by the suffix of its file.

@@ -6,7 +6,6 @@ import json
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
@@ -14,30 +13,28 @@ from msgspec import Raw
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.formats.avro_logical import RANGES, Date, Timestamp
-from raftlog.records.formats.problems import BeyondLimit, Mismatch, quoted
+from raftlog.records.formats.problems import Mismatch, quoted
 from raftlog.records.formats.time_digits import is_usual_count
 from raftlog.records.formats.values import (
-    NULL_CELLS,
     Cell,
     boolean_of,
     cells_of,
     exact_of,
     float_of,
     integer_of,
-    is_null_word,
     parsed,
     structure_of,
 )
-from raftlog.records.text.lines import Record, Refuse, Row, take_or_raise
+from raftlog.records.text.lines import Record, Refuse, take_or_raise
 from raftlog.text import exact_json
 
-from .codec import Codec, Schema, Unconvertible, format_of, frame_of
+from .codec import Schema, format_of
 from .declared_types import ColumnType, Declaration, text_of_place
+from .typed_rows import NullWords, fields_in, key_of
 
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 # The digits after the microseconds.
 NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")
-KEY_DIGITS_MAX: Final = 100  # A longer number keeps its exponent in a key.
 TEXT_TYPES: Final = ("string", "binary")
 
 
@@ -59,7 +56,7 @@ class TypedCells:
         self, records: Iterable[Record], refuse: Refuse | None, warn: Callable[[str], None]
     ) -> Iterator[Record]:
         """Convert each row and its key. Raises ClientError, unless `refuse` takes the row."""
-        words = _NullWords(warn)
+        words = NullWords(warn)
         for record in records:
             assert record.row is not None
             cells = cells_of(record.row.cells, record.row.marks)
@@ -79,116 +76,19 @@ class TypedCells:
                 )
                 continue
             words.check(record.row, fields)
-            key = record.key if record.row.key_column is None else _key_of(record.row, fields)
+            key = record.key if record.row.key_column is None else key_of(record.row, fields)
             yield record._replace(key=key, value=value)
 
     def _fields(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
         fields: dict[str, Any] = {name: str(cell) for name, cell in cells.items()}
         if self._format is not None:
-            fields = _fields_in(self._format.to_json(self._format.from_cells(cells)), self._format)
+            fields = fields_in(self._format.to_json(self._format.from_cells(cells)), self._format)
         for name, kind in self._columns.items():
             try:
                 fields[name] = _value_of(cells[name], kind)
             except Mismatch as problem:
                 raise problem.inside(name) from None
         return fields
-
-
-def finish_encoded_rows(
-    codec: Codec,
-    records: Iterable[Record],
-    subject: str,
-    warn: Callable[[str], None],
-    *,
-    has_key_schema: bool,
-) -> Iterator[Record]:
-    """Give the rows that a registry has encoded the same keys and warnings as `TypedCells`."""
-    words = _NullWords(warn)
-    for record in records:
-        row = record.row
-        needs_key = row is not None and row.key_column is not None and not has_key_schema
-        if row is not None and record.value and (needs_key or words.unchecked(row)):
-            frame = frame_of(record.value, "value", record.headers, subject)
-            with suppress(Unconvertible, BeyondLimit):  # The reader has limits of its own.
-                text = codec.decode_frame(frame)
-                assert frame is not None
-                fields = _fields_in(text, codec.format(frame.schema_id))
-                words.check(row, fields)
-                if needs_key:
-                    record = record._replace(key=_key_of(row, fields))
-        yield record
-
-
-class _NullWords:
-    """Warns once for each column in which a word such as `n/a` becomes null."""
-
-    def __init__(self, warn: Callable[[str], None]) -> None:
-        self._warn = warn
-        self._warned: set[str] = set()
-
-    def unchecked(self, row: Row) -> list[str]:
-        """Return the columns with such a word that have had no warning."""
-        return [
-            name
-            for name, cell in row.cells.items()
-            if is_null_word(cell) and cell not in NULL_CELLS and name not in self._warned
-        ]
-
-    def check(self, row: Row, fields: Mapping[str, Any]) -> None:
-        for name in self.unchecked(row):
-            cell = row.cells[name]
-            # A schema may leave out a null, or have another name for the column.
-            is_null = fields[name] is None if name in fields else cell not in fields.values()
-            if is_null:
-                self._warned.add(name)
-                self._warn(
-                    f"line {row.line}, column {name}: cells such as {quoted(cell)} "
-                    "are sent as null; the type string keeps them"
-                )
-
-
-def _key_of(row: Row, fields: Mapping[str, Any]) -> bytes:
-    """Return one key for equal values. A whole number has no fraction, whatever its type."""
-    assert row.key_column is not None
-    value = fields.get(row.key_column)
-    if value is None or isinstance(value, dict | list):
-        value = row.cells[row.key_column]
-    text = exact_json.text_of(value)
-    if isinstance(value, float | Raw):
-        with suppress(ArithmeticError):  # It is infinite, or has a huge exponent.
-            number = Decimal(text)
-            if number.adjusted() < KEY_DIGITS_MAX and number == number.to_integral_value():
-                text = str(int(number))
-    return text.encode()
-
-
-def _fields_in(text: bytes, schema: Any) -> dict[str, Any]:
-    """Parse the codec's JSON of a row.
-
-    The codec writes decimals and Protobuf's 64-bit integers as strings. This makes them numbers.
-    """
-    fields = parsed(text)
-    if not isinstance(fields, dict):
-        raise BeyondLimit("the schema has no fields")
-    for name in _quoted_numbers(fields, schema):
-        if isinstance(fields.get(name), str):
-            fields[name] = Raw(f"{Decimal(fields[name]):f}".encode())
-    return fields
-
-
-def _quoted_numbers(fields: dict[str, Any], schema: Any) -> Iterator[str]:
-    kind = type(schema).__name__  # Importing each format would need all their libraries.
-    if kind == "Protobuf":
-        message, _ = schema.typed(fields)
-        yield from (field.name for field in message.by_number.values() if field.kind.endswith("64"))
-    elif kind == "Avro":
-        for field in schema.root.fields:
-            branches = [each for each in field.type.branches or [field.type] if each.kind != "null"]
-            logical = schema.types.logical
-            if all(
-                logical[each] and each.properties["logicalType"] == "decimal" for each in branches
-            ):
-                yield field.name
 
 
 def _value_of(cell: Cell, kind: ColumnType) -> Any:
