@@ -13,7 +13,7 @@ from msgspec import Raw
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.formats.avro_logical import RANGES, Date, Timestamp
-from raftlog.records.formats.problems import BeyondLimit, Mismatch, quoted
+from raftlog.records.formats.problems import Mismatch, quoted
 from raftlog.records.formats.time_digits import is_usual_count
 from raftlog.records.formats.values import (
     Cell,
@@ -30,6 +30,7 @@ from raftlog.text import exact_json
 
 from .codec import Schema, format_of
 from .declared_types import ColumnType, Declaration, text_of_place
+from .typed_rows import NullWords, fields_in, key_of
 
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 # The digits after the microseconds.
@@ -49,14 +50,13 @@ class TypedCells:
                     f"a CSV has no nested columns; if this is the name of one, write {whole}"
                 )
         self._columns = {name: kind for (name,), kind in declaration.columns.items()}
-        self._kind = None if schema is None else schema.kind
         self._format: Any = None if schema is None else format_of(schema)
 
     def records(
         self, records: Iterable[Record], refuse: Refuse | None, warn: Callable[[str], None]
     ) -> Iterator[Record]:
         """Convert each row and its key. Raises ClientError, unless `refuse` takes the row."""
-        warned: set[str] = set()
+        words = NullWords(warn)
         for record in records:
             assert record.row is not None
             cells = cells_of(record.row.cells, record.row.marks)
@@ -75,58 +75,20 @@ class TypedCells:
                     refuse, record.line, ClientError(f"line {record.row.line}{column} {problem}")
                 )
                 continue
-            for name, cell in cells.items():
-                if fields.get(name, cell) is None and name not in warned and cell.may_be_null:
-                    warned.add(name)
-                    warn(
-                        f"line {record.row.line}, column {name}: cells such as {quoted(cell)} "
-                        "are sent as null; the type string keeps them"
-                    )
-            key = record.key if record.row.key_column is None else record.row.typed_key(fields)
+            words.check(record.row, fields)
+            key = record.key if record.row.key_column is None else key_of(record.row, fields)
             yield record._replace(key=key, value=value)
 
     def _fields(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
         fields: dict[str, Any] = {name: str(cell) for name, cell in cells.items()}
         if self._format is not None:
-            fields = self._by_schema(cells)
+            fields = fields_in(self._format.to_json(self._format.from_cells(cells)), self._format)
         for name, kind in self._columns.items():
             try:
                 fields[name] = _value_of(cells[name], kind)
             except Mismatch as problem:
                 raise problem.inside(name) from None
         return fields
-
-    def _by_schema(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
-        """Convert the cells with the schema.
-
-        The codec writes decimals and Protobuf's 64-bit integers as strings. This makes them
-        numbers.
-        """
-        fields = parsed(self._format.to_json(self._format.from_cells(cells)))
-        if not isinstance(fields, dict):
-            raise BeyondLimit("the schema has no fields")
-        for name in self._quoted_numbers(fields):
-            if isinstance(fields.get(name), str):
-                fields[name] = Raw(f"{Decimal(fields[name]):f}".encode())
-        return fields
-
-    def _quoted_numbers(self, fields: dict[str, Any]) -> Iterator[str]:
-        if self._kind == "PROTOBUF":
-            message, _ = self._format.typed(fields)
-            yield from (
-                field.name for field in message.by_number.values() if field.kind.endswith("64")
-            )
-        elif self._kind == "AVRO":
-            for field in self._format.root.fields:
-                branches = [
-                    each for each in field.type.branches or [field.type] if each.kind != "null"
-                ]
-                logical = self._format.types.logical
-                if all(
-                    logical[each] and each.properties["logicalType"] == "decimal"
-                    for each in branches
-                ):
-                    yield field.name
 
 
 def _value_of(cell: Cell, kind: ColumnType) -> Any:
