@@ -21,9 +21,11 @@ HELD_MAX: Final = {"MiB": 300, "descriptors": 60, "threads": 50}  # By the proce
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[LiveEvent]:
-    """Return the events with these names, or all, in the order of the seed. None is short."""
-    if is_short or (names and NAMES.isdisjoint(names)):
+    """Return the events with these names, or all, in the order of the seed."""
+    if names and NAMES.isdisjoint(names):
         return []
+    if is_short:
+        return [OPENING]
     events = Random(seed).sample(EVENTS, len(EVENTS))
     chosen = [event for event in events if not names or {PART, name_of(event)} & set(names)]
     return [OPENING, *chosen]

@@ -22,8 +22,10 @@ NAMES: Final = frozenset((PART, *map(name_of, sites.EVENTS)))
 
 
 def calendar(names: Sequence[str], *, seed: int, is_short: bool) -> list[SitesEvent]:
-    """Return the events with these names, or all, in the order of the seed. None is short."""
-    events = [] if is_short else Random(seed).sample(sites.EVENTS, len(sites.EVENTS))
+    """Return the events with these names, or all, in the order of the seed."""
+    events = Random(seed).sample(sites.EVENTS, len(sites.EVENTS))
+    if is_short:
+        events = [sites.link_is_down]
     return [event for event in events if not names or {PART, name_of(event)} & set(names)]
 
 

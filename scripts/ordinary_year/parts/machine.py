@@ -158,7 +158,7 @@ def _has_threads(process: psutil.Process) -> bool:
 
 
 EVENTS: Final = tuple(
-    Event(happen, is_on_one_box=True)
+    Event(happen, is_on_one_box=True, is_short=happen is power_cut)
     for happen in (
         off_for_the_night,
         sleep_and_waking,
