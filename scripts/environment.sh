@@ -68,3 +68,12 @@ prepare_streams_environment() {
     echo "NOT TESTED: the stream processors, because they could not be installed" >&2
   fi
 }
+
+# Let the tests find the programs that scripts/checks/other_programs.py has downloaded.
+use_other_programs() {
+  local variables
+  for variables in "$VIRTUAL_ENV"/programs/*/variables.sh; do
+    # shellcheck disable=SC1090
+    if [[ -e "$variables" ]]; then source "$variables"; fi
+  done
+}

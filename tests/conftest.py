@@ -1,7 +1,7 @@
 """Settings for all tests.
 
-They fix the random input, set time limits, give clusters long timeouts, close clusters at the end
-of their file, and order the tests for several workers.
+They fix the random input, set time limits, give clusters long timeouts, and close clusters at the
+end of their file.
 """
 
 from __future__ import annotations
@@ -9,21 +9,17 @@ from __future__ import annotations
 import gc
 import inspect
 import logging
-import random
 import re
 import signal
 import threading
-import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 from unittest import mock
-from zlib import crc32
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
-from xdist.scheduler import LoadFileScheduling
 
 from raftlog.registry.embedded import stopping_registries
 from raftlog.testing import plugin
@@ -31,6 +27,8 @@ from raftlog.testing.cluster import Cluster, running_clusters
 from raftlog.testing.nodes import TEST_SETTINGS
 from tests.seeds import SEED
 from tests.waiting import PATIENCE, PATIENT
+
+pytest_plugins = ["tests.recording", "tests.scheduling"]
 
 # A shell ignores Ctrl-C for its background processes, and the tests inherit that. Their child
 # processes could then not be interrupted, and some tests would wait forever.
@@ -50,19 +48,6 @@ EXAMPLES_SOAK = 500
 # With the default of 700, the garbage collector slows all tests down.
 OBJECTS_PER_COLLECTION = 10_000
 LIMIT_S = 600 * PATIENCE  # For one test with its fixtures. The longest need a fifth of it.
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options behind `scripts/test --more`."""
-    parser.addoption("--start-until", type=int, help="skip the tests left at this Unix time")
-    parser.addoption("--shuffle", help="order the files by this seed, if there are several workers")
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    deadline_s = item.config.getoption("start_until", None)
-    if deadline_s and time.time() > deadline_s:
-        pytest.skip("the time is over; `scripts/test --all` runs every test")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -110,24 +95,6 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(OBJECTS_PER_COLLECTION)
         gc.enable()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report(
-    collector: pytest.Collector,
-) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Let each worker start at another place in each folder.
-
-    In a new clone it then finds most files compiled by the others.
-    """
-    report = yield
-    worker = getattr(collector.config, "workerinput", None)
-    if worker and isinstance(collector, pytest.Directory):
-        first = (
-            len(report.result) * int(worker["workerid"].removeprefix("gw")) // worker["workercount"]
-        )
-        report.result = report.result[first:] + report.result[:first]
-    return report
 
 
 KIT = Path(__file__).parent / "kit"
@@ -242,52 +209,6 @@ def capfd(capfd: pytest.CaptureFixture[str]) -> Iterator[pytest.CaptureFixture[s
 
     with mock.patch.object(capfd, "readouterr", read_own):
         yield capfd
-
-
-# The files that take longest, in this order.
-LONGEST = [
-    "test_matrix.py",
-    "test_readme.py",
-    "test_kafka_and_back.py",
-    "test_mirror_from_kafka.py",
-    "test_streams.py",
-    "test_cli.py",
-    "test_chaos.py",
-]
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Start with the longest files if there are several workers.
-
-    Mix the others, so that some tests compute while others wait. --shuffle mixes all files.
-    """
-    seed = config.getoption("shuffle", None)
-
-    def place(item: pytest.Item) -> tuple[int, int]:
-        file = item.nodeid.partition("::")[0]
-        if seed:
-            return 0, random.Random(seed + file).getrandbits(32)
-        name = item.path.name
-        rank = LONGEST.index(name) if name in LONGEST else len(LONGEST)
-        return rank, crc32(file.encode())
-
-    if hasattr(config, "workerinput"):
-        items.sort(key=place)
-
-
-class Scheduling(LoadFileScheduling):
-    """Keep the tests of a file in one worker, because they may share a cluster.
-
-    Simulations, chaos runs and upgrades share nothing.
-    """
-
-    def _split_scope(self, nodeid: str) -> str:
-        independent = ("tests/simulation/", "tests/chaos/", "tests/released/test_upgrade.py")
-        return nodeid if nodeid.startswith(independent) else super()._split_scope(nodeid)
-
-
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling:
-    return Scheduling(config, log)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -16,8 +16,8 @@ SEED: Final = int(os.environ.get("TEST_SEED", "0"))
 def seeds(*numbers: int, short: int, long: int | None = None) -> list[object]:
     """Return parameters for `range(*numbers)`, to which SEED is added.
 
-    `scripts/test` uses the first `short` of them, `--all` the first `long` (by default all), and
-    `--soak` all.
+    `scripts/test` uses the first `short` of them, `--all` and CI the first `long` (by default
+    all), and `--soak` all.
     """
 
     def marks(place: int) -> list[pytest.MarkDecorator]:
@@ -28,5 +28,6 @@ def seeds(*numbers: int, short: int, long: int | None = None) -> list[object]:
         return [pytest.mark.soak]
 
     return [
-        pytest.param(SEED + seed, marks=marks(place)) for place, seed in enumerate(range(*numbers))
+        pytest.param(SEED + seed, marks=[pytest.mark.seeded, *marks(place)])
+        for place, seed in enumerate(range(*numbers))
     ]

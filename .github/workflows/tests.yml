@@ -1,4 +1,4 @@
-# Runs the checks and the main tests on Linux. `.ci/run` does the same on any other machine.
+# Runs the checks and the tests on Linux. `.ci/run` does the same on any machine with Debian.
 name: Tests
 
 on:
@@ -14,12 +14,14 @@ permissions:
 jobs:
   checks-and-tests:
     runs-on: ubuntu-latest
-    timeout-minutes: 180
+    timeout-minutes: 90
+    container:
+      image: buildpack-deps:bookworm
+      options: --init --privileged # Some tests make network namespaces.
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The tests of upgrades take earlier releases from the history.
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run

@@ -1,12 +1,13 @@
 """Download the programs that some tests need, such as Kafka, PostgreSQL and Debezium.
 
-Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available
-to the tests, and it says on standard error which it could not get. It needs no root, and it
-installs nothing outside DIRECTORY.
+Usage: python -m checks.other_programs DIRECTORY [--large]. Each program gets a folder there, whose
+variables.sh makes it available to the tests. --large adds those that only the tests outside CI
+need. It needs no root, installs nothing outside DIRECTORY, and fails if it can't get a program.
 """
 
 from __future__ import annotations
 
+import argparse
 import shlex
 import shutil
 import sys
@@ -18,20 +19,25 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "tests" / "conformance"), str(ROOT)]
 
-from clusters import debezium, postgres_server, seaweed  # noqa: E402
+from clusters import postgres_server, seaweed  # noqa: E402
 from matrix import kcat, programs  # noqa: E402
 from matrix.outcome import Skipped  # noqa: E402
+
+ATTEMPTS: Final = 2  # A download can fail by chance.
 
 
 def on_the_path(program: Path) -> str:
     return f'export PATH="$PATH":{shlex.quote(str(program.parent))}'
 
 
-def kafka(place: Path) -> str:
-    return (
-        "export "
-        f"KAFKA_CLASSPATH={shlex.quote(programs.built_with_maven(place, programs.KAFKA_JARS))}"
-    )
+def export(variable: str, value: str) -> str:
+    return f"export {variable}={shlex.quote(value)}"
+
+
+def from_maven(
+    variable: str, jars: Mapping[str, str], sources: Path | None = None
+) -> Callable[[Path], str]:
+    return lambda place: export(variable, programs.built_with_maven(place, jars, sources))
 
 
 def old_kafka(place: Path) -> str:
@@ -39,7 +45,7 @@ def old_kafka(place: Path) -> str:
         variable: programs.built_with_maven(place / variable.lower(), jars)
         for variable, jars in programs.OLD_KAFKA_JARS.items()
     }
-    return "\n".join(f"export {name}={shlex.quote(path)}" for name, path in classpaths.items())
+    return "\n".join(export(name, path) for name, path in classpaths.items())
 
 
 def from_conda_forge(place: Path, package: str) -> Path:
@@ -52,8 +58,8 @@ def from_conda_forge(place: Path, package: str) -> Path:
     return place / "bin"
 
 
-def seaweedfs(place: Path) -> str:
-    return on_the_path(from_conda_forge(place, f"seaweedfs={seaweed.VERSION}") / "weed")
+def conda_program(name: str, package: str, place: Path) -> str:
+    return on_the_path(from_conda_forge(place, package) / name)
 
 
 def postgresql(version: int, place: Path) -> str:
@@ -64,38 +70,56 @@ def postgresql(version: int, place: Path) -> str:
 
 
 def kafka_plugin(place: Path) -> str:
-    return f"export KAFKA_PLUGIN_CLASSPATH={shlex.quote(programs.tiered_storage_plugin(place))}"
-
-
-def debezium_connector(place: Path) -> str:
-    classpath = programs.built_with_maven(place, programs.DEBEZIUM_JARS)
-    return f"export {debezium.CLASSPATH_VARIABLE}={shlex.quote(classpath)}"
+    return export("KAFKA_PLUGIN_CLASSPATH", programs.tiered_storage_plugin(place))
 
 
 PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "kcat": lambda place: on_the_path(programs.from_debian(place, kcat.PACKAGES)),
     "prometheus": lambda place: on_the_path(programs.from_debian(place, ("prometheus",))),
-    "kafka": kafka,
-    "seaweedfs": seaweedfs,
-    "kafka-plugin": kafka_plugin,
+    "kafka": from_maven("KAFKA_CLASSPATH", programs.KAFKA_JARS),
+    "seaweedfs": partial(conda_program, "weed", f"seaweedfs={seaweed.VERSION}"),
+    "docker-compose": partial(conda_program, "docker-compose", "docker-compose"),
+    "powershell": partial(conda_program, "pwsh", "powershell"),
     **{f"postgresql-{each}": partial(postgresql, each) for each in postgres_server.VERSIONS},
-    "debezium": debezium_connector,
+}
+LARGE_PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "old-kafka": old_kafka,
+    "kafka-plugin": kafka_plugin,
+    "kafka-streams": from_maven("STREAMS_CLASSPATH", programs.KAFKA_JARS, programs.SOURCES),
+    "smoke-test": from_maven(
+        "SMOKE_TEST_CLASSPATH", programs.SMOKE_TEST_JARS, programs.SOURCES / "smoke"
+    ),
+    "debezium": from_maven("DEBEZIUM_CLASSPATH", programs.DEBEZIUM_JARS),
+    "flink": from_maven("FLINK_CLASSPATH", programs.FLINK_JARS, programs.SOURCES / "flink"),
 }
 
 
-def main(directory: Path) -> None:
-    for name, download in PROGRAMS.items():
-        shutil.rmtree(directory / name, ignore_errors=True)
+def install(download: Callable[[Path], str], place: Path) -> bool:
+    """True if the program is available."""
+    for _ in range(ATTEMPTS):
+        shutil.rmtree(place, ignore_errors=True)
         try:
-            print(download(directory / name), flush=True)
-            print(f"{name} is available", file=sys.stderr)
+            variables = download(place)
         except Skipped as reason:
-            print(
-                f"NOT TESTED: {name} could not be installed, so its tests are skipped: {reason}",
-                file=sys.stderr,
-            )
+            print(f"{place.name} could not be installed: {reason}", flush=True)
+            continue
+        place.mkdir(parents=True, exist_ok=True)
+        (place / "variables.sh").write_text(variables + "\n", encoding="utf-8")
+        print(f"{place.name} is available", flush=True)
+        return True
+    return False
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=Path)
+    parser.add_argument("--large", action="store_true")
+    options = parser.parse_args()
+    wanted = {**PROGRAMS, **LARGE_PROGRAMS} if options.large else PROGRAMS
+    directory = options.directory.resolve()
+    missing = [name for name, download in wanted.items() if not install(download, directory / name)]
+    return 1 if missing else 0
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).resolve())
+    sys.exit(main())

@@ -1,8 +1,15 @@
 # Sourced by .ci/run and scripts/release-check: runs stages, and reports the time of each.
 
-work=$(mktemp -d)
-touch "$work/notes" "$work/times" "$work/variables"
-failed=0
+# begin_stages DIRECTORY: the results are kept there.
+begin_stages() {
+  mkdir -p "$1"
+  work=$(cd "$1" && pwd)
+  failed=0
+  : >"$work/times"
+  touch "$work/passed"
+  trap report EXIT
+  trap 'exit 130' INT TERM
+}
 
 print_time() {  # print_time SECONDS TEXT
   printf '%3d:%02d  %s\n' $(($1 / 60)) $(($1 % 60)) "$2"
@@ -10,33 +17,61 @@ print_time() {  # print_time SECONDS TEXT
 
 report() {
   echo
-  cat "$work/notes" "$work/times"
+  cat "$work/times"
   print_time "$SECONDS" "in all"
-  rm -rf "$work"
+  if [[ -e "$work/results" ]]; then verdict summary || exit 1; fi
 }
-trap report EXIT
 
 # stage COMMAND…: a failure sets `failed`, and the later stages still run.
 stage() {
-  local began=$SECONDS verdict=ok
+  local began=$SECONDS outcome=ok
   echo "== $*"
-  "$@" </dev/null || verdict=FAILED
-  if [[ $verdict != ok ]]; then failed=1; fi
-  print_time $((SECONDS - began)) "$verdict: $*" | tee -a "$work/times"
+  "$@" </dev/null || outcome=FAILED
+  if [[ $outcome != ok ]]; then failed=1; fi
+  print_time $((SECONDS - began)) "$outcome: $*" | tee -a "$work/times"
 }
 
-# Download kcat, Prometheus, Apache Kafka, SeaweedFS, PostgreSQL and Debezium in the background.
-# A program that can't be installed fails nothing: its tests are skipped, and the report says so.
+# once COMMAND…: run it unless it has passed with this directory of results.
+once() {
+  if grep -qxF "$*" "$work/passed"; then echo "it has passed before" && return; fi
+  "$@" 2>&1 | tee "$work/output" || return
+  # A script says this if the machine lacks a program. That is no pass.
+  ! grep -aq '^NOT TESTED' "$work/output" && echo "$*" >>"$work/passed"
+}
+
+verdict() {  # See verdict.py.
+  (cd scripts && TEST_RESULTS="$work/results" python -m checks.verdict "$@")
+}
+
+install_system_packages() {
+  local package missing=()
+  for package in chromium curl gcc git iproute2 maven nftables pgbouncer \
+    postgresql python3-dev python3-venv systemd; do
+    dpkg -s "$package" 2>/dev/null | grep '^Status: .* installed' >/dev/null || missing+=("$package")
+  done
+  command -v javac >/dev/null || missing+=(default-jdk-headless)
+  if [[ "${missing[*]:-}" ]]; then
+    echo "installing ${missing[*]}; that needs root on Debian"
+    apt-get update -qq || return
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${missing[@]}" || return
+  fi
+  # Debian's Python is optimized. It needs a third less time than one that pyenv has built.
+  export PYTHON="${PYTHON:-/usr/bin/python3}"
+}
+
+# start_downloads [--large]: install the other programs that tests need, in the background.
 start_downloads() {
   {
-    PYTHONPATH=scripts timeout 360 python -P -m checks.other_programs "$VIRTUAL_ENV/programs" ||
-      echo "NOT TESTED: the programs that are not named above, because the downloads failed" >&2
-  } </dev/null >"$work/variables" 2>>"$work/notes" &
+    prepare_streams_environment
+    PYTHONPATH=scripts python -P -m checks.other_programs "$VIRTUAL_ENV/programs" "$@"
+  } </dev/null >"$work/downloads" 2>&1 &
   downloads=$!
 }
 
 finish_downloads() {
-  wait "$downloads"
-  # shellcheck disable=SC1091
-  source "$work/variables"
+  local status=0
+  wait "$downloads" || status=$?
+  cat "$work/downloads"
+  use_other_programs
+  return "$status"
 }

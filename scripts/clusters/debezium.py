@@ -11,8 +11,6 @@ from clusters.postgres_server import HOST, PostgresServer
 from raftlog.local.files.node_files import write_properties
 from raftlog.local.ports import free_ports
 
-# DEBEZIUM_CLASSPATH also switches on a slow test of Kafka Connect. This variable does not.
-CLASSPATH_VARIABLE: Final = "CAPTURE_DEBEZIUM_CLASSPATH"
 MAIN_CLASS: Final = "org.apache.kafka.connect.cli.ConnectStandalone"
 # With these settings, Debezium's events are closest to those of `raftlog capture`.
 PROFILE: Final = {
@@ -29,7 +27,7 @@ PROFILE: Final = {
 
 
 def installed_classpath() -> str | None:
-    return os.environ.get("DEBEZIUM_CLASSPATH") or os.environ.get(CLASSPATH_VARIABLE)
+    return os.environ.get("DEBEZIUM_CLASSPATH")
 
 
 def connector_settings(

@@ -42,7 +42,7 @@ BASICS = {"acks=all", "from the beginning", "commit and resume", "commit, with o
 def cells(*, killing: bool) -> list[object]:
     def marks(client: str, feature: str) -> list[pytest.MarkDecorator]:
         if client == Kcat.name:
-            return [pytest.mark.soak if killing else pytest.mark.long]
+            return [pytest.mark.long]
         return (
             []
             if not killing and (client == Confluent.name or feature in BASICS)

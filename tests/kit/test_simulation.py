@@ -32,8 +32,7 @@ from raftlog.testing.simulation.example import ORDERS, billing, fixed_billing, o
 
 KEYED = [(f"customer {number % 5}", order) for number, order in enumerate(ORDERS)]
 FEW_RUNS = range(2)
-MORE_RUNS = range(2, 20)
-MANY_RUNS = range(20, 300)
+MANY_RUNS = range(2, 300)
 
 
 def failure_of(program: Callable[[Run], Any], **options: Any) -> SimulationFailed:
@@ -101,10 +100,9 @@ def test_the_simulation_finds_it_and_shows_the_crash_that_leads_to_it() -> None:
     "seeds",
     [
         FEW_RUNS,
-        pytest.param(MORE_RUNS, marks=pytest.mark.long),
         pytest.param(MANY_RUNS, marks=pytest.mark.soak),
     ],
-    ids=["few-runs", "more-runs", "many-runs"],
+    ids=["few-runs", "many-runs"],
 )
 def test_the_fixed_example_passes(seeds: range) -> None:
     passed = simulate(

@@ -336,7 +336,7 @@ def kafka(tmp_path) -> Iterator[str]:
         yield address
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_apache_kafka_as_the_target(pair: Pair, kafka: str, topic: str) -> None:
     to_kafka = Pair(pair.source, kafka)
     check_following(to_kafka, topic)

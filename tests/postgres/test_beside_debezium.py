@@ -167,7 +167,7 @@ def topics_of(servers: str, prefix: str) -> set[str]:
 @pytest.mark.long
 @pytest.mark.skipif(
     not debezium.installed_classpath(),
-    reason=f"Debezium needs its jars in DEBEZIUM_CLASSPATH or {debezium.CLASSPATH_VARIABLE}",
+    reason="Debezium needs its jars in DEBEZIUM_CLASSPATH",
 )
 def test_only_the_listed_differences(pipeline: Pipeline, tmp_path: Path) -> None:
     database = pipeline.database

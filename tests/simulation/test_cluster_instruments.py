@@ -175,7 +175,7 @@ def test_an_endless_loop_is_a_problem() -> None:
     assert problems[0].startswith("node hangs: at 7.000 s")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_failing_run_is_reduced_to_the_faults_it_needs() -> None:
     """One fault is enough to show this planted bug, and the report is short enough to read."""
     seeds = [

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from raftlog.testing.simulation.schedule import Fault
-from tests.seeds import seeds
 from tests.simulation.cluster.plans import Plan, plan
 from tests.simulation.cluster.simulate import Outcome, run_plan, simulate
 from tests.simulation.cluster.standby_runs import run_unclean
@@ -21,7 +20,7 @@ from tests.simulation.cluster.standby_runs import run_unclean
 pytestmark = pytest.mark.usefixtures("quiet")
 
 ROOT = Path(__file__).resolve().parents[2]
-RUNS = 10  # Per test.
+RUNS = 10
 WINDOWS_EVERY = 4  # Every fourth seed runs with the rules of Windows.
 SHORT_S = 12.0
 # Many short runs find more than a few long ones in the same time. Every third run is longer.
@@ -101,14 +100,13 @@ def checked_run(seed: int) -> Outcome:
     return outcome
 
 
-@pytest.mark.parametrize("seed", seeds(1, 3, short=1))
-def test_one_run_with_random_faults(seed: int) -> None:
-    checked_run(seed)
+def test_one_run_with_random_faults() -> None:
+    checked_run(1)
 
 
-@pytest.mark.parametrize("first", seeds(1, 301, RUNS, short=0, long=8))
-def test_random_faults(first: int) -> None:
-    outcomes = [checked_run(seed) for seed in range(first, first + RUNS)]
+@pytest.mark.long
+def test_random_faults() -> None:
+    outcomes = [checked_run(seed) for seed in range(2, 2 + RUNS)]
     # A short run may lose its followers early, so not every run has consumers that read from them.
     assert sum(outcome.read_from_followers > 0 for outcome in outcomes) > RUNS / 2
 

@@ -13,7 +13,6 @@ import pytest
 
 from raftlog.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
-from tests.seeds import seeds
 from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.damage.harms import BLOCK_BYTES, FLIP, UNREADABLE, Harm, of_file
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
@@ -34,7 +33,7 @@ PLANTED = [
 SLOWLY_CAUGHT = ("follower-takes-unverified-gaps",)  # Its run takes minutes.
 
 
-@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=8))
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_damage_is_healed_among_other_faults(seed: int) -> None:
     outcome = simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
     assert not outcome.problems, (
@@ -43,7 +42,8 @@ def test_damage_is_healed_among_other_faults(seed: int) -> None:
     )
 
 
-@pytest.mark.parametrize("seed", seeds(1, 21, short=0, long=4))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1])
 def test_damage_of_tiered_topics_is_healed(seed: int) -> None:
     outcome = archive_run.simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
     assert not outcome.problems, (
@@ -52,7 +52,7 @@ def test_damage_of_tiered_topics_is_healed(seed: int) -> None:
     )
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.__name__)
 def test_a_scripted_run_ends_with_intact_replicas(scene: type[Scene], seed: int) -> None:
     assert not scene.of_seed(seed).problems

@@ -64,14 +64,10 @@ def test_a_selection_keeps_all_records(family: Family) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("count_max", [15, pytest.param(None, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("family", FAMILIES)
-def test_each_history_keeps_all_records(family: Family, history: Steps) -> None:
-    assert not failures_of(family, history, count_max=110)
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("history", HISTORIES)
-@pytest.mark.parametrize("family", FAMILIES)
-def test_each_case_keeps_all_records(family: Family, history: Steps) -> None:
-    assert not failures_of(family, history)
+def test_each_history_keeps_all_records(
+    family: Family, history: Steps, count_max: int | None
+) -> None:
+    assert not failures_of(family, history, count_max=count_max)

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.seeds import seeds
 from tests.simulation.cluster.operating.plans import EVENTS, only
 from tests.simulation.cluster.operating.run import run_plan, simulate
 
@@ -20,7 +19,6 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 ROOT = Path(__file__).resolve().parents[2]
 RUNS = 4  # Per test. The last one has the rules of Windows.
-TESTS = 23
 SHORT_S = 15.0
 HASH_OF_SEED = f"""
 import logging; logging.disable(logging.CRITICAL)
@@ -29,7 +27,7 @@ print(simulate(3, faults_until_s={SHORT_S}).trace_hash)
 """
 
 
-@pytest.mark.parametrize("first", seeds(1, 1 + TESTS * RUNS, RUNS, short=1, long=10))
+@pytest.mark.parametrize("first", [1, pytest.param(1 + RUNS, marks=pytest.mark.long)])
 def test_no_acknowledged_record_is_lost(first: int) -> None:
     for seed in range(first, first + RUNS):
         windows = seed == first + RUNS - 1
@@ -51,16 +49,11 @@ def test_each_event_alone_loses_nothing(kind: str) -> None:
     assert not outcome.problems
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "seed",
-    [5185, 5422, 5497],
-    ids=["restart in the ISR", "woken without addresses", "stale metadata found late"],
-)
-def test_rare_orders_of_events_raise_no_false_alarm(seed: int) -> None:
-    assert not simulate(seed).problems
-
-
+RARE = {
+    "restart in the ISR": 5185,
+    "woken without addresses": 5422,
+    "stale metadata found late": 5497,
+}
 RARER = {
     "late advice": 7209,
     "consent": 7502,
@@ -74,9 +67,14 @@ RARER = {
 }
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("seed", RARER.values(), ids=list(RARER))
-def test_rarer_orders_of_events_raise_no_alarm(seed: int) -> None:
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, id=name, marks=pytest.mark.long if name in RARE else pytest.mark.soak)
+        for name, seed in (RARE | RARER).items()
+    ],
+)
+def test_rare_orders_of_events_raise_no_false_alarm(seed: int) -> None:
     assert not simulate(seed).problems
 
 

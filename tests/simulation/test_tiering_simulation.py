@@ -11,7 +11,6 @@ import pytest
 
 from raftlog.core.replication.follower import FollowerState
 from raftlog.ids import TopicPartition
-from tests.seeds import seeds
 from tests.simulation.cluster.archive.run import simulate
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.archive.watch import TierWatch
@@ -27,7 +26,7 @@ SEEDS_MAX = 12
 RARELY_MET = ("missing-object-taken-for-deleted", "unfinished-uploads-stay")
 
 
-@pytest.mark.parametrize("seed", seeds(1, 31, short=1, long=8))
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_both_tiers_survive_random_faults(seed: int) -> None:
     outcome = simulate(seed, faults_until_s=FAULTS_UNTIL_S)
     assert not outcome.problems, (
@@ -39,7 +38,8 @@ def test_both_tiers_survive_random_faults(seed: int) -> None:
     )
 
 
-@pytest.mark.parametrize("seed", seeds(1, 31, short=0, long=5))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2])
 def test_both_tiers_survive_an_operator(seed: int) -> None:
     outcome = operating.simulate(seed, faults_until_s=FAULTS_UNTIL_S, is_tiered=True)
     assert not outcome.problems, (

@@ -64,7 +64,7 @@ def test_a_script_needs_neither_bash_4_nor_gnu_tools(script: Path) -> None:
     assert [found[0] for found in NOT_ON_MACOS.finditer(code)] == []
 
 
-@pytest.mark.soak  # The result depends on the newest releases of other projects.
+@pytest.mark.long  # The result depends on the newest releases of other projects.
 @pytest.mark.parametrize("python", ["3.11", "3.13"])
 @pytest.mark.parametrize("system", PLATFORMS)
 def test_the_plain_installation_has_wheels(system: str, python: str, tmp_path: Path) -> None:
@@ -94,7 +94,7 @@ def test_the_plain_installation_has_wheels(system: str, python: str, tmp_path: P
     assert {name for name, _ in there - here} & {name for name, _ in here} == set()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_other_packages_are_built_without_a_compiler(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,6 +1,7 @@
 """The shell functions that the scripts share."""
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -19,11 +20,40 @@ def bash(script, directory):
 
 
 def test_a_failed_stage_fails_the_run_and_later_stages_still_run(tmp_path):
-    script = 'source "$SCRIPTS/checks/stages.sh"; stage false; stage true; exit "$failed"'
-    done = bash(script, tmp_path)
+    script = 'source "$SCRIPTS/checks/stages.sh"; begin_stages .; stage false; stage true'
+    done = bash(script + '; exit "$failed"', tmp_path)
     assert done.returncode == 1
     report = [line.split(maxsplit=1)[1] for line in done.stdout.splitlines()[-3:]]
     assert report == ["FAILED: false", "ok: true", "in all"]
+
+
+def test_the_release_check_continues_on_an_unchanged_tree(tmp_path):
+    files = {
+        ".gitignore": "build",
+        "scripts/environment.sh": "prepare_environment() { :; }; new_seed() { echo $$; }",
+        "scripts/checks/stages.sh": 'source "$SCRIPTS/checks/stages.sh"\n'
+        "install_system_packages() { :; }; start_downloads() { :; }; finish_downloads() { :; }",
+        "scripts/part": 'echo "$@" >>build/calls\n'
+        "[[ $1 != wine || -e build/wine ]] || echo NOT TESTED: Windows\n"
+        "[[ $1 != year || -e build/year ]]",
+        "tests/outside_ci.txt": "# A comment\nscripts/part seeds SEED\n  tests/by_the_script.py\n"
+        "scripts/part year\nscripts/part wine",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+        (tmp_path / name).chmod(0o755)
+    shutil.copy(SCRIPTS / "release-check", tmp_path / "scripts")
+
+    def check_after(command):
+        done = bash(f"{command}; : >build/calls; scripts/release-check", tmp_path)
+        calls = (tmp_path / "build/calls").read_text().splitlines()
+        return done.returncode, [call.split()[0] for call in calls]
+
+    assert check_after("git init; mkdir build") == (1, ["seeds", "year", "wine"])
+    assert check_after("touch build/year") == (1, ["year", "wine"])
+    assert check_after("touch build/wine") == (0, ["wine"])
+    assert check_after("touch new.py") == (0, ["seeds", "year", "wine"])
 
 
 def test_an_installation_that_was_replaced_by_a_copy_is_made_editable_again(tmp_path):

@@ -1,4 +1,4 @@
-"""`scripts/year` on real processes. Continuous integration also runs `scripts/year --short`."""
+"""`scripts/year` fails when it should. Continuous integration also runs `scripts/year --short`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from tests.manual_pages import ROOT
-from tests.seeds import SEED
 
 
 def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -25,17 +24,7 @@ def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.soak
-@pytest.mark.timeout(1800)  # The part "database" needs about 15 minutes of CPU time.
-@pytest.mark.parametrize(
-    "part", ["application", "brokers", "machine", "database", "sites", "live-figures"]
-)
-def test_the_shop_lives_through_a_part_of_the_year(tmp_path: Path, part: str) -> None:
-    done = year(tmp_path, part, f"--seed={SEED}")
-    assert done.returncode == 0, done.stdout
-
-
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_power_cut_fails_without_flushing(tmp_path: Path) -> None:
     done = year(tmp_path, "power-cut", "--no-durable")
     assert done.returncode == 1

@@ -29,6 +29,7 @@ def answers(address: str, batches: dict[str, bytes]) -> dict[str, ErrorCode]:
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 def test_the_first_batch_of_a_connection_gets_kafkas_answer(tmp_path: Path) -> None:
     batches = ACCEPTED | MALFORMED | BADLY_COMPRESSED
     rng = random.Random(SEED)

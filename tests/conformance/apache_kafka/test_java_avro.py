@@ -20,7 +20,7 @@ from tests.generated_schemas import AvroSchema
 JARS: Final = {"org.apache.avro:avro": "1.12.0"}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_records_of_random_schemas(tmp_path: Path) -> None:
     try:
         class_path = built_with_maven(tmp_path / "avro", JARS, SOURCES / "avro")

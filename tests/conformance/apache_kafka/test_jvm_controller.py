@@ -31,7 +31,7 @@ PARTITIONS = 4
 RECORDS = 400
 TIMEOUT_S = 300
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.long
 
 
 @contextmanager

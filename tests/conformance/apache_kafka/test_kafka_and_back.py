@@ -42,7 +42,7 @@ SETTINGS = {
     "sasl.enabled.mechanisms": "SCRAM-SHA-512,SCRAM-SHA-256",
 }
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.long
 
 
 class Writer:

@@ -346,7 +346,7 @@ def lines_of(topic: str, records: Sequence[tuple]) -> list[str]:
         "librdkafka",
         "aiokafka",
         "kafka-python",
-        pytest.param("kafka-go", marks=pytest.mark.soak),  # It must be downloaded.
+        "kafka-go",  # It must be downloaded.
     ],
 )
 def test_a_group_reads_over_gaps_and_from_a_copied_offset(kafka, pair, odd, client, tmp_path):

@@ -400,7 +400,7 @@ def test_each_system_continues_what_the_other_has_tiered(tmp_path: Path) -> None
         shop.check_retention()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_raftlog_takes_over_a_directory_that_only_kafka_has_filled(tmp_path: Path) -> None:
     plugin = {
         "storage.backend.class": plugin_settings.DIRECTORY_BACKEND,
@@ -460,7 +460,7 @@ def jvm_broker(cluster: Cluster, place: Path, archive: Path) -> Iterator[None]:
         process.wait()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_new_replica_begins_after_the_segments_of_the_other_system(tmp_path: Path) -> None:
     archive = tmp_path / "archive"
     count = 0

@@ -42,7 +42,7 @@ SETTINGS = {
 }
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.long,
     pytest.mark.skipif(not CLASSPATH, reason="KAFKA_CLASSPATH has no jars"),
 ]
 
@@ -101,7 +101,7 @@ def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], rng: random.Ra
 
 @pytest.mark.timeout(1100)
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
-@pytest.mark.parametrize("seed", seeds(1, short=0, long=0))
+@pytest.mark.parametrize("seed", seeds(1, short=0))
 def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
     rng = random.Random(seed)
     numbers = count()
@@ -157,7 +157,7 @@ def fail_over(main: Cluster, standby: Cluster, numbers: Iterator[int], rng: rand
 
 @pytest.mark.timeout(1100)
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
-@pytest.mark.parametrize("seed", seeds(1, short=0, long=0))
+@pytest.mark.parametrize("seed", seeds(1, short=0))
 def test_no_input_is_skipped_after_a_failover(tmp_path: Path, guarantee: str, seed: int) -> None:
     rng = random.Random(seed)
     numbers = count()

@@ -166,6 +166,7 @@ def all_records(cluster: Cluster, topic: str, count: int) -> list[tuple[Any, ...
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 def test_a_mirror_through_json_is_exact(cluster: Cluster) -> None:
     random = Random(SEED)
     records = [random_record(random) for _ in range(2000)]

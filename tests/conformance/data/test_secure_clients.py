@@ -305,14 +305,14 @@ def java(safe: Safe, tool: str, mechanism: str, *arguments: str) -> str:
     return done.stdout
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("mechanism", LOGINS)
 def test_java(safe: Safe, mechanism: str) -> None:
     java(safe, "TopicCommand", mechanism, "--create", "--topic", f"java-{mechanism}")
     assert f"java-{mechanism}" in java(safe, "TopicCommand", mechanism, "--list")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_kafkas_tools_for_users_and_tokens(safe: Safe) -> None:
     user = ("--entity-type", "users", "--entity-name", "bert")
     java(

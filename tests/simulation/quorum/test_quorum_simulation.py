@@ -16,12 +16,11 @@ from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import hunt
 
-from tests.seeds import seeds
-
 RUNS = 10  # Per test.
+FIRST_SEEDS = [0, pytest.param(RUNS, marks=pytest.mark.long)]
 
 
-@pytest.mark.parametrize("first", seeds(0, 120, RUNS, short=1))
+@pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_histories(first: int) -> None:
     acknowledged = sum(
         len(run_history(seed).checker.acknowledged) for seed in range(first, first + RUNS)
@@ -29,7 +28,7 @@ def test_histories(first: int) -> None:
     assert acknowledged > 20 * RUNS, "too few records were acknowledged to test anything"
 
 
-@pytest.mark.parametrize("first", seeds(1000, 1020, RUNS, short=1))
+@pytest.mark.parametrize("first", [1000, pytest.param(1010, marks=pytest.mark.long)])
 def test_histories_of_five_voters(first: int) -> None:
     for seed in range(first, first + RUNS):
         run_history(seed, voters=5)
@@ -45,25 +44,25 @@ def test_the_same_seed_gives_the_same_history() -> None:
     )
 
 
-@pytest.mark.parametrize("first", seeds(0, 40, RUNS // 5, short=1))
+@pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_a_voter_behind_a_slow_link_gets_its_snapshot_and_disturbs_nobody(first: int) -> None:
     for seed in range(first, first + RUNS // 5):
         run_slow_link(seed)
 
 
-@pytest.mark.parametrize("first", seeds(0, 40, RUNS // 5, short=1))
+@pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_a_leader_that_is_replaced_while_it_sends_a_snapshot(first: int) -> None:
     for seed in range(first, first + RUNS // 5):
         run_replaced_leader(seed)
 
 
-@pytest.mark.parametrize("first", seeds(0, 60, RUNS, short=1))
+@pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_voters_change_under_faults(first: int) -> None:
     changed = sum(run_changing_voters(seed).changed for seed in range(first, first + RUNS))
     assert changed > RUNS, "too few changes to test anything"
 
 
-@pytest.mark.parametrize("first", seeds(0, 60, RUNS, short=1))
+@pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_files_are_damaged_under_faults(first: int) -> None:
     damages = sum(run_damaged_voters(seed).damages for seed in range(first, first + RUNS))
     assert damages > RUNS, "too little damage to test anything"

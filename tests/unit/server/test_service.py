@@ -256,7 +256,7 @@ def test_a_broker_of_another_cluster_is_not_restarted(manager: Manager) -> None:
     assert stranger.returncode == 2
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_broker_that_was_replaced_is_not_restarted(manager: Manager) -> None:
     manager.prepare(f"1@{manager.controller}")
     manager.start()

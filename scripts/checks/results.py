@@ -1,0 +1,38 @@
+"""The results of tests, in a file that several runs of pytest share.
+
+If the variable TEST_RESULTS names such a file, pytest appends each result to it, and leaves out
+the tests that have passed. So no stage repeats a test, and an interrupted stage continues.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+VARIABLE: Final = "TEST_RESULTS"
+
+Outcome = Literal["passed", "failed", "skipped", "flaky"]
+
+
+class Result(NamedTuple):
+    test: str  # pytest's node id.
+    outcome: Outcome
+    duration_s: float = 0.0  # With its fixtures.
+    reason: str = ""  # Why it was skipped.
+
+
+def append(path: Path, result: Result) -> None:
+    with path.open("a", encoding="utf-8") as file:
+        file.write(json.dumps(result) + "\n")
+
+
+def read(path: Path) -> list[Result]:
+    """Return all results, the oldest first."""
+    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
+    return [Result(*json.loads(line)) for line in lines]
+
+
+def latest(path: Path) -> list[Result]:
+    """Return the last result of each test."""
+    return list({result.test: result for result in read(path)}.values())

@@ -1,0 +1,131 @@
+"""Judge the results in the file TEST_RESULTS, for .ci/run and scripts/release-check.
+
+Usage, in scripts/: python -m checks.verdict ACTION
+  run COMMAND…  run tests by this command, and repeat each failed one once, alone
+  complete      fail if a test function has not run, unless it is listed as outside CI
+  summary       name the failed, flaky and unexpectedly skipped tests, and count all;
+                write how long each file took into durations.txt, beside the results
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from pytest import ExitCode
+
+from checks import inventory, results
+from checks.results import Result
+
+FLAKY_MAX: Final = 3
+REPEATS_MAX: Final = 10  # More failures are no accident, and repeating them could take hours.
+DURATION_S_MIN: Final = 30  # The order of quicker files does not matter.
+# These skips are cells of a table that can't exist. All others mean that something is not tested.
+EXPECTED_SKIPS: Final = ("does not offer it",)
+
+
+def run(path: Path, command: Sequence[str]) -> bool:
+    """True if no test fails twice. Arguments that begin with `tests/` choose the tests."""
+    status, outcomes = _run(path, command)
+    failed = list(dict.fromkeys(each.test for each in outcomes if each.outcome == "failed"))
+    if not failed:
+        # If the stage was interrupted at its very end, no test is left.
+        return status in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)
+    if status != ExitCode.TESTS_FAILED or len(failed) > REPEATS_MAX:
+        return False
+    without_tests = [word for word in command if not word.startswith("tests/")]
+    failed_twice = [test for test in failed if not _passes_alone(path, without_tests, test)]
+    return not failed_twice
+
+
+def _run(path: Path, command: Sequence[str]) -> tuple[int, list[Result]]:
+    earlier_count = len(results.read(path))
+    status = subprocess.run(command, check=False).returncode
+    return status, results.read(path)[earlier_count:]
+
+
+def _passes_alone(path: Path, command: Sequence[str], test: str) -> bool:
+    print(f"== once more, alone: {test}", flush=True)
+    status, outcomes = _run(path, [*command, test])
+    has_passed = status == ExitCode.OK and [each.outcome for each in outcomes] == ["passed"]
+    results.append(path, Result(test, "flaky" if has_passed else "failed"))
+    return has_passed
+
+
+def is_complete(path: Path) -> bool:
+    """True if each test function has run or is listed as outside CI."""
+    ran = {each.test.partition("[")[0] for each in results.read(path) if each.outcome != "skipped"}
+    outside = inventory.listed_tests(inventory.OUTSIDE_CI)
+    functions = inventory.functions(Path())
+    others = [function for function in functions if function not in ran]
+    missing = [function for function in others if not inventory.is_among(function, outside)]
+    for function in missing:
+        print(f"NOT RUN: {function}")
+    print(
+        f"{len(functions) - len(others)} of {len(functions)} test functions have run; "
+        f"{inventory.OUTSIDE_CI} names {len(others) - len(missing)} of the others"
+    )
+    return not missing
+
+
+def summarize(path: Path) -> bool:
+    """True if no test has failed or was skipped unexpectedly, and few were flaky."""
+    latest = results.latest(path)
+    counts = Counter(result.outcome for result in latest)
+    is_ok = not counts["failed"]
+    for result in latest:
+        if result.outcome == "failed":
+            print(f"FAILED: {result.test}")
+        elif result.outcome == "flaky":
+            print(f"FLAKY: {result.test} failed, and then passed alone")
+        elif result.outcome == "skipped" and not result.reason.endswith(EXPECTED_SKIPS):
+            print(f"UNEXPECTED SKIP: {result.test}: {result.reason}")
+            is_ok = False
+    if counts["flaky"] > FLAKY_MAX:
+        print(f"FAILED: {counts['flaky']} tests are flaky, and at most {FLAKY_MAX} may be")
+        is_ok = False
+    passed = counts["passed"] + counts["flaky"]
+    print(f"{passed} passed, {counts['failed']} failed, {counts['skipped']} skipped")
+    return is_ok
+
+
+def store_durations(path: Path) -> None:
+    durations_s: dict[str, float] = {}
+    for result in results.latest(path):
+        file = result.test.partition("::")[0]
+        durations_s[file] = durations_s.get(file, 0) + result.duration_s
+    lines = [
+        f"{duration_s:.0f} {file}\n"
+        for file, duration_s in sorted(durations_s.items())
+        if duration_s >= DURATION_S_MIN
+    ]
+    heading = "# Seconds that the slower files take in .ci/run. README.md says how to renew them.\n"
+    path.with_name(inventory.DURATIONS.name).write_text(heading + "".join(lines), encoding="utf-8")
+
+
+def main(arguments: list[str]) -> bool:
+    if results.VARIABLE not in os.environ:
+        sys.exit(__doc__)
+    path = Path(os.environ[results.VARIABLE])
+    match arguments:
+        case ["run", *command]:
+            return run(path, command)
+        case ["complete"]:
+            return is_complete(path)
+        case ["summary"]:
+            store_durations(path)
+            return summarize(path)
+    sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    os.chdir(Path(__file__).resolve().parents[2])
+    try:
+        sys.exit(0 if main(sys.argv[1:]) else 1)
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,117 @@
+"""How continuous integration judges a run, tried with pytest on a small project."""
+
+import sys
+from pathlib import Path
+
+import pytest
+from checks import inventory, results, verdict
+from checks.results import Result
+
+ROOT = Path(__file__).parents[2]
+PYTEST = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "tests.recording"]
+HEAD = """
+import os, pathlib, pytest
+
+def is_first(name):
+    with open("calls", "a") as calls:
+        print(name, file=calls)
+    return pathlib.Path("calls").read_text().split().count(name) == 1
+
+def test_right():
+    assert is_first("right")
+"""
+
+
+@pytest.fixture
+def path(tmp_path, monkeypatch):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "pytest.ini").touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", f"{ROOT}:{ROOT / 'scripts'}")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setenv(results.VARIABLE, str(tmp_path / "results"))
+    return tmp_path / "results"
+
+
+def write_tests(source):
+    Path("tests/test_a.py").write_text(HEAD + source)
+
+
+@pytest.mark.parametrize(
+    ("failure", "options"), [("assert False", []), ("os._exit(1)", ["-n1"])], ids=["error", "crash"]
+)
+def test_a_test_that_passes_alone_is_named_as_flaky(path, capsys, failure, options):
+    write_tests(f"def test_odd():\n    if is_first('odd'): {failure}")
+    assert verdict.run(path, [*PYTEST, *options, "tests/test_a.py"])
+    assert verdict.summarize(path)
+    assert capsys.readouterr().out.splitlines()[-2:] == [
+        "FLAKY: tests/test_a.py::test_odd failed, and then passed alone",
+        "2 passed, 0 failed, 0 skipped",
+    ]
+
+
+def test_a_failure_is_repeated_once_and_a_later_run_leaves_out_what_has_passed(path):
+    write_tests("def test_wrong():\n    is_first('wrong')\n    assert os.path.exists('fixed')")
+    assert not verdict.run(path, PYTEST)
+    assert not verdict.summarize(path)
+    assert Path("calls").read_text().split() == ["right", "wrong", "wrong"]
+    Path("fixed").touch()
+    assert verdict.run(path, PYTEST)
+    assert verdict.run(path, PYTEST)
+    assert verdict.summarize(path)
+    assert Path("calls").read_text().split() == ["right", "wrong", "wrong", "wrong"]
+
+
+@pytest.mark.parametrize(
+    "source",
+    ["import missing", "def test_end(request):\n    request.addfinalizer(lambda: 1 / 0)"],
+    ids=["import", "teardown"],
+)
+def test_an_error_outside_a_test_fails(path, source):
+    write_tests(source)
+    assert not verdict.run(path, PYTEST)
+    assert not verdict.summarize(path)
+
+
+def test_a_command_that_fails_before_any_test_fails(path):
+    assert not verdict.run(path, ["false"])
+
+
+@pytest.mark.parametrize(
+    ("source", "is_ok"),
+    [
+        ("def test_cell(): pytest.skip('kcat does not offer it')", True),
+        ("def test_copy(): pytest.skip('PostgreSQL is not installed')", False),
+        ("pytest.importorskip('missing')", False),
+    ],
+    ids=["expected", "test", "file"],
+)
+def test_an_unexpected_skip_fails(path, source, is_ok):
+    write_tests(source)
+    assert verdict.run(path, PYTEST)
+    assert verdict.summarize(path) == is_ok
+
+
+def test_the_fourth_flaky_test_fails(path):
+    for count in range(1, 5):
+        results.append(path, Result(f"test_{count}", "flaky"))
+        assert verdict.summarize(path) == (count <= 3)
+
+
+def test_each_function_must_run_or_be_listed(path, capsys):
+    write_tests("class TestKafka:\n    def test_old(self): pass\n    def test_older(self): pass")
+    results.append(path, Result("tests/test_a.py::test_right[1]", "passed"))
+    results.append(path, Result("tests/test_a.py::TestKafka::test_older", "skipped"))
+    inventory.OUTSIDE_CI.write_text("tests/test_a.py::TestKafka::test_old\n")
+    assert not verdict.is_complete(path)
+    assert capsys.readouterr().out.splitlines()[:-1] == [
+        "NOT RUN: tests/test_a.py::TestKafka::test_older"
+    ]
+    inventory.OUTSIDE_CI.write_text("scripts/kafka\n  tests/test_a.py::TestKafka\n")
+    assert verdict.is_complete(path)
+
+
+def test_the_list_names_only_tests_that_exist():
+    for entry in inventory.listed_tests(ROOT / inventory.OUTSIDE_CI):
+        file, _, name = entry.partition("[")[0].partition("::")
+        assert f"def {name}" in (ROOT / file).read_text(encoding="utf-8"), entry
