@@ -152,9 +152,9 @@ def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes
         start += source.read(1)
     found = encoding_of(start)
     if encoding is not None and codecs.lookup(encoding).name != found.name:
-        found = Encoding(codecs.lookup(encoding).name, 0)
+        found = Encoding(encoding, 0)
     start = start[found.mark_bytes :]
-    if found.name != "utf-8":
+    if codecs.lookup(found.name).name != "utf-8":
         return _converted(start, source, found.name)
     line, end, rest = start.partition(b"\n")
     if not end:
@@ -192,7 +192,13 @@ def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]
             text = decoder.decode(chunk, final=not chunk)
         except UnicodeDecodeError as error:
             number += error.object[: error.start].decode(encoding, errors="replace").count("\n")
-            raise NotText(f"line {number}: {reason_of(error)}") from None
+            reason = reason_of(error)
+            if error.encoding == "charmap":  # Python's name for most encodings of single bytes.
+                reason = (
+                    f"the byte 0x{error.object[error.start]:02x} is not {encoding}; give another "
+                    "encoding: latin-1 accepts every byte, but may give wrong characters"
+                )
+            raise NotText(f"line {number}: {reason}") from None
         *lines, rest = text.split("\n")
         for line in lines:
             yield "".join((*parts, line, "\n")).encode()

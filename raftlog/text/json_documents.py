@@ -6,7 +6,7 @@ import json
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, dropwhile, islice
 from typing import Any, Final
 
 from . import exact_json
@@ -16,6 +16,16 @@ _STRUCTURE: Final = re.compile(rb'"(?:[^"\\]++|\\.?)*+"?|[][{},]')
 # This many lines are read ahead, to tell a broken first line from the start of a long document.
 LINES_AHEAD: Final = 50
 _JSON_START: Final = re.compile(rb'\s*[\[{]\s*([\[{"]|$)')  # Unlike `[INFO]` or `[12:00]`.
+_EMPTY_ARRAY: Final = re.compile(rb"\s*\[\s*\]\s*")
+ARRAY_OF_OBJECTS: Final = re.compile(rb'\s*\[\s*\{\s*"')
+
+
+class TextFollows(Exception):
+    """A line of text comes after whole documents, as in a log that begins with its settings."""
+
+    def __init__(self, number: int, line: bytes) -> None:
+        self.number = number
+        self.line = line
 
 
 def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
@@ -25,7 +35,7 @@ def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     document. Otherwise, a document ends where its brackets close, and each element of an array is a
     document. Text that is not JSON is passed on, so that the parser reports the error.
     """
-    numbered = numbered_lines(lines)
+    numbered = _after_empty_arrays(numbered_lines(lines))
     first = next(numbered, None)
     if first is None:
         return
@@ -43,7 +53,8 @@ def documents_unless_lines(
     ahead: list[bytes],
     *,
     is_json: bool,
-    has_records: Callable[[list[Any]], bool],
+    may_be_log: bool,
+    has_records: Callable[[list[Any], bool], bool],
 ) -> Iterator[tuple[int, bytes]] | None:
     """Like `documents_in`, for input that may be any text. Return None if each line is a record.
 
@@ -52,7 +63,9 @@ def documents_unless_lines(
     Args:
         ahead: Gets the lines that were read.
         is_json: The input is meant to be JSON, so a mistake in it does not make it text.
-        has_records: Says whether to split an array that is the only line of such input.
+        may_be_log: The result raises TextFollows at the first line of text.
+        has_records: Says whether to split JSON if its first line is a whole array. It gets
+            the array, and whether that is the only line.
     """
 
     def remembered() -> Iterator[bytes]:
@@ -72,9 +85,19 @@ def documents_unless_lines(
         else:
             is_split = _spans_lines(first, numbered)
     else:
-        is_array = is_json and isinstance(found, list)
-        is_split = is_array and has_records(found) and next(numbered, None) is None
-    return _over_lines(numbered_lines(chain(ahead, lines))) if is_split else None
+        if not (is_json and isinstance(found, list)):
+            return None
+        _, following = next(_after_empty_arrays(numbered), (0, b""))
+        if not found and (not following or ARRAY_OF_OBJECTS.match(following)):
+            found = [{}]  # An empty array does not show what the others hold.
+        is_split = has_records(found, sum(1 for _ in numbered_lines(ahead)) == 1)
+    if not is_split:
+        return None
+    return _over_lines(numbered_lines(chain(ahead, lines)), may_be_log=may_be_log)
+
+
+def _after_empty_arrays(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    return dropwhile(lambda each: _EMPTY_ARRAY.fullmatch(each[1]), numbered)
 
 
 def _begins_array(text: bytes) -> bool:
@@ -84,15 +107,16 @@ def _begins_array(text: bytes) -> bool:
 def _spans_lines(text: bytes, numbered: Iterator[tuple[int, bytes]]) -> bool:
     """True if the next lines continue the first one as valid JSON."""
     for count in range(1, LINES_AHEAD):
+        decoded = text.decode(errors="replace").strip()
         try:
-            json.JSONDecoder().raw_decode(text.decode(errors="replace").strip())
+            _, end = json.JSONDecoder().raw_decode(decoded)
         except json.JSONDecodeError as error:
             if error.pos < len(error.doc):
                 return False
         except (ValueError, RecursionError):
             return False
         else:
-            return count > 1
+            return count > 1 and decoded[end:].lstrip()[:1] in ("", ",", "[", "{")
         if _begins_array(text):
             break
         _, line = next(numbered, (0, b""))
@@ -155,14 +179,22 @@ def _is_document(line: bytes) -> bool:
     return not (isinstance(found, list) and found and all(isinstance(each, dict) for each in found))
 
 
-def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+def _over_lines(
+    numbered: Iterator[tuple[int, bytes]], *, may_be_log: bool = False
+) -> Iterator[tuple[int, bytes]]:
     """Yield documents that may span lines, by counting the brackets outside of strings."""
     depth = 0  # The number of open brackets.
     outside = 0  # The depth between two documents: 1 in an array, and otherwise 0.
     start = 0  # The first line of the current document.
     parts: list[bytes] = []
     is_first = True
-    for number, line in numbered:
+    for index, (number, line) in enumerate(numbered):
+        if may_be_log and index and not (depth or parts or _JSON_START.match(line)):
+            if not _is_document(line):
+                raise TextFollows(number, line)
+            if not _EMPTY_ARRAY.fullmatch(line):
+                yield number, line
+            continue
         begin = 0
         for found in _STRUCTURE.finditer(line):
             sign = found[0]

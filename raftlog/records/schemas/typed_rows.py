@@ -77,11 +77,14 @@ class NullWords:
 
 
 def key_of(row: Row, fields: Mapping[str, Any]) -> bytes:
-    """Return one key for equal values. A number has no needless zeros, whatever its type."""
+    """Return one key for equal numbers, without needless zeros.
+
+    Any other key is the text of its cell, so that it matches the keys of earlier imports.
+    """
     assert row.key_column is not None
     value = fields.get(row.key_column)
-    if value is None or isinstance(value, dict | list):
-        value = row.cells[row.key_column]
+    if type(value) not in (int, float, Raw):
+        return row.cells[row.key_column].encode()
     text = exact_json.text_of(value)
     if isinstance(value, float | Raw):
         with suppress(ArithmeticError):  # It is infinite, or has a huge exponent.

@@ -16,7 +16,13 @@ from raftlog.text import exact_json
 from raftlog.text.decimal_marks import SEMICOLON, DecimalMarks
 from raftlog.text.decoding import NotText, encode_argument, reason_of
 from raftlog.text.display import iso_time, printable
-from raftlog.text.json_documents import documents_in, documents_unless_lines, numbered_lines
+from raftlog.text.json_documents import (
+    ARRAY_OF_OBJECTS,
+    TextFollows,
+    documents_in,
+    documents_unless_lines,
+    numbered_lines,
+)
 from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
@@ -48,7 +54,6 @@ AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are sent as 
 JSON_NAME: Final = re.compile(
     r"(?i).*\.(?:json|(?P<lines>jsonl|ndjson))(\.(gz|zst|xz|bz2|lz4|zip))?"
 )
-ARRAY_OF_OBJECTS: Final = re.compile(rb'\s*\[\s*\{\s*"')
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
 
@@ -143,32 +148,50 @@ def records_of_lines(
         elif key_separator is None and not is_verbatim:
             named = JSON_NAME.fullmatch(name)
             is_json = named is not None and not named["lines"]
+            has_index = key_field is not None
             has_records = partial(
-                _has_records, has_index=key_field is not None, has_schema=has_schema
+                _has_records, has_key=key is not None, has_index=has_index, has_schema=has_schema
             )
             documents = documents_unless_lines(
-                lines, ahead, is_json=is_json, has_records=has_records
+                lines,
+                ahead,
+                is_json=is_json,
+                may_be_log=not (named or has_index),
+                has_records=has_records,
             )
-            if documents is None and not (named or key_field or has_schema):
-                _warn_of_json(ahead, note, spell)
-        lines = chain(ahead, lines)
+            is_doubtful = not named or (is_json and key is not None)
+            if documents is None and is_doubtful and not (has_index or has_schema):
+                _warn_of_json(ahead, note, spell, has_key=key is not None)
+            if documents and key is not None and b"".join(ahead).lstrip().startswith(b"["):
+                note(
+                    "each element of the array is sent as a record with the same key; "
+                    "to send one record, write the array on one line"
+                )
+        if documents is None:
+            lines = chain(ahead, lines)
 
+        first_number = 1
         if documents is not None or key_field is not None:
-            for number, document in documents or numbered_lines(lines):
-                try:
-                    if key_field is None:
-                        _check_document(document, number, spell)
+            try:
+                for number, document in documents or numbered_lines(lines):
+                    try:
+                        if key_field is None:
+                            _check_document(document, number, spell)
+                        else:
+                            key = _key_in(
+                                document, key_field, number, has_schema=has_schema, spell=spell
+                            )
+                    except ClientError as error:
+                        take_or_raise(refuse, document, error)
                     else:
-                        key = _key_in(
-                            document, key_field, number, has_schema=has_schema, spell=spell
-                        )
-                except ClientError as error:
-                    take_or_raise(refuse, document, error)
-                else:
-                    yield Record(key, document, headers, partition, line=kept(document))
-            return
+                        yield Record(key, document, headers, partition, line=kept(document))
+                return
+            except TextFollows as text:
+                note(f"line {text.number} is not JSON, so from there each line is sent as a record")
+                first_number = text.number
+                lines = chain([text.line], lines)
 
-        for number, raw in enumerate(lines, 1):
+        for number, raw in enumerate(lines, first_number):
             line = raw.rstrip(b"\r\n")
             # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
             problem = _encoding_problem(line, spell) if is_utf_8 and not line.isascii() else None
@@ -196,22 +219,31 @@ def records_of_lines(
         raise ClientError(str(error)) from None
 
 
-def _has_records(array: list[Any], *, has_index: bool, has_schema: bool) -> bool:
-    """False if the options suggest that the only array of a JSON file is one record."""
+def _has_records(
+    array: list[Any], is_alone: bool, *, has_key: bool, has_index: bool, has_schema: bool
+) -> bool:
+    """False if the array on the first line of a JSON file seems to be one record."""
     forms = set(map(type, array))
+    if has_key:  # Compaction would keep only the last element.
+        return False
+    if not is_alone:  # Arrays of objects are pages of one list. Other arrays are rows.
+        return forms == {dict} and not (has_index or has_schema)
     if has_index:
         return forms == {list}
     return forms == {dict} or not has_schema
 
 
-def _warn_of_json(start: list[bytes], note: Callable[[str], None], spell: Spelling) -> None:
+def _warn_of_json(
+    start: list[bytes], note: Callable[[str], None], spell: Spelling, *, has_key: bool
+) -> None:
     """Warn if input that is sent line by line may be meant as one JSON file."""
     if any(line.strip() in (b"[", b"{") for line in start):
         note("the input begins like JSON, but is not valid, so each line is sent as a record")
     elif any(map(ARRAY_OF_OBJECTS.match, start)):
+        other = f" instead of {spell('key')}" if has_key else ", or a file whose name ends in .json"
         note(
             "a line with a JSON array is sent as one record; to send its elements, "
-            f"give {spell('key_field')}, or a file whose name ends in .json"
+            f"give {spell('key_field')}{other}"
         )
 
 

@@ -22,11 +22,11 @@ LAYOUTS = {
 }
 
 
-def values(lines: str | Iterable[bytes], **options: Any) -> Iterator[str]:
+def values(lines: str | Iterable[bytes], key: bytes | None = None, **options: Any) -> Iterator[str]:
     if isinstance(lines, str):
         lines = lines.encode().splitlines(keepends=True)
     records = records_of_lines(
-        lines, key=None, key_separator=None, headers=[], partition=0, **options
+        lines, key=key, key_separator=None, headers=[], partition=0, **options
     )
     return ((record.value or b"").decode() for record in records)
 
@@ -58,6 +58,36 @@ def test_an_array_may_have_arrays(indent: int | None) -> None:
 )
 def test_other_lines_stay_lines(text: str) -> None:
     assert list(values(text)) == text.split("\n")
+
+
+@pytest.mark.parametrize("key_field", [None, "id"])
+def test_pages_are_one_list(key_field: str | None) -> None:
+    pages = f"[{LINES[0]}]\n[]\n[{LINES[1]}]"
+    for text, expected in {pages: LINES, f"[]\n{pages}": LINES, "[]": [], "[]\n[]": []}.items():
+        assert list(values(text, name="a.json", key_field=key_field)) == expected
+
+
+def test_other_arrays_on_several_lines_are_rows() -> None:
+    assert list(values("[]\n[1, 2]", name="a.json")) == ["[]", "[1, 2]"]
+
+
+def test_a_list_on_one_line_is_the_value_of_a_fixed_key() -> None:
+    notes: list[str] = []
+    for text in ('["a", "b"]', "[]", LAYOUTS["one line"]):
+        assert list(values(text, b"k", name="a.json", note=notes.append)) == [text]
+    assert list(values(LAYOUTS["indented"], b"k", name="a.json", note=notes.append)) == LINES
+    whole, split = notes
+    assert "--key-field instead of --key" in whole
+    assert "on one line" in split
+
+
+def test_a_log_may_begin_with_json() -> None:
+    notes: list[str] = []
+    log = ["null", "[INFO] a, b {", "", "  stopped"]
+    text = "\n".join([LAYOUTS["objects"], *log])
+    assert list(values(text, note=notes.append)) == LINES + log
+    assert "from there each line" in notes[0]
+    assert list(values("{\n} up\ndown")) == ["{", "} up", "down"]
 
 
 def test_the_only_line_of_json_lines_stays_whole() -> None:

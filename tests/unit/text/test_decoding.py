@@ -94,3 +94,9 @@ def test_a_damaged_stream_names_the_line():
     lines = lines_of(io.BytesIO("a\nb\n".encode("utf-16") + b"\0"))
     with pytest.raises(NotText, match=r"^line 3: the last character is not complete UTF-16-LE$"):
         list(lines)
+
+
+def test_a_byte_outside_the_given_encoding_has_a_way_out():
+    with pytest.raises(NotText, match=r"line 2: the byte 0x81 is not windows-1252; .* latin-1"):
+        list(lines_of(io.BytesIO(b"a\n\x81"), encoding="windows-1252"))
+    assert len(list(lines_of(io.BytesIO(b"a\n\x81"), encoding="latin-1"))) == 2
