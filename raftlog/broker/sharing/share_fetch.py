@@ -157,7 +157,11 @@ async def _take(
 
 
 def _is_nearly_given_up(partition: SharePartitionLeader, acquired: Acquired) -> bool:
-    """Return True if a record has come again, for one of its last two attempts."""
+    """Return True if a record has come again, for one of its last two attempts.
+
+    This decides whether other partitions may follow it in a response. Whether they may precede it
+    depends on whether it is throttled: see `RecordsInFlight._take`.
+    """
     attempt = max(count for _, _, count in acquired.ranges)
     return attempt > 1 and attempt >= partition.config().rules.deliveries_max - 1
 
@@ -209,7 +213,7 @@ async def _take_from(
         if acquired.ranges:
             return acquired
         if has_others:
-            return None  # A late attempt waits for a response in which it is the first.
+            return None  # A throttled record waits for a response in which it is the first.
         # There were only control records and aborted ones, or another fetch was faster.
         await asyncio.sleep(0)
     return None
