@@ -63,8 +63,9 @@ def test_a_query_can_still_ask_for_the_word(topic_with: TopicWith) -> None:
 
 
 def test_a_sink_keeps_the_row(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
-    lake.sink(topic := topic_with('{"n": "n/a", "at": {"x": ["NA"]}}'))
-    admin.produce(topic, ['{"n": 9, "at": {"x": [1.5]}}', '{"n": "NULL"}'])
+    topic = topic_with('{"n": "n/a", "at": {"x": ["NA"]}}', '{"n": 9, "at": {"x": [1.5]}}')
+    lake.sink(topic)
+    admin.produce(topic, ['{"n": "NULL"}'])
     assert "'NULL' in n, which is null among numbers" in lake.notes(topic)
     assert lake.column() == [None, 9, None]
     assert lake.column("at") == [{"x": [None]}, {"x": [1.5]}, None]
@@ -78,9 +79,16 @@ def test_an_upsert_keeps_the_row(lake: Lake, topic_with: TopicWith) -> None:
     assert lake.column("room") == ["1", "12B", "NA"]
 
 
-@pytest.mark.parametrize("has_table", [False, True])
+def test_latest_rows_have_the_same_nulls(topic_with: TopicWith) -> None:
+    topic = topic_with(*(Record(json.dumps({"x": x}), key=str(x)) for x in ("n/a", 9.5, 100)))
+    with pytest.warns(RuntimeWarning, match="null among numbers"):
+        assert read(topic, latest="rows")["x"].to_pylist() == [None, 9.5, 100]
+    latest = ("--latest-rows", topic)
+    assert sql(f"select count(*) from {topic} where x is null", *latest)[0] == [1]
+    assert sql(f"select max(x) from {topic} where x <> 'n/a'", *latest)[0] == [100]
+
+
 def test_the_first_words_decide_no_type_of_an_upsert(
-    has_table: bool,
     lake: Lake,
     topic_with: TopicWith,
     admin: Admin,
@@ -89,25 +97,23 @@ def test_the_first_words_decide_no_type_of_an_upsert(
     monkeypatch.setattr("raftlog.tables.sinks.change_sink.FIRST_SAMPLE", 1)
     words = '{"n": "n/a", "land": "NA", "room": "12B"}'
     topic = topic_with(Record(words, key="1"))
-    if has_table:
-        lake.notes(topic, "--upsert")
     others = '{"n": 9.5, "land": "DE", "room": 1}'
     admin.produce(topic, [Record(others, key="2"), Record('{"n": "NA", "land": "NA"}', key="3")])
-    assert ("changes from text" in lake.notes(topic, "--upsert")) == has_table
+    assert re.findall(r"(\w+) is text, so", lake.notes(topic, "--upsert")) == ["room"]
     assert lake.column() == [None, 9.5, None]
     assert lake.column("land") == ["NA", "DE", "NA"]
     assert lake.column("room") == ["12B", "1", None]
 
 
-def test_a_large_table_keeps_its_text_with_a_warning(
-    lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("mode", [[], ["--upsert"]], ids=["append", "upsert"])
+def test_an_existing_table_keeps_its_text_with_a_warning(
+    mode: list[str], lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
-    monkeypatch.setattr("raftlog.tables.sinks.lake_upserts.YOUNG_ROWS_MAX", 1)
-    lake.notes(topic := topic_with(Record('{"n": "n/a"}', key="1")), "--upsert")
+    lake.notes(topic := topic_with(Record('{"n": "n/a"}', key="1")), *mode)
     admin.produce(topic, [Record('{"n": 9}', key="2")])
-    assert "--types n=double" in lake.notes(topic, "--upsert")
+    assert "--types n=double" in lake.notes(topic, *mode)
     assert lake.column() == ["n/a", "9"]
-    lake.notes(topic, "--upsert", "--types", "n=double")
+    lake.notes(topic, *mode, "--types", "n=double")
     assert lake.column() == [None, 9]
 
 
@@ -216,6 +222,10 @@ def test_a_declared_type_applies_to_the_key(topic_with: TopicWith, admin: Admin)
     Path("a.csv").write_text("id,x\n7.5,1\n7.50,1\n")
     run_here(*produce, "--types", "id=json")
     assert {record.key for record in admin.consume(topic)} == {b"7", b"7.5"}
+    for kind, cell in {"timestamp": "2026-01-01 10:00:00", "boolean": "TRUE"}.items():
+        Path("a.csv").write_text(f"id,x\n{cell},1\n")
+        run_here(*produce, "--types", f"id={kind}")
+        assert cell.encode() in {record.key for record in admin.consume(topic)}
 
 
 @pytest.mark.parametrize(

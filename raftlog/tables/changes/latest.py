@@ -17,9 +17,11 @@ from raftlog.text.exact_json import dumps
 from ..client import TableClient
 from ..columns import ERROR
 from ..declared import Wanted
+from ..decoding import null_word_warner
 from ..formats.types import JSON
 from ..guessed import left_out
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
+from ..sql_uses import name_in_query
 from ..table import Cut, TopicTable, within
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of
@@ -35,6 +37,7 @@ from .change import (
     unavailable_warning,
 )
 from .layout import ChangeLayout, Column, Naming, declared_kinds, is_of_kind
+from .null_word_rows import clear_null_words
 from .open_decimals import NUMERIC_TEXT, too_narrow, widened
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 
@@ -77,7 +80,7 @@ class LatestRows(TopicTable):
                 changes = self._parser.parse(within(raw, cut))
                 self._horizon = horizon_after(self._horizon, changes, topic, events.warn)
                 self._add(changes)
-        self._rows = self._table(events)
+        self._rows = self._table(events, wanted)
         self.schema = self._rows.schema
         del self._net, self._errors
 
@@ -116,9 +119,17 @@ class LatestRows(TopicTable):
             self._kinds.update(form.kinds)
         self._net.add(changes)
 
-    def _table(self, events: Events) -> pa.Table:
+    def _table(self, events: Events, wanted: Wanted) -> pa.Table:
         changes = list(NetChanges(self._net.rows.values(), horizon=self._horizon).rows.values())
         changes.sort(key=lambda change: (change.partition, change.offset))
+        # A query may ask for the words, as in `price <> 'n/a'`.
+        needed = {*wanted.uses.texts, *wanted.json_names}
+        clear_null_words(
+            changes,
+            ChangeLayout(is_upsert=True).declaring(self._declared, Naming()),
+            null_word_warner(self.topic.name, events.warn),
+            is_needed=lambda field: name_in_query((field,)) in needed,
+        )
         newest = list(map(msgspec.structs.replace, self._newest))
         layout = self._layout_for(changes, newest)
         # Without a schema, a value that has replaced a placeholder is not in its row's form.

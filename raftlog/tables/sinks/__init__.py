@@ -31,7 +31,6 @@ migrations.py        the layout that a definition asks for, and the way from one
 newer_records.py     finds the records that need a later definition
 lake_stage.py        builds a table of Delta or Iceberg again, and overwrites it
 postgres_stage.py    does the same for PostgreSQL
-null_word_rows.py    makes words such as `n/a` null among the numbers of changed rows
 lake_upserts.py      applies changes to the files of Delta or Iceberg
 postgres_sink.py     applies changes to a table in PostgreSQL
 postgres_writer.py   runs the SQL that writes the rows of one commit

@@ -25,8 +25,9 @@ from raftlog.jobs.work import PossibleLoss
 
 from ..changes.arrow_rows import arrow_type
 from ..changes.change import PLAIN, TOMBSTONE, Change, Refusal, RowId, unavailable_warning
-from ..changes.kinds import BIGINT, NUMBER
+from ..changes.kinds import BIGINT, NUMBER, TEXT
 from ..changes.layout import ChangeLayout, Column, Naming, declared_kinds
+from ..changes.null_word_rows import UndecidedColumns, clear_null_words
 from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
@@ -44,7 +45,6 @@ from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .migrations import Migration, migration_between
 from .missed_deletes import MissedDeletes
-from .null_word_rows import UndecidedColumns, clear_null_words
 from .reading import several_types
 from .repair import Repair
 from .replaced_records import RecordId, are_newest
@@ -97,7 +97,7 @@ class ChangeSink(Sink):
         self._current = Layout(may_widen=True, changes=ChangeLayout(options.upserts))
         self._warn_once = cache(warn)
         self._on_null_word = null_word_warner(topic, warn)
-        self._undecided = UndecidedColumns()
+        self._mixed_fields: set[str] = set()  # Those that have had a warning.
         self._missed = MissedDeletes(client, topic, self._warn_once)
         self._unresolved = UnresolvedRecords(client, self._parser, self.errors, self.RETRIED)
         self._lacking = LackingValues(self._rows_lacking, waits=not options.until_end)
@@ -131,10 +131,6 @@ class ChangeSink(Sink):
 
     def _prepare(self, changes: list[Change]) -> None:
         """Convert the values for the table, and set the error of the changes that do not fit."""
-
-    def _rewritable_values(self, column: Column) -> list[Any] | None:
-        """Return all values of a column, or None if only the user may change its type."""
-        return None
 
     # --- columns ---
 
@@ -199,7 +195,6 @@ class ChangeSink(Sink):
                     changes, self.NAMING, self._warn_of_mixed, has_table=False
                 )
                 undecided.add(changes, layout)
-        self._undecided = undecided
         return layout.replacing(undecided.as_numbers(layout))
 
     def _declare(self) -> None:
@@ -210,6 +205,7 @@ class ChangeSink(Sink):
 
     def _warn_of_mixed(self, column: Column) -> None:
         if column.field not in self._declared:
+            self._mixed_fields.add(column.field)
             fix = as_option(declaration_of((column.field,), arrow_type(column.kind)))
             self._warn_once(several_types(self._store.place, column.field, "text", fix))
 
@@ -239,27 +235,24 @@ class ChangeSink(Sink):
         for warning in migration.warnings():
             self._events.warn(f"{self._store.place}: {warning}")
 
-    def _decide_columns(self, changes: list[Change]) -> None:
-        """Give a column that has only words such as `n/a` the type of its first numbers."""
-        layout = self._changes_layout
-        undecided = self._undecided
-        undecided.add(changes, layout)
-        for column in undecided.as_numbers(layout):
-            values = self._rewritable_values(column)
-            if values is None:
-                undecided.keep_text(column)
+    def _warn_of_numbers_in_text(self, changes: list[Change]) -> None:
+        forms = {change.form for change in changes}
+        numbers = {
+            field
+            for form in forms
+            for field in form.guessed
+            if form.kinds.get(field) in (BIGINT, NUMBER) and field not in self._mixed_fields
+        }
+        for column in self._changes_layout.columns:
+            if column.field in numbers and column.kind == TEXT and not column.is_declared:
                 self._warn_once(
                     f"{self._store.place}: the column {column.name} is text, so its numbers are "
                     "stored as text; for numbers, fill a new table"
                     f" with {as_option(declaration_of((column.field,), pa.float64()))}"
                 )
-            else:
-                undecided.add_values(column, values)
-        if numbers := undecided.as_numbers(layout):
-            self._adopt(layout.replacing(numbers))
 
     def _grown(self, changes: list[Change]) -> ChangeLayout:
-        self._decide_columns(changes)
+        self._warn_of_numbers_in_text(changes)
         clear_null_words(changes, self._changes_layout, self._on_null_word)
         return self._changes_layout.grown_for_all(changes, self.NAMING, self._warn_of_mixed)
 

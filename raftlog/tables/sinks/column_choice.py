@@ -19,10 +19,9 @@ from raftlog.records.schemas.declared_types import text_of_place
 from .. import SAMPLE_DEFAULT
 from ..columns import HEADERS
 from ..declared import Wanted, as_option
-from ..formats.inference import Guess
-from ..formats.misfits import Misfit, declaration_of
-from ..formats.places import simple_types, type_at, values_at, with_type_at
-from ..formats.types import JSON, MIXED, VALUE, Type, is_number
+from ..formats.misfits import declaration_of
+from ..formats.places import simple_types, type_at
+from ..formats.types import JSON, MIXED, VALUE
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .layout import Layout
 from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types
@@ -114,7 +113,7 @@ class ColumnChoice:
 
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
-            if not self._widen(misfits, rows):
+            if not self._widen(misfits):
                 break
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
@@ -176,7 +175,7 @@ class ColumnChoice:
                 f"{new}; earlier rows keep the old column"
             )
 
-    def _widen(self, misfits: list[RowMisfit], rows: pa.RecordBatch) -> bool:
+    def _widen(self, misfits: list[RowMisfit]) -> bool:
         """Widen each column at most once, for its first misfit that a wider type would hold.
 
         Return False if no column has changed. Otherwise the caller must decode the records again.
@@ -195,30 +194,10 @@ class ColumnChoice:
                 continue
             tried.add(attempt)
             wider = layout.with_fields(part, widened(fields, misfit))
-            if part == "value" and (kind := self._type_of_first_number(misfit, rows)) is not None:
-                numbers = fields._replace(type=with_type_at(fields.type, misfit.place, kind))
-                wider = layout.with_fields(part, numbers)
             if wider != layout and self._is_young() and self._obstacle(wider) is None:
                 layout = wider
         self._adopt(layout)
         return layout != before
-
-    def _type_of_first_number(self, misfit: Misfit, rows: pa.RecordBatch) -> Type | None:
-        """Return the type for a number whose column has had only words such as `n/a`, or None."""
-        layout = self._reader.layout
-        fields = layout.values
-        guess = Guess()
-        guess.add([misfit.value])
-        is_text = type_at(fields.type, misfit.place) == pa.string() and not fields.has_schemas
-        if not (is_text and is_number(guess.type()) and self._is_young()):
-            return None
-        name = rows.schema.names[fields.type.get_field_index(misfit.place[0])]
-        if any(field.column == name for field in layout.partition_by):
-            return None
-        committed = (each.column(0).combine_chunks() for each in self._store.tables([name]))
-        for column in chain([rows[name]], committed):
-            guess.add(values_at(column, misfit.place[1:]).to_pylist())
-        return guess.type() if guess.has_gaps(()) else None
 
     def _is_young(self) -> bool:
         """True if the sink may rewrite the table without the user's request.
@@ -263,7 +242,9 @@ class ColumnChoice:
                 self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))
             if kind == MIXED != old:
                 fix = advice_for(layout, declaration_of(place, JSON))
+                for_numbers = advice_for(layout, declaration_of(place, pa.float64()))
                 self._warn(
                     f"{self._store.place}: {text_of_place(place)} has strings, so its other "
-                    f"values are stored as text; choose a type, as with {fix}"
+                    f"values are stored as text; choose a type, as with {fix}; "
+                    f"for numbers among words such as 'n/a': {for_numbers}"
                 )

@@ -32,7 +32,6 @@ from ..changes.layout import EVENT_US, UNAVAILABLE, Column
 from ..changes.open_decimals import too_narrow, widened
 from ..columns import KEY, PARTITION
 from ..formats.null_words import without_null_words
-from .column_choice import YOUNG_ROWS_MAX
 from .copy_sink import CopySink
 from .lake_stage import LakeStage
 from .migrations import Migration
@@ -87,12 +86,6 @@ class LakeUpsertSink(CopySink):
         if isinstance(self._stage, LakeStage):
             return (rows[column.name].to_pylist() for rows in self._stage.tables())
         return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
-
-    def _rewritable_values(self, column: Column) -> list[Any] | None:
-        self._commit()  # The values in memory count, too.
-        if not self._layout.may_widen or self._store.row_count() >= YOUNG_ROWS_MAX:
-            return None
-        return list(chain.from_iterable(self._values_of(column)))
 
     def _new_stage(self, migration: Migration) -> LakeStage:
         return LakeStage(self._store, lambda: self._changes_layout, migration)

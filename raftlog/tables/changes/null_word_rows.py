@@ -10,17 +10,17 @@ import pyarrow as pa
 
 from raftlog.records.formats.values import NOT_FINITE_NAMES, is_null_word
 
-from ..changes.arrow_rows import arrow_type
-from ..changes.change import PLAIN, Change, Form
-from ..changes.kinds import BIGINT, NUMBER, TEXT
-from ..changes.layout import ChangeLayout, Column
 from ..formats.inference import Guess
 from ..formats.misfits import null_word_reason
 from ..formats.types import UNKNOWN, is_number
+from .arrow_rows import arrow_type
+from .change import PLAIN, Change, Form
+from .kinds import BIGINT, NUMBER, TEXT
+from .layout import ChangeLayout, Column
 
 
 class UndecidedColumns:
-    """Finds the columns that are text only because such words came before their numbers."""
+    """Finds a new table's columns that are text only because such words precede their numbers."""
 
     def __init__(self) -> None:
         self._guesses: defaultdict[str, Guess] = defaultdict(Guess)
@@ -34,20 +34,12 @@ class UndecidedColumns:
     def add(self, changes: Sequence[Change], layout: ChangeLayout) -> None:
         for column in self.among(layout):
             having = [each for each in changes if column.field in each.form.kinds]
+            guess = self._guesses[column.field]
             if all(each.op == PLAIN and column.field in each.form.guessed for each in having):
-                self.add_values(column, [each.row.get(column.field) for each in having])
-            else:
-                self.keep_text(column)
-
-    def add_values(self, column: Column, values: Sequence[object]) -> None:
-        guess = self._guesses[column.field]
-        guess.add(values)
-        kind = guess.type()
-        if not (guess.has_gaps(()) or is_number(kind) or kind == UNKNOWN):
-            self.keep_text(column)
-
-    def keep_text(self, column: Column) -> None:
-        self._texts.add(column.field)
+                guess.add([each.row.get(column.field) for each in having])
+                if guess.has_gaps(()) or is_number(guess.type()) or guess.type() == UNKNOWN:
+                    continue
+            self._texts.add(column.field)
 
     def as_numbers(self, layout: ChangeLayout) -> dict[Column, Column]:
         """Return a replacement for each column that has had numbers by now."""
@@ -60,9 +52,16 @@ class UndecidedColumns:
 
 
 def clear_null_words(
-    changes: Sequence[Change], layout: ChangeLayout, report: Callable[[str], None] = lambda _: None
+    changes: Sequence[Change],
+    layout: ChangeLayout,
+    report: Callable[[str], None] = lambda _: None,
+    *,
+    is_needed: Callable[[str], bool] = lambda _: False,
 ) -> None:
-    """Set such words to None in the columns of numbers, and in the new fields of numbers."""
+    """Set such words to None in the columns of numbers, and in the new fields of numbers.
+
+    The words stay in a field for which `is_needed` is true, but they do not decide its kind.
+    """
     plain = [change for change in changes if change.op == PLAIN and not change.error]
     kinds = {column.field: column.kind for column in layout.columns}
     guessed = {field for form in {each.form for each in plain} for field in form.guessed}
@@ -72,9 +71,10 @@ def clear_null_words(
         gaps = [change for change in plain if _is_gap(change.row.get(field))]
         if gaps and (field in kinds or _has_numbers(plain, field)):
             for change in gaps:
-                report(null_word_reason(change.row[field], (field,)))
-                change.row[field] = None
                 change.form = _with_number(change.form, field)
+                if not is_needed(field):
+                    report(null_word_reason(change.row[field], (field,)))
+                    change.row[field] = None
 
 
 def _is_gap(value: object) -> bool:
