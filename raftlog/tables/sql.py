@@ -56,6 +56,7 @@ from .sql_overflow import (
 )
 from .sql_scopes import Column, columns_of
 from .sql_tables import (
+    check_doubts,
     converted_text,
     register_views,
     rewritten,
@@ -350,6 +351,7 @@ def _prepare(
     may_bind = not _reads_pipe(request)
     text = converted_text(database, text, usual_types, register, tables.uses, may_bind=may_bind)
     for view in views:
+        check_doubts(database, text, view, scans.warn, may_bind=may_bind)
         view.report(scans.warn, is_saved=request.is_saved)
         _add_operands(database, view, tables.uses, widened, scans.operands)
     for name, dataset in zip(names, opened, strict=True):

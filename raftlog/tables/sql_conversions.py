@@ -40,6 +40,7 @@ from .sql_uses import (
     Node,
     constant_of,
     function_of,
+    is_cast_to_text,
     is_word,
     operands_of,
 )
@@ -213,7 +214,7 @@ class Conversions:
         own = combined([_type_of(usual) for usual in found if usual])
         others = [branch for branch, usual in zip(branches, found, strict=True) if not usual]
         literal = {"boolean": "true|false", "double": r"-?[0-9.]+"}.get(own.name, r"-?[0-9]{1,18}")
-        numbers = [each for each in others if not is_word(each) and not _is_cast_to_text(each)]
+        numbers = [each for each in others if not is_word(each) and not is_cast_to_text(each)]
         if not all(re.fullmatch(f"NULL|{literal}", self._trees.text_of(each)) for each in numbers):
             return self._other_uses(branches, found)
         for branch in others:
@@ -224,7 +225,7 @@ class Conversions:
     def _cast(self, node: Node, usual: Usual) -> None:
         if not has_json(usual) or node["type_expr"]["type_name"].upper() == "JSON":
             return
-        if _is_cast_to_text(node):
+        if is_cast_to_text(node):
             self._to_text(node["child"], usual)
             return
         _mark_computed(usual)
@@ -433,11 +434,6 @@ def _is_text(node: Node) -> bool:
     """True for a word, unless it is the name of a double."""
     name = constant_of(node, "STRING") or ""
     return is_word(node) and not re.fullmatch(r"(?i)[+-]?(inf(inity)?|nan)", name)
-
-
-def _is_cast_to_text(node: Node) -> bool:
-    is_cast = node["class"] == "CAST"
-    return is_cast and node["type_expr"]["type_name"].upper() in ("VARCHAR", "TEXT", "STRING")
 
 
 def _type_of(usual: Usual) -> UsualType:

@@ -13,8 +13,6 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
-from functools import partial
-from glob import has_magic
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -33,11 +31,21 @@ from raftlog.text.tables import Table
 
 from .columns import distinct
 from .formats.simple_values import PLAIN_NUMBER
-from .sql_ambiguity import advice_for_number, ambiguous_dates, ambiguous_numbers, columns_of_type
-from .sql_files import FORMAT_OPTIONS, NUMBER_OPTIONS, FileReference
+from .sql_ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
+from .sql_dates import dates_of
+from .sql_doubts import Doubt
+from .sql_files import (
+    FORMAT_OPTIONS,
+    IS_NULL_WORD,
+    NUMBER_OPTIONS,
+    ONLY_ISO,
+    FileReference,
+    filename_option,
+    struct_of,
+)
 from .sql_nested import with_replaced
 from .sql_text import quoted_name, quoted_string
-from .sql_uses import ColumnUses
+from .sql_uses import ColumnUses, TableUses, name_in_query
 from .usual_types import UsualType
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
@@ -64,7 +72,7 @@ class Copy(NamedTuple):
 
     query: str  # It selects the rows of the copy.
     number_columns: set[str]  # At least half of their values look like numbers.
-    texts: str  # It selects the same rows as text.
+    with_types: Callable[[Mapping[str, str]], str]  # Returns the query with these types.
     separator: str  # That of the file.
 
 
@@ -73,6 +81,8 @@ class TextColumn(NamedTuple):
 
     usual: UsualType | None = None
     warnings: Sequence[str] = ()  # For a query that computes with the column.
+    is_parsed: bool = False  # The query makes numbers of the text itself.
+    has_only_gaps: bool = False  # All its other values are words such as `n/a`.
 
 
 class FileView(NamedTuple):
@@ -84,6 +94,7 @@ class FileView(NamedTuple):
     names: list[str]
     texts: dict[Place, TextColumn]
     query: str  # It selects the rows, with all their values.
+    doubts: Sequence[Doubt] = ()
 
     def __str__(self) -> str:
         return f"{self.schema}.{quoted_name(self.alias)}"
@@ -91,6 +102,26 @@ class FileView(NamedTuple):
     @property
     def usual_types(self) -> dict[Place, UsualType]:
         return {place: text.usual for place, text in self.texts.items() if text.usual}
+
+    def with_gaps_as_null(self, uses: TableUses) -> FileView:
+        """Make `n/a` among numbers null, as in a topic, unless the query asks for the text."""
+        texts = dict(self.texts)
+        doubts = list(self.doubts)
+        conversions = {}
+        for place, text in self.texts.items():
+            if (
+                text.usual
+                and text.has_only_gaps
+                and name_in_query(place) not in uses.texts | uses.as_written
+            ):
+                conversions[place] = (
+                    f"if({IS_NULL_WORD.replace('_0', text.usual.as_text)}, null, _0)"
+                )
+                doubts += [Doubt(place, warning, is_refusal=False) for warning in text.warnings]
+                texts[place] = text._replace(warnings=())
+        return self._replace(
+            texts=texts, query=with_replaced(self.query, conversions), doubts=doubts
+        )
 
     def create(self, database: Any) -> None:
         """Create or replace the view. Its columns have the forms of their usual types."""
@@ -108,7 +139,7 @@ class FileView(NamedTuple):
 
     def report(self, warn: Callable[[str], None], *, is_saved: bool) -> None:
         """Say how the converted query treats the columns of text. Raises InvalidArgument."""
-        for place, (usual, warnings) in self.texts.items():
+        for place, (usual, warnings, is_parsed, _) in self.texts.items():
             column = place[0] if len(place) == 1 else text_of_place(place)
             refusal = usual.refusal if usual else None
             if is_saved and usual and usual.is_in_result and refusal is None:
@@ -124,6 +155,8 @@ class FileView(NamedTuple):
                     raise InvalidArgument(refusal)
                 for warning in warnings:
                     warn(warning)
+            elif is_parsed and usual and not usual.is_sorted:
+                continue
             elif usual is None or refusal is not None or not (usual.is_sorted or usual.is_json):
                 fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
                 warn(
@@ -139,46 +172,42 @@ def csv_views(
     uses: ColumnUses,
     folder: Path,
     warn: Callable[[str], None],
-    on_ambiguous: Callable[[FileReference, str, str], None],
 ) -> Iterator[FileView]:
     """Yield a view for each CSV file, unless DuckDB parses it. Raises ClientError.
 
     `words` are the words of the query, in lower case. The copies of the files are written to
-    `folder`. `on_ambiguous` gets each column with two meanings, and the problem.
+    `folder`.
     """
     _keep_casts_from_reader(database)
     for number, file in enumerate(files):
         is_csv = file.function in CSV_FUNCTIONS if file.function else CSV_NAME.fullmatch(file.name)
-        if not is_csv or not (os.path.isfile(file.path) or has_magic(file.name)):
+        if not is_csv or not file.can_be_read_again:
             continue
         copy = _copy_of(database, file, folder / f"{number}.csv", words, warn)
+        schema = f"raftlog_csv_{number}"
+        own_uses = uses.of_table(file.text)
         if copy is None:
             with suppress(duckdb.Error):  # The query itself reports what DuckDB can't read.
-                texts = f"from {file.with_options(all_varchar='true')}"
-                for found in _ambiguous_dates(database, database.sql(file.query), texts, file):
-                    on_ambiguous(file, *found)
+                yield from _view_without_copy(database, file, schema, words, own_uses, warn)
             continue
 
         rows = database.sql(copy.query)
-        for found in _ambiguous_dates(database, rows, copy.texts, file):
-            on_ambiguous(file, *found)
+        query, doubts = dates_of(database, file, copy.query, copy.with_types, words, own_uses)
         fractions = sorted(copy.number_columns.difference(columns_of_type(rows, "BIGINT")))
         if fractions and NUMBER_OPTIONS.isdisjoint(file.options):
-            for found in ambiguous_numbers(
-                database.sql(copy.texts), fractions, file, copy.separator
-            ):
-                on_ambiguous(file, *found)
+            texts = database.sql(copy.with_types(dict.fromkeys(fractions, "varchar")))
+            doubts += ambiguous_numbers(texts, fractions, file, copy.separator)
 
-        has_unnamed = uses.of_table(file.text).has_unnamed
         columns: dict[Place, TextColumn] = {
-            (column,): _text_column(database, copy.query, file, column)
+            (column,): _text_column(database, copy.query, file, column, words)
             for column in columns_of_type(rows, "VARCHAR")
-            if column in copy.number_columns and (has_unnamed or column.lower() in words)
+            if column in copy.number_columns
         }
         _warn_of_bignums(rows, file.text, uses, warn)
-        yield FileView(
-            file.text, f"raftlog_csv_{number}", file.alias, rows.columns, columns, copy.query
-        )
+        view = FileView(file.text, schema, file.alias, rows.columns, columns, query, doubts)
+        view = view.with_gaps_as_null(own_uses)
+        named = {place: text for place, text in view.texts.items() if name_in_query(place) in words}
+        yield view if own_uses.has_unnamed else view._replace(texts=named)
 
 
 def _copy_of(
@@ -203,14 +232,36 @@ def _copy_of(
         return None
 
 
-def _ambiguous_dates(
-    database: Any, rows: Any, texts: str, file: FileReference
-) -> Iterator[tuple[str, str]]:
-    for kind, option in FORMAT_OPTIONS.items():
-        columns = columns_of_type(rows, kind)
-        if columns and option not in file.options:
-            advice = partial(file.with_option, "read_csv", option)
-            yield from ambiguous_dates(database.sql(texts), columns, advice)
+def _view_without_copy(
+    database: Any,
+    file: FileReference,
+    schema: str,
+    words: Set[str],
+    uses: TableUses,
+    warn: Callable[[str], None],
+) -> Iterator[FileView]:
+    """Yield a view if the dates of a file that DuckDB parses need one."""
+    start = f"from read_csv({quoted_string(file.name)}{file.reader_options}"
+    if file.is_for_duckdb:
+        start = file.query[:-1]
+    else:
+        start += filename_option(database.sql(f"{start})").columns, words)
+    query, doubts = dates_of(
+        database,
+        file,
+        f"{start})",
+        lambda types: f"{start}, types = {struct_of(types)})",
+        words,
+        uses,
+    )
+    if file.is_for_duckdb:
+        for doubt in doubts:
+            if doubt.is_refusal:
+                warn(doubt.problem)
+    elif doubts or file.function or query != f"{start})":
+        yield FileView(
+            file.text, schema, file.alias, database.sql(query).columns, {}, query, doubts
+        )
 
 
 def with_bignums_as_text(relation: Any) -> Any:
@@ -244,7 +295,9 @@ def _keep_casts_from_reader(database: Any) -> None:
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _text_column(database: Any, rows: str, file: FileReference, column: str) -> TextColumn:
+def _text_column(
+    database: Any, rows: str, file: FileReference, column: str, words: Set[str]
+) -> TextColumn:
     """Find the type for the numbers in a column of text."""
     name = quoted_name(column)
     query = f"""
@@ -259,6 +312,7 @@ def _text_column(database: Any, rows: str, file: FileReference, column: str) -> 
                 and not list_contains(?, lower(trim(cell)))
             ),
             arg_max(cell, length(cell)) filter (is_odd and regexp_full_match(cell, ?)),
+            bool_and({IS_NULL_WORD.replace("_0", "cell")}) filter (is_odd) is true,
             count(*) filter (is_odd),
             min(place) filter (is_odd),
             arg_min(cell, place) filter (is_odd)
@@ -279,6 +333,7 @@ def _text_column(database: Any, rows: str, file: FileReference, column: str) -> 
         is_hugeint,
         has_other_text,
         odd_number,
+        has_only_gaps,
         odd_count,
         first_row,
         first_cell,
@@ -292,7 +347,7 @@ def _text_column(database: Any, rows: str, file: FileReference, column: str) -> 
             f"{file.name}: {column} has numbers such as {quoted(odd_number)}, "
             f"which would be compared as text; {fix}; {name}::varchar keeps the text"
         )
-        return TextColumn(UsualType("varchar", refusal=refusal))
+        return TextColumn(UsualType("varchar", refusal=refusal), is_parsed="translate" in words)
     if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
         return TextColumn()
     warnings = []
@@ -303,13 +358,15 @@ def _text_column(database: Any, rows: str, file: FileReference, column: str) -> 
             f"{name}::varchar keeps the text"
         )
     if is_whole and is_hugeint:
-        return TextColumn(UsualType("bigint" if is_bigint else "hugeint"), warnings)
+        return TextColumn(
+            UsualType("bigint" if is_bigint else "hugeint"), warnings, has_only_gaps=has_only_gaps
+        )
     if is_whole:
         warnings.append(
             f"{file.name}: {column} has more than 38 digits, so it is a double, which keeps 15; "
             f"{name}::varchar keeps all"
         )
-    return TextColumn(UsualType("double"), warnings)
+    return TextColumn(UsualType("double"), warnings, has_only_gaps=has_only_gaps)
 
 
 def _is_missing(cell: str) -> bool:
@@ -382,22 +439,27 @@ def _copied(
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
         nulls = ", ".join(f"null::varchar as {column}" for column in columns)
-        query = f"select {nulls} limit 0"
-        return Copy(query, set(), query, table.separator)
+        query = f"select {nulls} where false"
+        return Copy(query, set(), lambda _: query, table.separator)
 
     options = [PLAIN_CSV, f"names = [{', '.join(map(quoted_string, names))}]"]
     forms = {option: file.options.get(option) for option in FORMAT_OPTIONS.values()}
-    options += [f"{option} = {quoted_string(form)}" for option, form in forms.items() if form]
+    options += [
+        f"{option} = {quoted_string(form)}"
+        for option, form in forms.items()
+        if form and form != ONLY_ISO
+    ]
     unfit = []
     if not NUMBER_OPTIONS.isdisjoint(file.options):
         unfit = [names[index] for index in _make_numbers_plain(copy, file.options)]
-    if unfit:
-        kinds = ", ".join(f"{quoted_string(name)}: 'varchar'" for name in unfit)
-        options.append(f"types = {{{kinds}}}")
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
     start = f"select {selected} from read_csv({quoted_string(str(copy))}, {', '.join(options)}"
-    numbers = votes.number_columns().intersection(names).difference(unfit)
-    return Copy(f"{start})", numbers, f"{start}, all_varchar = true)", table.separator)
+
+    def with_types(types: Mapping[str, str]) -> str:
+        return f"{start}, types = {struct_of(types)})" if types else f"{start})"
+
+    numbers = votes.number_columns().intersection(names)
+    return Copy(with_types(dict.fromkeys(unfit, "varchar")), numbers, with_types, table.separator)
 
 
 def _make_numbers_plain(copy: Path, options: Mapping[str, str | None]) -> set[int]:

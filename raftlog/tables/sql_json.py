@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterator, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, Final
 
 import pyarrow as pa
 
 from raftlog.client.errors import InvalidArgument, file_error
-from raftlog.records.formats.values import NULL_WORDS
 from raftlog.records.schemas.declared_types import text_of_place
 from raftlog.records.text.input import lines_from, opened
 from raftlog.records.text.lines import JSON_NAME
@@ -20,50 +18,54 @@ from raftlog.text.decoding import UTF_8, NotText, encoding_of
 from raftlog.text.display import counted
 from raftlog.text.file_kinds import kind_of
 
-from .sql_ambiguity import ambiguous_dates, columns_of_type
 from .sql_csv import VOTES_MAX, FileView, TextColumn
-from .sql_files import FORMAT_OPTIONS, FileReference
-from .sql_nested import json_fields, with_replaced
-from .sql_text import quoted_name, quoted_string
+from .sql_dates import Dates, dates_of
+from .sql_files import IS_NULL_WORD, FileReference, filename_option, struct_of
+from .sql_nested import fields_of, types_of, values_at, with_replaced
+from .sql_text import quoted_string
+from .sql_uses import ColumnUses, TableUses
 from .usual_types import UsualType
 
+JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
 DOUBLE_DIGITS: Final = 15  # A double keeps every number of this length.
 
 
 def json_views(
     database: Any,
     files: Sequence[FileReference],
+    words: Set[str],
+    uses: ColumnUses,
     folder: Path,
-    on_ambiguous: Callable[[FileReference, str, str], None],
 ) -> Iterator[FileView]:
     """Yield a view for each JSON or Parquet file that needs one. See `csv_views`."""
     for number, file in enumerate(files):
-        name = file.name
-        is_json = JSON_NAME.fullmatch(name)
-        is_known = is_json or name.lower().endswith(".parquet")
-        if file.function or not is_known or not os.path.isfile(file.path):
+        is_json = (
+            file.function in JSON_FUNCTIONS if file.function else JSON_NAME.fullmatch(file.name)
+        )
+        is_file = os.path.isfile(file.path)
+        if is_json and file.can_be_read_again and not file.is_for_duckdb:
+            path = _in_utf_8(file, folder / f"{number}.json") if is_file else file.path
+            source, doubts = _read_json(database, file, path, words, uses.of_table(file.text))
+        elif is_file and file.text.lower().endswith(".parquet"):
+            source, doubts = Dates(file.query, [])
+        else:
             continue
-        path = _in_utf_8(file, folder / f"{number}.json") if is_json else file.path
-        source = f"from {quoted_string(str(path))}"
         rows = database.sql(source)
-        for column, problem in _ambiguities(database, rows, file, path) if is_json else ():
-            on_ambiguous(file, column, problem)
         texts = {}
         spellings = {}
-        for column, kind in zip(rows.columns, map(str, rows.types), strict=True):
-            if "JSON" not in kind:
+        for place, kind in fields_of(rows):
+            if kind != "JSON":
                 continue
-            for place, values in json_fields(rows, quoted_name(column), (column,)):
-                text = _json_column(values, name, text_of_place(place))
-                if usual := text.usual:
-                    texts[place] = text
-                    is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
-                    spellings[place] = (
-                        f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
-                    )
-        if texts or path != file.path:
+            text = _json_column(values_at(rows, place), file.name, text_of_place(place))
+            if usual := text.usual:
+                texts[place] = text
+                is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
+                spellings[place] = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
+        if texts or is_json:
             query = with_replaced(source, spellings)
-            yield FileView(name, f"raftlog_json_{number}", file.alias, rows.columns, texts, query)
+            schema = f"raftlog_json_{number}"
+            view = FileView(file.text, schema, file.alias, rows.columns, texts, query, doubts)
+            yield view.with_gaps_as_null(uses.of_table(file.text))
 
 
 def _in_utf_8(file: FileReference, copy: Path) -> Path:
@@ -83,30 +85,38 @@ def _in_utf_8(file: FileReference, copy: Path) -> Path:
     return copy
 
 
-def _ambiguities(
-    database: Any, rows: Any, file: FileReference, path: Path
-) -> Iterator[tuple[str, str]]:
-    # DuckDB's own function reads nothing else.
-    condition = "" if path == file.path else ", after saving it as plain UTF-8"
-    for kind, option in FORMAT_OPTIONS.items():
-        advice = partial(file.with_option, "read_json", option)
-        for column in columns_of_type(rows, kind):
-            as_text = f"columns = {{{quoted_string(column)}: 'varchar'}}"
-            texts = database.sql(f"from read_json({quoted_string(str(path))}, {as_text})")
-            for _, problem in ambiguous_dates(texts, [column], advice):
-                yield column, problem + condition
+def _read_json(
+    database: Any, file: FileReference, path: Path, words: Set[str], uses: TableUses
+) -> Dates:
+    """Choose the types from all rows, as for CSV."""
+    start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
+    whole = f"{start}, sample_size = -1, maximum_sample_files = -1"
+    found = types_of(database.sql(f"{whole}, hive_partitioning = false)"))
+    filename = filename_option(list(found), words)
+    if list(found) == ["json"]:  # DuckDB's name for documents that are not objects.
+        return Dates(f"{whole}{filename})", [])
+
+    def with_types(types: Mapping[str, str]) -> str:
+        columns = struct_of({name: types[name] for name in found})
+        return f"{start}, columns = {columns}{filename})"
+
+    return dates_of(database, file, with_types(found), with_types, words, uses)
 
 
 def _json_column(values: Any, file: str, column: str) -> TextColumn:
     whole, double = (UsualType.of(kind, is_json=True) for kind in (pa.int64(), pa.float64()))
-    counts = f"count(*), count({whole.as_usual}), count({double.as_usual})"
-    words = ", ".join(map(quoted_string, sorted(NULL_WORDS)))
-    voters = values.filter(f"lower(trim({double.as_text})) not in ({words})")
-    ((count, _, numbers),) = voters.limit(VOTES_MAX).aggregate(counts).fetchall()
-    if 2 * numbers <= count:
+    is_null_word = IS_NULL_WORD.replace("_0", double.as_text)
+    first_values = values.filter(f"not {is_null_word}").limit(VOTES_MAX)
+    ((has_numbers,),) = first_values.aggregate(
+        f"2 * count({double.as_usual}) > count(*)"
+    ).fetchall()
+    if not has_numbers:
         return TextColumn()
-    ((count, integers, numbers),) = values.aggregate(counts).fetchall()
+    counts = (
+        f"count(*), count({whole.as_usual}), count({double.as_usual}), count_if({is_null_word})"
+    )
+    ((count, integers, numbers, gaps),) = values.aggregate(counts).fetchall()
     warning = f"{file}: {column} is null in {counted(count - numbers, 'row')} without a number"
     usual = whole if integers == numbers else double
     warnings = [warning] if count > numbers else []
-    return TextColumn(usual, warnings)
+    return TextColumn(usual, warnings, has_only_gaps=0 < gaps == count - numbers)

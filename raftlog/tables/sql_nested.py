@@ -10,18 +10,34 @@ from raftlog.records.schemas.declared_types import ITEM, Place
 from .sql_text import quoted_name
 
 
-def json_fields(rows: Any, value: str, place: Place) -> Iterator[tuple[Place, Any]]:
-    """Yield each place of JSON within an expression, and a relation with its values as `_0`."""
-    values = rows.project(f"{value} as _0")
-    (kind,) = values.types
-    if str(kind) == "JSON":
-        yield place, values.filter("_0 is not null")
-    elif kind.id == "list":
-        yield from json_fields(values, "unnest(_0)", (*place, ITEM))
+def types_of(rows: Any) -> dict[str, str]:
+    return dict(zip(rows.columns, map(str, rows.types), strict=True))
+
+
+def fields_of(rows: Any) -> Iterator[tuple[Place, str]]:
+    """Yield the place and the type of each simple value of a relation."""
+    for column, kind in zip(rows.columns, rows.types, strict=True):
+        yield from _fields_in((column,), kind)
+
+
+def _fields_in(place: Place, kind: Any) -> Iterator[tuple[Place, str]]:
+    if kind.id == "list":
+        yield from _fields_in((*place, ITEM), kind.child)
     elif kind.id == "struct":
         for name, inner in kind.children:
-            if name not in ("", ITEM) and "JSON" in str(inner):
-                yield from json_fields(values, f"_0.{quoted_name(name)}", (*place, name))
+            if name not in ("", ITEM):
+                yield from _fields_in((*place, name), inner)
+    else:
+        yield place, str(kind)
+
+
+def values_at(rows: Any, place: Place) -> Any:
+    """Return a relation with the values of a field in the column `_0`, as conversions name it."""
+    values = rows.project(f"{quoted_name(place[0])} as _0")
+    for step in place[1:]:
+        inner = "unnest(_0)" if step == ITEM else f"_0.{quoted_name(step)}"
+        values = values.project(f"{inner} as _0")
+    return values.filter("_0 is not null")
 
 
 def with_replaced(query: str, conversions: dict[Place, str]) -> str:

@@ -16,6 +16,7 @@ from raftlog.records.schemas.declared_types import Place
 from . import sql_text
 from .confinement import check_node
 from .sql_csv import FileView, csv_views
+from .sql_doubts import doubts_in_plan
 from .sql_files import FileReference, file_calls
 from .sql_json import json_views
 from .sql_overflow import Operand
@@ -124,18 +125,29 @@ def views_of_files(
         if not token.is_string and not token.text[0].isdecimal()
     }
 
-    def on_ambiguous(file: FileReference, column: str, problem: str) -> None:
-        if not file.may_give(column, tables.nodes):
-            return
-        if file.is_for_duckdb or tokens[0].text.lower() in ("describe", "desc"):
-            warn(f"{file.name}: {problem}")
-        else:
-            raise InvalidArgument(f"{file.name}: {problem}")
-
     return [
-        *csv_views(database, files, words, tables.uses, folder, warn, on_ambiguous),
-        *json_views(database, files, folder, on_ambiguous),
+        *csv_views(database, files, words, tables.uses, folder, warn),
+        *json_views(database, files, words, tables.uses, folder),
     ]
+
+
+def check_doubts(
+    database: Any, text: str, view: FileView, warn: Callable[[str], None], *, may_bind: bool = True
+) -> None:
+    """Refuse a converted query that uses a doubtful field, or warn. Raises InvalidArgument."""
+    doubts = view.doubts
+    if not doubts:
+        return
+    words = [token.name.lower() for token in sql_text.tokens_of(text)]
+    has_plan = may_bind and words[0] not in ("describe", "desc")
+    for place, problem, is_refusal in (
+        doubts_in_plan(database, text, str(view), doubts) if has_plan else doubts
+    ):
+        # The plan does not show which fields of a struct are used.
+        is_used = has_plan and (len(place) == 1 or name_in_query(place) in words)
+        if is_refusal and is_used:
+            raise InvalidArgument(problem)
+        warn(problem)
 
 
 def rewritten(

@@ -64,6 +64,8 @@ class TableUses(NamedTuple):
     arguments: frozenset[str] = frozenset()
     # These go to a function of strings, or stand next to a word such as 'n/a'.
     texts: frozenset[str] = frozenset()
+    # These come before `::varchar` or `->>`, or are selected for an IN.
+    as_written: frozenset[str] = frozenset()
 
     def may_look_into(self, place: Place) -> bool:
         """True if the query may use the fields or the items of an object or a list."""
@@ -91,6 +93,7 @@ class ColumnUses:
         self._qualifiers: set[str] = set()
         self._arguments: set[str] = set()
         self._texts: set[str] = set()
+        self._as_written: set[str] = set()
         # For each alias: the columns whose shape it may have.
         self._shapes: defaultdict[str, set[str]] = defaultdict(set)
         # For each alias: the columns that it renames.
@@ -114,6 +117,7 @@ class ColumnUses:
             qualifiers=_followed(self._qualifiers, self._shapes),
             arguments=_followed(self._arguments, self._shapes),
             texts=_followed(self._texts, self._shapes),
+            as_written=_followed(self._as_written, self._shapes),
         )
 
     def is_in_arithmetic(self, name: str) -> bool:
@@ -150,6 +154,11 @@ class ColumnUses:
         has_word = any(is_null_word(constant_of(each, "STRING")) for each in operands)
         if has_word or STRING_FUNCTION.fullmatch(function):
             self._texts.update(names_within(operands))
+        if node.get("subquery_type") == "ANY":  # A null would leave no row after NOT IN.
+            for selected in select_lists(node["subquery"]["node"]):
+                self._as_written.update(names_within(selected))
+        if is_cast_to_text(node) or function == "->>":
+            self._as_written.update(each.name for each in _references_of(operands))
         if function in BY_SECOND_ARGUMENT:
             self._add_compared(operands[1:2])
         elif is_numeric and not any(map(is_word, operands)):
@@ -215,6 +224,11 @@ def _followed(names: set[str], aliases: Mapping[str, set[str]]) -> frozenset[str
 
 def function_of(node: Node) -> str:
     return str(node.get("function_name", "")).lower()
+
+
+def is_cast_to_text(node: Node) -> bool:
+    name = node["type_expr"].get("type_name", "") if node.get("class") == "CAST" else ""
+    return name.upper() in ("VARCHAR", "TEXT", "STRING")
 
 
 def operands_of(node: Node) -> list[Node]:

@@ -145,7 +145,7 @@ def test_a_continuous_query_keeps_the_row_and_takes_advice(
     query = f"select n * price total, unit, since, b from {topic}, {{}} p, read_csv('b.csv')"
     into = ("--into", f"{topic}_out", "--until-end")
     file = "'a.csv'"
-    for problem in ("line 3", "since has dates", "price has numbers"):
+    for problem in ("line 3", "price has numbers", "since has dates"):
         _, refusal = run_here("sql", query.format(file), *into, status=2)
         assert f"a.csv: {problem}" in refusal
         file = ADVICE.findall(refusal)[0]
@@ -160,6 +160,7 @@ def test_a_continuous_query_keeps_the_row_and_takes_advice(
         ("a.csv", "2/1/2026", ["2026-02-01", "2026-01-02"]),
         ("*.csv", "2/1/2026", ["2026-02-01", "2026-01-02"]),
         ("a.json", "02-01-2026", ["2026-02-01", "2026-01-02"]),
+        ("*.json", "02-01-2026", ["2026-02-01", "2026-01-02"]),
         ("a.csv", "31.01.26", ["2026-01-31", "2031-01-26"]),
         ("a.csv", "2/1/2026 01:00:00 PM", ["2026-02-01 13:00:00", "2026-01-02 13:00:00"]),
         ("a.csv", "1.250", ["1250", "1.25"]),
@@ -173,7 +174,7 @@ def test_two_meanings_are_refused_with_a_way_to_each(
     _, refusal = run_here("sql", f"from '{name}'", status=2)
     assert f"{name}: x has" in refusal
     both = ", ".join(f"(select x::varchar from {call})" for call in ADVICE.findall(refusal))
-    assert sql(f"select [{both}]")[0] == [meanings]
+    assert sql(f"select [{both}]")[0] == [[*meanings, cell] if "dates" in refusal else meanings]
     assert sql(f"select * exclude (x) from '{name}'") == ([1], "")
 
 
@@ -184,6 +185,115 @@ def test_two_meanings_are_refused_with_a_way_to_each(
 def test_one_meaning_needs_no_option(row: str, meaning: str) -> None:
     Path("a.csv").write_text(f"x;y\n{row}\n")
     assert sql("select min(x)::varchar from 'a.csv'") == ([meaning], "")
+
+
+def write_column(name: str, *cells: Any) -> None:
+    rows = [{"iso": "2026-01-05", "x": cell} for cell in cells]
+    lines = ["x;iso", *(f"{cell};2026-01-05" for cell in cells)]
+    Path(name).write_text("\n".join(lines) if name.endswith("csv") else json.dumps(rows))
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.json"])
+@pytest.mark.parametrize(
+    ("cells", "first"),
+    [
+        (["02-01-2026", "03-25-2026"], "2026-02-01"),
+        (["2/1/2026"] * 3000 + ["n/a", "10/13/2026"], "2026-02-01"),
+        (["2/13/2026 9:30", "10/1/2026 12:30:05.5"], "2026-02-13 09:30:00"),
+        ([1] * 21_000 + [0.5], "0.5"),
+    ],
+)
+def test_all_values_decide(name: str, cells: list[Any], first: str) -> None:
+    write_column(name, *cells)
+    query = f"select min(x)::varchar from '{name}' where iso = date '2026-01-05'"
+    assert sql(query) == ([first], "")
+
+
+def test_doubtful_dates_are_never_silent() -> None:
+    write_column("a.csv", "2/1/2026", "4/1/26")
+    assert "no format fits" in run_here("sql", "from 'a.csv'", status=2)[1]
+    write_column("a.csv", "6/17/47")
+    assert "without a century" in sql("select x from 'a.csv'")[1]
+    write_column("a.csv", "2/1/2026")
+    assert "several meanings" in sql("select x from read_csv(['a.csv'])")[1]
+    assert "does not fit" in sql("select x from read_csv('a.csv', dateformat='%d.%m.%Y')")[1]
+    write_column("a.json", [{"day": "02-01-2026"}])
+    assert "several meanings" in run_here("sql", "select x[1].day from 'a.json'", status=2)[1]
+
+
+def test_dates_in_text_can_be_passed_on_or_parsed() -> None:
+    write_column("a.csv", "2/1/2026", "n/a")
+    found, warning = sql("select x from 'a.csv'")
+    assert found == ["2/1/2026", "n/a"]
+    assert sql(f"select a.x from {ADVICE.findall(warning)[0]}") == (["2026-02-01", None], "")
+    assert sql("select max(month(try_strptime(x, '%m/%d/%Y'))) from 'a.csv'") == ([2], "")
+
+
+def test_only_a_real_use_is_refused(topic_with: TopicWith) -> None:
+    write_column("a.csv", "2/1/2026")
+    topic = topic_with('{"x": 1}')
+    assert sql(f"with p as (from 'a.csv') select t.x from {topic} t, p") == ([1], "")
+    for query in (
+        "select max(columns('x')) from 'a.csv'",
+        "select 1 from 'a.csv' where day(x) = 2",
+        "summarize 'a.csv'",
+    ):
+        assert "several meanings" in run_here("sql", query, status=2)[1]
+
+
+def test_advice_keeps_the_target_of_a_continuous_query(topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with('{"n": 1}')
+    query = f"select n, a.x from {topic}, {{}}"
+    into = ("--into", f"{topic}_out", "--until-end")
+    write_column("a.csv", "13/1/2026")
+    run_here("sql", query.format("'a.csv'"), *into)
+    write_column("a.csv", "2/1/2026")
+    admin.produce(topic, ['{"n": 2}'])
+    _, refusal = run_here("sql", query.format("'a.csv'"), *into, status=2)
+    run_here("sql", query.format(ADVICE.findall(refusal)[1]), *into)
+    assert [row["x"] for row in values_of(admin, f"{topic}_out")] == ["2026-01-13", "2026-01-02"]
+
+
+def test_advised_calls_keep_the_rules_for_numbers() -> None:
+    write_column("a.json", 999.5, "n/a", 1200.5)
+    assert sql("select max(x) from read_json('a.json', dateformat='%m-%d-%Y')")[0] == [1200.5]
+    query = "select max(x) from read_csv('a.csv', decimal_separator=',', thousands='.')"
+    write_column("a.csv", "52.5", "9.9937")
+    assert sql(query)[0] == [52.5]
+    write_column("a.csv", "999,50", "1.200,50", "12.5")
+    assert "x has numbers" in run_here("sql", query, status=2)[1]
+
+
+def test_the_advice_for_amounts_keeps_their_signs() -> None:
+    write_column("a.csv", "$1,200.50", "($300.00)", "$5.00", "n/a")
+    _, refusal = run_here("sql", "select sum(x) from 'a.csv'", status=2)
+    (way,) = re.findall(r", or (.+?) for a decimal point", refusal)
+    assert sql(f"select sum({way}) from 'a.csv'") == ([905.5], "")
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.json"])
+def test_no_value_is_null_in_a_lookup(name: str) -> None:
+    write_column(name, 10, 20, "n/a")
+    found, warning = sql(f"select [sum(x), count(x), count_if(x is null)] from '{name}'")
+    assert found == [[30, 2, 1]]
+    assert warning.count("x is null in 1 row") == 1
+    assert sql(f"select x::varchar from '{name}'")[0] == ["10", "20", "n/a"]
+
+
+def test_a_continuous_query_cannot_ask_for_the_word(topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with(*objects("x", 1.5, "n/a"))
+    query = f"select x from {topic} where x"
+    into = ("--into", f"{topic}_out", "--until-end")
+    assert "`is not null`" in run_here("sql", f"{query} <> 'n/a'", *into, status=2)[1]
+    run_here("sql", f"{query} is not null", *into)
+    assert values_of(admin, f"{topic}_out") == [{"x": 1.5}]
+
+
+def test_json_keeps_the_columns_from_its_path() -> None:
+    Path("day=2026-01-02").mkdir()
+    write_column("day=2026-01-02/a.json", "2026-01-02T10:00:00+02:00")
+    columns = "[day::varchar, filename[-6:], hour(x at time zone 'UTC')::varchar]"
+    assert sql(f"select {columns} from '*/a.json'")[0] == [["2026-01-02", "a.json", "8"]]
 
 
 @pytest.mark.parametrize("cell", ["1\u00a0234,5", "1.234,5 €", "$1,234.5", "1'234.5"])

@@ -241,7 +241,7 @@ def test_numbers_of_a_file_are_found_in_any_form(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("cluster")
 def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> None:
     ids = file_with(tmp_path, [2**64 + 1, 2**64, "n/a"])
-    assert sql(f"select distinct x from {ids} order by x")[0] == [str(2**64), str(2**64 + 1), "n/a"]
+    assert sql(f"select distinct x from {ids} order by x")[0] == [str(2**64), str(2**64 + 1), None]
     extreme = file_with(tmp_path, [9, 10**40, 100])
     assert sql(f"select x from {extreme}")[0] == ["9", str(10**40), "100"]
     assert sql(f"select x, x from {extreme} order by x") == (["9", "100", str(10**40)], "")

@@ -6,10 +6,12 @@ This reads DuckDB's plan before it is optimized, in which macros are expanded al
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final, NoReturn
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.records.formats.values import is_null_word
 
 # These are DuckDB's names of operators. Any other operator above the topic is refused.
 TOPIC_SCAN: Final = "ARROW_SCAN"  # Only the topic is an Arrow table.
@@ -76,3 +78,16 @@ def may_reorder(plan: Mapping[str, Any]) -> bool:
     """True if the plan has a join or a union. DuckDB may then go through the file's rows first."""
     children = plan["children"]
     return (len(children) > 1 and plan["name"] != "CTE") or any(map(may_reorder, children))
+
+
+def refuse_null_words(plan: str) -> None:
+    """Raise InvalidArgument for a filter such as `price <> 'n/a'`, at which every record fails.
+
+    The optimized plan has the cast of a constant only if that cast fails.
+    """
+    for word in re.findall(r"\bCAST\('([^']*)' AS (?:DOUBLE|BIGINT|DECIMAL)", plan):
+        if is_null_word(word):
+            raise InvalidArgument(
+                f"the query compares numbers with '{word}', which is null among them; "
+                "write `is null` or `is not null`"
+            )

@@ -28,8 +28,10 @@ from ..formats.shapes import Skips
 from ..formats.types import Type
 from ..sql import NO_COLUMN, OFFLINE
 from ..sql_csv import FileView, with_bignums_as_text
+from ..sql_files import file_calls
 from ..sql_scopes import Column, columns_of
 from ..sql_tables import (
+    check_doubts,
     converted_text,
     files_in,
     register_views,
@@ -42,7 +44,7 @@ from ..sql_uses import name_in_query
 from . import syntax
 from .options import WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
-from .plans import check_per_record, may_reorder
+from .plans import check_per_record, may_reorder, refuse_null_words
 
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
 # text that is cast to a number. The others are those of the machine.
@@ -116,9 +118,17 @@ class Query:
 
     @property
     def fingerprint(self) -> str:
-        """A hash of all that decides the rows. Spaces and comments do not count."""
+        """A hash of all that decides the rows. Spaces and comments do not count.
+
+        Like the content of a file, the options that say how it is written may change.
+        """
         options = self._options
-        parts = [[each.text for each in self._tokens], options.window_ms, options.key]
+        calls = [
+            call for call in file_calls(options.text, self._tables.nodes) if not call.is_for_duckdb
+        ]
+        names = [call.replaced_by(sql_text.quoted_string(call.name)) for call in calls]
+        tokens = sql_text.tokens_of(sql_text.edited(options.text, names))
+        parts = [[each.text for each in tokens if each.text != ";"], options.window_ms, options.key]
         return hashlib.sha256(json.dumps([*parts, options.types]).encode()).hexdigest()[:16]
 
     def may_use(self, column: str) -> bool:
@@ -222,8 +232,9 @@ class Query:
             result = with_bignums_as_text(self._database.sql(self._text))
             check_exportable(result)
             self._order_by = ""
+            plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
+            refuse_null_words(plans["logical_opt"])
             if self._options.window_ms is None:
-                plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
                 plan = json.loads(plans["logical_plan"])[0]
                 check_per_record(plan, self.topic)
                 if may_reorder(plan):
@@ -234,6 +245,7 @@ class Query:
             self.schema = pa.schema(zip(names, kinds, strict=True))
             self._check_names()
             for view in self._views:
+                check_doubts(self._database, self._text, view, self._warn)
                 view.report(self._warn, is_saved=False)
             skips = self._skips(columns)
             if self._keeps_times and TIMESTAMP not in self.schema.names:
