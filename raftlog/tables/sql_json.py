@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, Final
@@ -91,9 +92,11 @@ def _read_json(
     """Choose the types from all rows, as for CSV."""
     start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
     whole = f"{start}, sample_size = -1, maximum_sample_files = -1"
-    found = types_of(database.sql(f"{whole}, hive_partitioning = false)"))
+    rows = database.sql(f"{whole}, hive_partitioning = false)")
+    found = types_of(rows)
     filename = filename_option(list(found), words)
-    if list(found) == ["json"]:  # DuckDB's name for documents that are not objects.
+    # `columns` finds no values under a name that DuckDB has made up.
+    if list(found) == ["json"] or _has_renamed_field(rows):
         return Dates(f"{whole}{filename})", [])
 
     def with_types(types: Mapping[str, str]) -> str:
@@ -101,6 +104,13 @@ def _read_json(
         return f"{start}, columns = {columns}{filename})"
 
     return dates_of(database, file, with_types(found), with_types, words, uses)
+
+
+def _has_renamed_field(rows: Any) -> bool:
+    """True if DuckDB may have renamed a field: `ID` next to `id` is `ID_1`."""
+    names = {name for place, _ in fields_of(rows) for name in place}
+    originals = {re.sub("(_[0-9]+)+$", "", name) for name in names} - names
+    return not set(map(str.lower, originals)).isdisjoint(map(str.lower, names))
 
 
 def _json_column(values: Any, file: str, column: str) -> TextColumn:

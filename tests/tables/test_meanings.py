@@ -289,6 +289,11 @@ def test_a_continuous_query_cannot_ask_for_the_word(topic_with: TopicWith, admin
     assert values_of(admin, f"{topic}_out") == [{"x": 1.5}]
 
 
+def test_a_field_that_duckdb_renames_keeps_its_values() -> None:
+    Path("a.json").write_text(json.dumps({"id": 1, "ID": 2}))
+    assert sql("select #2 from 'a.json'")[0] == [2]
+
+
 def test_json_keeps_the_columns_from_its_path() -> None:
     Path("day=2026-01-02").mkdir()
     write_column("day=2026-01-02/a.json", "2026-01-02T10:00:00+02:00")

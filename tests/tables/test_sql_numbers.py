@@ -279,11 +279,11 @@ def test_long_ids_of_a_topic_are_not_blamed_for_another_overflow(topic_with: Top
 def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -> None:
     query = f"select case when zip is not null then price end p from {prices} order by p"
     assert "price has numbers in strings" in sql(query)[1]
-    file = file_with(tmp_path, [9, 100, "n/a"])
+    file = file_with(tmp_path, [9, 100, "-"])
     assert sql(f"select sqrt(case when x > 10 then x else 0 end) from {file}")[0] == [0, 10, 0]
     assert sql(f"select c::int from (select coalesce(x, 0) c from {file} where x > 10)")[0] == [100]
     found, _ = sql(f"select coalesce(x, id::varchar) c from {file} order by c")
-    assert found == ["9", "100", "n/a"]
+    assert found == ["9", "100", "-"]
 
 
 def test_computing_with_integers_needs_no_temporary_file(
