@@ -41,6 +41,7 @@ from .layout import Layout
 from .migrations import Migration, defined_layout, migration_between
 from .newer_records import has_captured_records, has_newer_records
 from .replaced_records import RecordId
+from .retries import OtherTableBehind
 from .sink import Committed
 from .store import State, wall_ms
 
@@ -64,6 +65,8 @@ KEEPS_ROWS: Final = "until then, it keeps its earlier rows"
 
 class Stage(Protocol):
     """The next version of a table, which no reader sees before `commit`."""
+
+    unfinished: str | None  # Why old rows remain after `commit`, so that another stage must follow.
 
     def add(self, changes: list[Change]) -> None: ...
 
@@ -211,7 +214,7 @@ class CopySink(ChangeSink):
         layout = _with_origin(self._defined(definition), is_partial=is_partial)
         self._offsets = self._starts_of(definition)
         if definition.is_repairing or self._is_ahead(definition):
-            layout = _without_snapshot(layout)
+            layout = without_snapshot(layout)
             self._offsets = self._starts()
         self._last_records = {}
         self._missed.complete_ms = wall_ms()
@@ -259,7 +262,7 @@ class CopySink(ChangeSink):
     def _start_empty(self) -> None:
         if self._look_up(age_s_max=0) is None:  # No capture may describe the new records.
             self._use(self._layout._replace(origin=None))
-        self._use(_without_snapshot(self._layout))
+        self._use(without_snapshot(self._layout))
         self._outdated = None
         super()._start_empty()
 
@@ -391,9 +394,11 @@ class CopySink(ChangeSink):
                 bad |= {place: each.reason for place, each in stage.prepare().items()}
                 reasons = self._commit_bad_of(scanner, bad)
                 stage.commit(self._state())
+        self._warn_of(migration)
+        if stage.unfinished:
+            raise OtherTableBehind(stage.unfinished)
         self._is_loaded = True
 
-        self._warn_of(migration)
         self._progress.copied_count += record_count
         self._lag_group.publish(self._topic, self._store.state)
         self._report(Committed(record_count - len(bad), len(bad), dict(self._offsets), reasons))
@@ -453,7 +458,7 @@ def _lacks_definition(topic: str) -> str:
     )
 
 
-def _without_snapshot(layout: Layout) -> Layout:
+def without_snapshot(layout: Layout) -> Layout:
     """Return the layout of a table that must be built again before it gets any change."""
     return _with_origin(layout, snapshot=None)
 

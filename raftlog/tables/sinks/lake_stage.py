@@ -38,6 +38,8 @@ PARTS_CACHED: Final = 4
 class LakeStage:
     """`layout` returns the current columns. A decimal may take another scale on the way."""
 
+    unfinished: str | None = None
+
     def __init__(
         self, store: LakeStore, layout: Callable[[], ChangeLayout], migration: Migration
     ) -> None:

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from functools import cached_property, partial
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -32,6 +32,7 @@ from .copy_sink import CopySink
 from .last_records import last_records_of
 from .layout import Layout
 from .migrations import Migration
+from .newer_records import has_newer_records
 from .postgres_columns import Columns, ensure_index, ensure_unavailable_index
 from .postgres_constraints import refuse_foreign_keys, refuse_source_table, refuse_unfilled_columns
 from .postgres_locks import TableLock
@@ -68,6 +69,8 @@ class PostgresSink(CopySink):
     _store: PostgresStore
     # The types of the table's columns in the last transaction. The user may change them any time.
     _types: Mapping[str, str] = {}
+    # The delete that a foreign key has refused, by partition. The next scan ends before it.
+    _held: Mapping[int, StillReferenced] = {}
     _retry_due_s = 0.0  # See `_review`.
     _retry_pause_s = RETRY_PAUSE_S_MIN
 
@@ -217,7 +220,8 @@ class PostgresSink(CopySink):
         except StillReferenced as error:
             if self._is_repairing:
                 raise
-            self._held[error.change.partition] = error
+            self._held = {**self._held, error.change.partition: error}
+            # Even without a refused row, this rolls back and makes the sink read the records again.
             raise RowsRefused(writer.refused) from None
         if writer.refused:
             raise RowsRefused(writer.refused)
@@ -245,11 +249,6 @@ class PostgresSink(CopySink):
 
     # --- conflicts ---
 
-    @cached_property
-    def _held(self) -> dict[int, StillReferenced]:
-        """The delete before which the next scan ends, by partition."""
-        return {}
-
     def _unread(self) -> Offsets:
         unread = dict(super()._unread())
         for partition in self._held.keys() & unread.keys():
@@ -259,17 +258,37 @@ class PostgresSink(CopySink):
         return unread
 
     def _scan(self, scanner: Scanner) -> bool:
-        """Commit all that precedes a held delete, because the other copy may need those rows."""
+        """At a held delete, write all that the other copy may need, and raise StillReferenced."""
         complete_ms = self._missed.complete_ms
         is_done = super()._scan(scanner)
         if not is_done or not self._held:
             return is_done
-        self._missed.complete_ms = complete_ms
+        self._missed.complete_ms = complete_ms  # The scan has not reached the end of the topic.
         self._commit()
         self._retry_all(scanner)
-        _, error = self._held.popitem()
-        self._held.clear()
+        error, *_ = self._held.values()
+        self._held = {}
+        self._write_ahead(scanner)
         raise error
+
+    def _write_ahead(self, scanner: Scanner) -> None:
+        """Write the rows of the unread records, because a child may refer to one of them.
+
+        The offsets stay, so these records are later applied in order, like any others.
+        """
+
+        def write(changes: list[Change]) -> None:
+            self._new_writer().write_ahead(changes)
+
+        with closing(scanner.chunks(self._unread(), bytes_max=self.CHUNK_BYTES_MAX)) as chunks:
+            for raw, _ in chunks:
+                if self._definition is not None and has_newer_records(raw, self._definition):
+                    return
+                changes = self._parser.parse(raw)
+                self._adopt(self._grown(changes))
+                self._is_loaded = False
+                self._store.write(self._state(), partial(write, changes))
+                self._is_loaded = True
 
     @property
     def awaits_other_tables(self) -> bool:

@@ -10,12 +10,12 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from raftlog.client.errors import ClientError
 from raftlog.postgres.connections import reason_of
 
 from ..changes.change import Change, Refusal
 from ..changes.layout import ChangeLayout
 from ..columns import KEY, PARTITION
+from .copy_sink import without_snapshot
 from .migrations import Migration
 from .postgres_columns import Columns, ensure_index
 from .postgres_constraints import advice_for_references, refuse_foreign_keys
@@ -38,6 +38,7 @@ class PostgresStage:
         migration: Migration,
         warn: Callable[[str], None],
     ) -> None:
+        self.unfinished: str | None = None
         self._store = store
         self._layout = layout
         self._migration = migration
@@ -71,8 +72,8 @@ class PostgresStage:
             writer.merge(TABLE)
             ensure_index(store, self._migration.new_key)
         # The new values may have ended the references within the table.
-        if problem and (problem := self._delete_gone_rows()):
-            raise ClientError(problem)
+        if problem:
+            self.unfinished = self._delete_gone_rows()
         return self._writer.refused | writer.refused
 
     def _delete_gone_rows(self) -> str | None:
@@ -113,6 +114,8 @@ class PostgresStage:
         )
 
     def commit(self, state: State) -> None:
+        if self.unfinished:  # The other copy may need the new rows before it releases the old.
+            state = state._replace(layout=without_snapshot(state.layout))
         self._store.write(state, lambda: None)
 
     def close(self) -> None:

@@ -43,6 +43,7 @@ REFUSED: Final = "PostgreSQL has refused the row"
 CONFLICTING: Final = f"{REFUSED}, which conflicts with another"
 REFERENCES: Final = (psycopg.errors.ForeignKeyViolation, psycopg.errors.RestrictViolation)
 UNMATCHED: Final = f"{REFUSED}, because of a foreign key"
+REMOVALS: Final = (DELETE, TOMBSTONE, TRUNCATE)
 # COPY is faster for many rows, but needs a temporary table. One for each small commit would bloat
 # the catalogs, and one that stays would be left in the sessions of a pooler.
 STAGED_ROWS_MIN: Final = 2000
@@ -84,6 +85,7 @@ class Writer:
         self._is_parsing = False  # True while a statement reads the values from their text.
         self.refused: dict[tuple[int, int], Refusal] = {}
         self.has_unavailable = False
+        self._is_ahead = False
         self.looks_for_split_keys = False
         self.split_key: str | None = None
         if not table:
@@ -97,6 +99,8 @@ class Writer:
 
     def apply_in_order(self, changes: Sequence[Change]) -> None:
         reason = self._refusal_of(lambda: self._apply(changes))
+        if reason is not None and reason.startswith(UNMATCHED) and _removals(changes):
+            reason = self._refusal_of(lambda: self._apply(changes, spares_newer=True))
         if reason is None:
             return
         if len(changes) > 1:
@@ -105,7 +109,7 @@ class Writer:
             self.apply_in_order(changes[half:])
             return
         (change,) = changes
-        if self._layout.is_upsert and change.op in (DELETE, TOMBSTONE, TRUNCATE):
+        if self._layout.is_upsert and change.op in REMOVALS:
             # To skip this would leave a row that looks current.
             problem = (
                 f"{self._place}: can't remove the row for partition {change.partition}, "
@@ -121,6 +125,12 @@ class Writer:
         marked = msgspec.structs.replace(change)
         refusal.mark(marked)
         self.apply_in_order([marked])
+
+    def write_ahead(self, changes: Sequence[Change]) -> None:
+        """Write the whole rows of later changes, unless the table has them already."""
+        self._is_ahead = True
+        whole = [each for each in changes if each.error is None and not each.unavailable]
+        self.apply_in_order([each for each in whole if each.op not in REMOVALS])
 
     def merge(self, source: str) -> None:
         """Write the rows of a table with the sink's columns, except those that are refused."""
@@ -193,26 +203,33 @@ class Writer:
             return f"{CONFLICTING if isinstance(error, CONFLICTS) else REFUSED}: {reason_of(error)}"
         return None
 
-    def _apply(self, changes: Sequence[Change]) -> None:
+    def _apply(self, changes: Sequence[Change], *, spares_newer: bool = False) -> None:
+        """With `spares_newer`, a removal leaves the rows that `write_ahead` has brought back."""
         table = self._table
         if not self._layout.is_upsert:
             self._copy(table, self._rows_of([each for each in changes if each.error is None]))
             return
         net = NetChanges(changes, horizon=self._layout.horizon)
+        ends = _removals(changes) if spares_newer else {}
         if net.truncated:
             self._run(
-                f"DELETE FROM {table} WHERE {PARTITION} = ANY($1::int[]) "
-                f"OR ({EVENT_US} < $2 AND {PARTITION} <> $3)",
+                f"DELETE FROM {table} WHERE ({PARTITION} = ANY($1::int[]) "
+                f"AND ({OFFSET} > ($4::int8[])[array_position($1::int[], {PARTITION}::int)]) "
+                f"IS NOT TRUE) OR ({EVENT_US} < $2 AND {PARTITION} <> $3)",
                 list(net.truncated),
                 net.truncated_before.time_us or None,
                 net.truncated_before.partition,
+                [ends.get((partition, None)) for partition in net.truncated],
             )
         if net.deleted:
+            deleted = [(*row_id, ends.get(row_id)) for row_id in net.deleted]
             self._run(
                 f"DELETE FROM {table} t USING ROWS FROM (json_array_elements_text($1::json), "
-                f"json_array_elements_text($2::json)) AS s(number, {KEY}) "
-                f"WHERE t.{KEY} = s.{KEY} AND t.{PARTITION} = s.number::int",
-                *(msgspec.json.encode(each).decode() for each in zip(*net.deleted, strict=True)),
+                "json_array_elements_text($2::json), json_array_elements_text($3::json)) "
+                f"AS s(number, {KEY}, {OFFSET}) "
+                f"WHERE t.{KEY} = s.{KEY} AND t.{PARTITION} = s.number::int "
+                f"AND (t.{OFFSET} > s.{OFFSET}::int8) IS NOT TRUE",
+                *(msgspec.json.encode(each).decode() for each in zip(*deleted, strict=True)),
             )
         # `_completed` must not take a misfit for a placeholder, so such rows are written apart.
         groups: defaultdict[tuple[str, ...], list[Change]] = defaultdict(list)
@@ -277,11 +294,13 @@ class Writer:
 
     def _merge(self, rows: _Rows) -> None:
         action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in self._names)
-        if self._reinserts:
+        if self._is_ahead:
+            action += f" WHERE t.{OFFSET} < excluded.{OFFSET}"
+        elif self._reinserts:
             self._reinsert(rows)
             action = "NOTHING"
         self._run(
-            f"INSERT INTO {self._table} ({self._listed}) {rows.query} "
+            f"INSERT INTO {self._table} AS t ({self._listed}) {rows.query} "
             f"ON CONFLICT ({KEY}, {PARTITION}) DO {action}",
             *rows.parameters,
         )
@@ -324,3 +343,12 @@ class Writer:
             data = as_csv(rows.columns)
             with self._database.connection.cursor() as cursor, cursor.copy(statement) as copy:
                 copy.write(data)
+
+
+def _removals(changes: Sequence[Change]) -> dict[tuple[int, str | None], int]:
+    """Return the offset of the last removal by partition and key. A truncation has no key."""
+    return {
+        (each.partition, None if each.op == TRUNCATE else each.key): each.offset
+        for each in changes
+        if each.op in REMOVALS
+    }

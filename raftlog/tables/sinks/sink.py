@@ -328,7 +328,7 @@ class Sink(ABC):
                 self._progress.error = str(error)
                 self._are_positions_checked = False  # The cluster may come back with other logs.
                 if failures.is_empty:
-                    self._events.warn(f"{error}; trying again")
+                    self._events.warn(f"{str(error).removesuffix(';')}; trying again")
                 if not failures.may_retry(error):
                     raise
                 with suppress(Overtaken, Unreachable):
