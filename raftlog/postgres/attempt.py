@@ -16,7 +16,7 @@ from raftlog.jobs.work import Difference
 from .catalog import Table
 from .checks import primary_of, requirements_of
 from .continuity import check_publication
-from .database import NO_BLOCKER, Database, Survey
+from .database import Database, Survey
 from .encodings import Encodings
 from .options import CaptureOptions
 from .pgoutput import Lsn
@@ -52,7 +52,8 @@ class Attempt:
         self._stream: Stream | None = None
         self._surveyed_s = 0.0
         self._followed_lsn: Lsn = 0
-        self._blocked: list[str] = []  # What the snapshots wait for.
+        self._locked: list[str] = []  # The tables whose snapshots wait for a lock.
+        self._blocker: str | None = None  # The transaction that all snapshots wait for.
         server = primary_of(database)
         self._writer = starter.start(brokers, database, server, self._wait_for_cluster)
         self._state = self._writer.state
@@ -76,7 +77,8 @@ class Attempt:
         """Copy and stream until an error. With `until_end`, return once it has caught up."""
         while True:
             pending = self._survey()
-            if self._copy(pending):
+            self._locked = self._copy(pending)
+            if any(table.name not in self._locked for table in pending):
                 continue
             if pending and not self._state.position.lsn:
                 self._progress.check_stop()
@@ -156,8 +158,9 @@ class Attempt:
         reasons |= self._tables.uncaptured()
         self._progress.differences = [Difference(*each) for each in reasons.items()]
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
+        awaited = [self._blocker, *(f"the lock on {name}" for name in self._locked)]
         self._progress.warnings = [
-            *(f"a snapshot waits for {each} to end" for each in self._blocked if pending),
+            *(f"a snapshot waits for {each} to end" for each in awaited if each and pending),
             *(f"{name}: {differing[name].difference}" for name in repairs),
             *server_warnings(self._database.server()),
             *(text for name, text in problems if name not in (*options.tables, *repairs, *reasons)),
@@ -170,22 +173,21 @@ class Attempt:
         self._progress.report()
         return pending
 
-    def _copy(self, pending: list[Table]) -> bool:
-        """Do one step of the snapshots. Return False if there is no table that is not locked."""
+    def _copy(self, pending: list[Table]) -> list[str]:
+        """Try one step of the snapshots. Return the tables that it has found locked."""
         locked = [table.name for table in pending if not self._publish(table)]
-        self._note_locks(locked)
         if len(locked) == len(pending):
-            return False
+            return locked
         started_s = time.monotonic()
         session, lsn = self._database.open_snapshot(
             lambda blocker: self._wait_for_transaction(blocker, time.monotonic() - started_s)
         )
-        self._note_locks(locked)
+        self._blocker = None
         self._progress.failure = None
 
         with closing(session):
             if self._followed_lsn > lsn:  # Its rows could be older than events in the topics.
-                return True
+                return locked
             self._follow_to(lsn)
             self._tables.note_survey_start()
             if not self._state.position.lsn:
@@ -204,9 +206,7 @@ class Attempt:
                 self._progress,
             )
             step.copy([table for table in pending if table.membership_oid is not None])
-        locked += step.locked
-        self._note_locks(locked)
-        return not locked or len(locked) < len(pending)
+        return locked + step.locked
 
     def _publish(self, table: Table) -> bool:
         """Return False if a lock keeps the table out of the publication."""
@@ -217,20 +217,17 @@ class Attempt:
             return False
         return True
 
-    def _note_locks(self, names: list[str]) -> None:
-        self._blocked = [f"the lock on {name}" for name in names]
-
-    def _wait_for_transaction(self, blocker: str, waited_s: float) -> None:
+    def _wait_for_transaction(self, blocker: str | None, waited_s: float) -> None:
         """Keep streaming, because the snapshot's LSN comes after the end of its blocker."""
         self._progress.check_stop()
-        if blocker == NO_BLOCKER or not self._state.position.lsn:
-            self._progress.note_wait(f"{blocker} to end", waited_s)
+        if blocker is None or not self._state.position.lsn:
+            self._progress.note_wait(f"{blocker or 'the open transactions'} to end", waited_s)
             if self._stream is not None:
                 self._stream.keep_alive()
         elif time.monotonic() - self._surveyed_s < SURVEY_INTERVAL_S:
             self._follow_to(self._database.wal_lsn())
         else:
-            self._blocked = [blocker]
+            self._blocker = blocker
             self._survey()
             self._writer.check_ends()
 

@@ -23,6 +23,16 @@ GENERATED_VERSION: Final = 180000
 TEXT: Final = ValueType("text", "text")
 SPELLED_AS: Final = {"varchar": "text", "varbit": "bit"}
 
+# Whether each of some types has a conversion that keeps the stored bytes, and all have one length.
+IN_PLACE_QUERY: Final = """
+WITH RECURSIVE bases(oid) AS (
+    SELECT unnest(%s::oid[]) UNION SELECT typbasetype FROM pg_type JOIN bases USING (oid)
+)
+SELECT count(DISTINCT typlen) = 1 AND bool_and(typname IN ('timestamp', 'timestamptz') OR EXISTS (
+    SELECT FROM pg_cast WHERE castmethod = 'b' AND t.oid IN (castsource, casttarget)
+)) AS is_possible
+FROM pg_type t JOIN bases USING (oid) WHERE typbasetype = 0
+"""
 NAMES_QUERY: Final = """
 SELECT c.oid, nspname || '.' || relname, relkind IN ('r', 'p') AND NOT relispartition
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -59,10 +69,7 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
         SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing
     ) AS filled,
     relnatts, reltoastrelid,
-    ARRAY(
-        SELECT ARRAY[attnum, xmin::text::int8] FROM pg_attribute
-        WHERE attrelid = c.oid AND attisdropped
-    ) AS dropped,
+    ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped) AS dropped,
     pg_has_role(relowner, 'USAGE') AS is_owned,
     has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
     relrowsecurity AND row_security_active(c.oid) AS hides_rows,
@@ -182,7 +189,7 @@ class Table:
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
     unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
-    dropped_numbers: dict[int, int]  # The transaction that dropped each column, by `attnum`.
+    dropped_numbers: tuple[int, ...]  # The `attnum` of each column that it once had.
     shape: Shape
     base_types: dict[str, str]  # The type of each column for SQL, without domains.
     operator_schemas: tuple[str, ...]  # Where the operators are that compare its keys.
@@ -290,7 +297,7 @@ def _table_of(
         unpublished=tuple(each.attname for each in columns if each.attgenerated not in streamed),
         unreadable=tuple(each.attname for each in sent if not each.may_read),
         filled=frozenset(name for part in parts for name in part.filled),
-        dropped_numbers=dict(root.dropped),
+        dropped_numbers=tuple(root.dropped),
         shape=shape,
         base_types={each.attname: each.base_type for each in sent},
         operator_schemas=tuple(root.operator_schemas),
@@ -333,6 +340,12 @@ class Types:
         """True if the same stored value gives the same event with both types."""
         both = (self.of(each, -1) for each in (oid, other_oid))
         return len({(SPELLED_AS.get(each.kind, each.kind), each.delimiter) for each in both}) == 1
+
+    def may_convert_in_place(self, oid: int, other_oid: int) -> bool:
+        """False if ALTER TABLE surely rewrites a table to change one type into the other."""
+        if self.are_alike(oid, other_oid):
+            return True
+        return self._cursor.execute(IN_PLACE_QUERY, [[oid, other_oid]]).fetchone() != (False,)
 
     def of(self, oid: int, modifier: int) -> ValueType:
         if (oid, modifier) not in self._known:

@@ -1,22 +1,29 @@
 """PURE: checks that each name in the events since a snapshot stands for one column.
 
 While that holds, readers can leave out a dropped column and rename another, without a snapshot.
-The stream has only names, and surveys miss a name that comes and goes between two of them. So the
-columns of the stream are kept until the next survey, which must explain them.
+The stream has only names, and surveys miss a name that comes and goes between two of them.
+
+The rule: list each set of columns that the table can have had between the two surveys. Events are
+trusted only if their names are right for each set that fits them. The order of migrations and
+writes is unknown, and transaction ids do not tell it.
+
+For example, a table has (1 id, 2 fax), and then (1 id, 3 mobile). An event has (id, mobile). These
+may be the columns 1 and 3. They may also be 1 and 2, if fax was renamed before it was dropped. So
+the table is read again, unless the type in the event rules out fax.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from collections.abc import Callable, Collection, Iterator
+from functools import cache
+from itertools import combinations, islice
+from typing import Final
 
-from .catalog import Table
+from .catalog import Types
 from .state import SentColumns, Shape, TableState
-from .visibility import XID_COUNT
 
 UNKNOWN: Final = 0  # The number for a name that is not traced to a column.
-
-AreAlike: TypeAlias = Callable[[int, int], bool]  # See `Types.are_alike`.
+COLUMN_SETS_MAX: Final = 10_000  # With more, no name is trusted.
 
 
 def numbers_by_name(known: TableState) -> dict[str, int]:
@@ -44,53 +51,73 @@ def awaits_survey(known: TableState) -> bool:
     )
 
 
-def is_explained(sent: SentColumns, known: TableState, table: Table, are_alike: AreAlike) -> bool:
-    """True if events with these columns have each present value under a name of its column.
+def ambiguous_names(
+    sent: SentColumns, known: TableState, dropped: Collection[int], types: Types
+) -> list[str]:
+    """Return the names in events that readers might assign to the wrong column.
 
-    The stream sends columns in the order of their numbers. This follows all ways to number them
-    that the two surveys allow, and each must agree with the names.
+    The shape of `known` and the `dropped` numbers are those of a survey after the events.
     """
-    present = table.shape.columns
-    shown = {number for number, each in present.items() if each.name not in known.hidden}
-    added = [n for n in (*present, *table.dropped_numbers) if n > sent.last_number]
-    candidates = sorted([*sent.surveyed, *added])
-    numbers = numbers_by_name(known)
-    needed = {number for number in candidates if _is_surely_sent(number, sent, table)}
-    ways = {(0, True)}  # The index of the next candidate, and whether the names have agreed.
-    for name, type_oid in sent.columns:
-        named = None if name in known.hidden else numbers.get(name)
-        longer = set()
-        for start, has_agreed in ways:
-            for end, number in enumerate(candidates[start:], start + 1):
-                column = present.get(number) or sent.surveyed.get(number)
-                has_type = column is None or are_alike(type_oid, column.type_oid)
-                if (has_type or name in known.hidden) and _may_have_name(number, name, sent, table):
-                    agrees = number == named or shown.isdisjoint((number, named))
-                    longer.add((end, has_agreed and agrees))
-                if (
-                    number in present or number in needed
-                ):  # Only a dropped column can be missing before another.
-                    break
-        ways = longer
-    return {has_agreed for end, has_agreed in ways if needed.isdisjoint(candidates[end:])} == {True}
+    names = [name for name, _ in sent.columns]
+    possible = list(islice(_column_sets(sent, known.shape, dropped), COLUMN_SETS_MAX))
+    may_convert = cache(types.may_convert_in_place)
+    fitting = [numbers for numbers in possible if _fits(numbers, sent, known, may_convert)]
+    if not fitting or len(possible) == COLUMN_SETS_MAX:
+        return names
+    meanings = {pair for numbers in fitting for pair in zip(sent.columns, numbers, strict=True)}
+    misread = set()
+    for (name, type_oid), number in meanings:
+        now = None if name in known.hidden else known.shape.columns.get(number)
+        has_other_type = now is not None and not types.are_alike(type_oid, now.type_oid)
+        if has_other_type or _is_misread(name, number, sent, known):
+            misread.add(name)
+    return sorted(misread)
 
 
-def _is_surely_sent(number: int, sent: SentColumns, table: Table) -> bool:
-    before = sent.surveyed.get(number)
-    if (now := table.shape.columns.get(number)) is not None:
-        return before is not None or _precedes(now.xmin, sent.first_xid)
-    # The order alone is not enough, because an older transaction may have waited for the drop.
-    is_named = before is not None and before.name in dict(sent.columns)
-    return is_named and _precedes(sent.last_xid, table.dropped_numbers.get(number, sent.last_xid))
+def _column_sets(sent: SentColumns, shape: Shape, dropped: Collection[int]) -> Iterator[list[int]]:
+    """Yield the numbers that the table can have had while it had as many columns as were sent.
+
+    Columns are added and sent in the order of their numbers, and dropped in any order.
+    """
+    added = shape.columns.keys() - sent.surveyed.keys()
+    if sent.last_number:
+        added |= {number for number in dropped if number > sent.last_number}
+    for added_count in range(len(added) + 1):
+        created = {*sent.surveyed, *sorted(added)[:added_count]}
+        gone_count = len(created) - len(sent.columns)
+        if gone_count >= 0:
+            for gone in combinations(created.difference(shape.columns), gone_count):
+                yield sorted(created.difference(gone))
 
 
-def _may_have_name(number: int, name: str, sent: SentColumns, table: Table) -> bool:
-    now = table.shape.columns.get(number)
-    if now is None:
-        return not _precedes(table.dropped_numbers.get(number, sent.first_xid), sent.first_xid)
-    is_unchanged = now == sent.surveyed.get(number) or _precedes(now.xmin, sent.first_xid)
-    return now.name == name or not is_unchanged
+def _fits(
+    numbers: list[int],
+    sent: SentColumns,
+    known: TableState,
+    may_convert: Callable[[int, int], bool],
+) -> bool:
+    """True if the columns with these numbers can have had the names and types that were sent.
+
+    An unaltered column has kept its name. A change of type that rewrites the table need not be
+    considered, because silent_changes.py finds it.
+    """
+    for number, (name, type_oid) in zip(numbers, sent.columns, strict=True):
+        before = sent.surveyed.get(number)
+        now = known.shape.columns.get(number)
+        column = now or before
+        if column is None:  # No survey has seen it.
+            continue
+        if now == before and name != column.name:
+            return False
+        if name not in known.hidden and not may_convert(type_oid, column.type_oid):
+            return False
+    return True
 
 
-def _precedes(xid: int, other_xid: int) -> bool:
-    return 0 < (other_xid - xid) % XID_COUNT < XID_COUNT // 2
+def _is_misread(name: str, number: int, sent: SentColumns, known: TableState) -> bool:
+    """True if a copy gets a wrong value, or lacks one, when events call this column so."""
+    copied = {n for n, each in known.shape.columns.items() if each.name not in known.hidden}
+    if name in known.hidden:  # hidden_columns.py decides about new columns.
+        return number in copied and number in sent.surveyed
+    assumed = numbers_by_name(known).get(name)
+    return assumed != number and (number in copied or assumed in copied)

@@ -30,9 +30,8 @@ LOCK_WAIT_MS_MAX: Final = 20  # For a table. The changes of all others wait mean
 # An autovacuum gives way only to a statement that has waited for `deadlock_timeout`, usually 1 s.
 AUTOVACUUM_WAIT_MS_MAX: Final = 2000
 USUAL_LOCK_TIMEOUT: Final = "lock_timeout = '5s'"
-NO_BLOCKER: Final = "the open transactions"
 # search_path: users' functions must not replace those of our queries.
-# lock_timeout: for the catalogs. A statement that locks a table runs in `without_waiting`.
+# lock_timeout: for the catalogs. A statement that locks a table runs in `short_lock_timeout`.
 # default_transaction_read_only: the capture alters its publication, but writes nothing else.
 SESSION_SQL: Final = (
     f"SET search_path = pg_catalog; SET {USUAL_LOCK_TIMEOUT}; SET jit = off; "
@@ -222,13 +221,13 @@ class Database:
         slot = self.slot()
         return None if slot is None else slot.retained_bytes
 
-    def create_slot(self, on_wait: Callable[[str], object]) -> None:
+    def create_slot(self, on_wait: Callable[[str | None], object]) -> None:
         failover = ", FAILOVER true" if self.version >= FAILOVER_VERSION else ""
         definition = f"{self._options.slot} LOGICAL pgoutput (SNAPSHOT 'nothing'{failover})"
         with closing(self.open_replication()) as connection:
             self._create_slot(connection, definition, on_wait)
 
-    def open_snapshot(self, on_wait: Callable[[str], object]) -> tuple[Connection, Lsn]:
+    def open_snapshot(self, on_wait: Callable[[str | None], object]) -> tuple[Connection, Lsn]:
         """Return an LSN, and a session that sees exactly the transactions that commit before it."""
         with closing(self.open_replication()) as exporter:
             name = f"raftlog_snapshot_{secrets.token_hex(8)}"
@@ -244,11 +243,11 @@ class Database:
         return session, parse_lsn(str(lsn))
 
     def _create_slot(
-        self, connection: Connection, definition: str, on_wait: Callable[[str], object]
+        self, connection: Connection, definition: str, on_wait: Callable[[str | None], object]
     ) -> list[str | None]:
         """Create a slot, which waits for all open transactions that have written.
 
-        `on_wait` gets a description of the transaction that blocks it.
+        `on_wait` gets a description of the transaction that blocks it, or None if none is known.
         """
         pid = process_of(connection)
         connection.execute("SET lock_timeout = 0")
@@ -261,10 +260,10 @@ class Database:
                 connection.cancel_safe(timeout=CANCEL_S_MAX)
             raise
 
-    def _blocker_of(self, pid: int) -> str:
+    def _blocker_of(self, pid: int) -> str | None:
         (pids,) = self._row("SELECT pg_blocking_pids(%s)", pid)
         if not pids:
-            return NO_BLOCKER
+            return None
         if pids[0] == 0:
             return "a prepared transaction, which pg_prepared_xacts shows"
         return f"the open transaction of process {pids[0]}"
@@ -316,7 +315,7 @@ class Database:
         if autovacuum not in (None, self._autovacuums.get(oid)):
             self._autovacuums[oid] = autovacuum
             wait_ms = AUTOVACUUM_WAIT_MS_MAX
-        with without_waiting(self.connection, wait_ms):
+        with short_lock_timeout(self.connection, wait_ms):
             self.connection.execute(f"ALTER PUBLICATION {self._options.slot} {change}")
 
     def survey(self) -> Survey:
@@ -347,7 +346,7 @@ class Database:
 
     def is_empty(self, oid: int) -> bool:
         """True if a table has never had a row, or has none after a VACUUM. False if locked."""
-        with suppress(LockNotAvailable), without_waiting(self.connection):
+        with suppress(LockNotAvailable), short_lock_timeout(self.connection):
             return bool(self._row("SELECT pg_relation_size(%s::oid) = 0", oid)[0])
         return False
 
@@ -357,7 +356,7 @@ class Database:
 
     def size_of(self, table: Table) -> int | None:
         """Return the bytes of a table's rows, or None if the query would wait for a lock."""
-        with suppress(LockNotAvailable), without_waiting(self.connection):
+        with suppress(LockNotAvailable), short_lock_timeout(self.connection):
             return int(self._row(SIZE_QUERY, list(table.part_oids))[0])
         return None
 
@@ -365,7 +364,7 @@ class Database:
         return int(self._row(ESTIMATE_QUERY, list(table.part_oids))[0])
 
     def may_have_large_values(self, table: Table) -> bool:
-        with suppress(LockNotAvailable), without_waiting(self.connection):
+        with suppress(LockNotAvailable), short_lock_timeout(self.connection):
             return bool(self._row(SIZE_QUERY, list(table.part_oids))[1])
         return any(map(table.shape.toast_oid_of, table.shape.files))
 
@@ -387,8 +386,11 @@ class Database:
 
 
 @contextmanager
-def without_waiting(connection: Connection, wait_ms: int = LOCK_WAIT_MS_MAX) -> Iterator[None]:
-    """Begin a transaction or a savepoint, in which a locked table raises LockNotAvailable."""
+def short_lock_timeout(connection: Connection, wait_ms: int = LOCK_WAIT_MS_MAX) -> Iterator[None]:
+    """Begin a transaction or a savepoint, in which a locked table raises LockNotAvailable.
+
+    After a savepoint that succeeds, the timeout holds for the rest of the outer transaction.
+    """
     with connection.transaction():
         connection.execute(f"SET LOCAL lock_timeout = {wait_ms}")
         yield

@@ -4,8 +4,9 @@ Compaction keeps only the newest event of a key, so that event must have the who
 has only the row as it is now. Its values are used if its other columns are those of the event, so
 an event never mixes two versions of a row. Otherwise a later event follows, which gets them.
 
-If the table is locked or has just lost a column, the event keeps its placeholders. Its key is
-committed with it, and a later step of the snapshots sends that row again.
+An event with placeholders is a `Gap` until it is filled. If the table is locked or has just lost a
+column, it stays unfilled. Its key is committed with it, and a later step of the snapshots sends
+that row again.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raftlog.client.errors import Unreachable
 from .catalog import Table
 from .column_names import numbers_by_name
 from .connections import Connection, is_temporary, reason_of
-from .database import without_waiting
+from .database import short_lock_timeout
 from .events import BATCH_BYTES_MAX, Batch, Gap, TableEvents
 from .pgoutput import Row
 from .tables import FollowedTables
@@ -96,7 +97,7 @@ class LargeValues:
             table.select(map(sql.Identifier, columns.values())),
             table.where_key_in(keys),
         )
-        with without_waiting(self._connection):
+        with short_lock_timeout(self._connection):
             cursor = self._connection.execute(query)
         cursor.nextset()
         result = cursor.pgresult

@@ -23,7 +23,7 @@ from raftlog.text.shell import shell_command
 from .catalog import Table
 from .connections import Connection, reason_of
 from .copy_stream import WAIT_S, CopyStream
-from .database import USUAL_LOCK_TIMEOUT, Database, without_waiting
+from .database import USUAL_LOCK_TIMEOUT, Database, short_lock_timeout
 from .events import Moment, TableEvents
 from .large_values import GAPS_MAX
 from .losses import Loss
@@ -169,11 +169,14 @@ class Step:
 
     def _try_lock(self, table: Table) -> bool:
         try:
-            with without_waiting(self._session):
+            with short_lock_timeout(self._session):
                 # Unlike LOCK TABLE, this needs no right to the columns that are left out.
                 self._session.execute(table.select([]) + sql.SQL(" LIMIT 0"))
-        except (errors.LockNotAvailable, errors.UndefinedTable):
+        except errors.LockNotAvailable:
             return False
+        except errors.UndefinedTable:
+            raise Unreachable(f"{table.name} was altered while its snapshot began") from None
+        # The short timeout has outlived its savepoint.
         self._session.execute(f"SET LOCAL {USUAL_LOCK_TIMEOUT}")
         return True
 

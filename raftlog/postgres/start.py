@@ -242,9 +242,11 @@ class Starter:
         check_slot(self._options.slot, None, state.position)
         started_s = time.monotonic()
 
-        def on_wait(blocker: str) -> None:
+        def on_wait(blocker: str | None) -> None:
             self._progress.check_stop()
-            self._progress.note_wait(f"{blocker} to end", time.monotonic() - started_s)
+            self._progress.note_wait(
+                f"{blocker or 'the open transactions'} to end", time.monotonic() - started_s
+            )
 
         database.create_slot(on_wait)
         self._progress.failure = None

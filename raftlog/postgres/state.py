@@ -90,10 +90,7 @@ class SentColumns(Struct, frozen=True):
 
     columns: tuple[tuple[str, int], ...]  # The name and the type's OID of each, in order.
     surveyed: dict[int, ColumnShape]  # The columns of the survey before, by `attnum`.
-    last_number: int  # The highest `attnum` of that survey, even if it was dropped.
-    # The first and the last transaction for which the stream has announced them.
-    first_xid: int
-    last_xid: int
+    last_number: int  # That of the same survey. See `Shape`.
 
 
 class Description(Struct, frozen=True):

@@ -18,7 +18,7 @@ from psycopg.errors import LockNotAvailable
 from raftlog.client.brokers import Brokers
 
 from .catalog import Table, Types
-from .column_names import UNKNOWN, awaits_survey, former_names, is_explained, numbers_by_name
+from .column_names import UNKNOWN, ambiguous_names, awaits_survey, former_names, numbers_by_name
 from .database import Database, Survey
 from .descriptions import Descriptions
 from .encodings import Encodings
@@ -38,6 +38,7 @@ from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
 from .state import ColumnShape, SentColumns, State, TableState
 from .verdicts import (
+    AMBIGUOUS,
     LACKS_VALUES,
     NEEDS_SNAPSHOT,
     OTHER_COLUMNS,
@@ -85,7 +86,8 @@ class FollowedTables:
         self._rereads = Rereads(database, waits=not options.until_end)
         self._surveyed: dict[str, Table] = {}
         self._relations: dict[int, Relation] = {}  # The last one of each table, by OID.
-        self._sent_since_survey: set[tuple[str, int]] = set()  # Tables, with a `last_xid`.
+        # The tables and columns that the stream has announced since the last survey began.
+        self._sent_since_survey: set[tuple[str, tuple[tuple[str, int], ...]]] = set()
         self._new_events = partial(
             TableEvents,
             prefix=options.prefix,
@@ -185,7 +187,8 @@ class FollowedTables:
             return True
         if not known.warnings:
             return bool(known.unfilled_keys)
-        if LACKS_VALUES in known.warnings:  # A lock must leave no work for an operator.
+        # A lock, or a migration that changes no value, must leave no work for an operator.
+        if any(each.startswith((LACKS_VALUES, AMBIGUOUS)) for each in known.warnings):
             self._rereads.forget(table.name)
             return True
         return self._state.follows_migrations and self._rereads.is_due(table)
@@ -275,15 +278,18 @@ class FollowedTables:
         name = table.name
         known = self._state.tables[name]
         later = tuple(
-            each for each in known.unchecked if (name, each.last_xid) in self._sent_since_survey
+            each for each in known.unchecked if (name, each.columns) in self._sent_since_survey
         )
         unknown: set[str] = set()
+        ambiguous: set[str] = set()
         for sent in (each for each in known.unchecked if each not in later):
             unknown |= dict(sent.columns).keys() - numbers_by_name(known)
-            if not is_explained(sent, known, table, self._types.are_alike):
+            ambiguous.update(ambiguous_names(sent, known, table.dropped_numbers, self._types))
+        if known.description is None:
+            if ambiguous or unknown.difference(known.hidden):
                 self.note_other_columns(known)
-        if known.description is None and unknown.difference(known.hidden):
-            self.note_other_columns(known)
+        elif ambiguous and not known.warnings:
+            self._state.warn(name, f"{AMBIGUOUS} {', '.join(sorted(ambiguous))}")
         former = known.former_names | dict.fromkeys(sorted(unknown), UNKNOWN)
         self._state.change_table(name, unchecked=later, former_names=former)
 
@@ -426,7 +432,7 @@ class FollowedTables:
         if has_key and relation.identity.issuperset(known.key):
             events = self._events(name, relation.columns, self._catalog_names(known, xid))
             if events.key_form == known.key_form:
-                self._note_relation(known, relation, xid)
+                self._note_relation(known, relation)
                 return events
         self._give_up(name, KEY_CHANGED)
         return None
@@ -438,18 +444,16 @@ class FollowedTables:
         wait_until_visible(self._database.connection, [xid])
         return self._database.column_names(known.oid)
 
-    def _note_relation(self, known: TableState, relation: Relation, xid: int) -> None:
+    def _note_relation(self, known: TableState, relation: Relation) -> None:
         """Keep the columns for the next survey. The stream announces them after each migration."""
         if self._relations.get(relation.oid) is relation:
             return
         self._relations[relation.oid] = relation
         columns = tuple((each.name, each.type_oid) for each in relation.columns)
-        last_number = max([known.shape.last_number, *known.shape.columns])
-        unchecked = {each.columns: each for each in known.unchecked}
-        new = SentColumns(columns, known.shape.columns, last_number, xid, xid)
-        unchecked[columns] = msgspec.structs.replace(unchecked.get(columns, new), last_xid=xid)
-        self._sent_since_survey.add((known.name, xid))
-        self._state.change_table(known.name, unchecked=tuple(unchecked.values()))
+        self._sent_since_survey.add((known.name, columns))
+        if all(each.columns != columns for each in known.unchecked):
+            sent = SentColumns(columns, known.shape.columns, known.shape.last_number)
+            self._state.change_table(known.name, unchecked=(*known.unchecked, sent))
         if not known.warnings and awaits_survey(self._state.tables[known.name]):
             self._judge(known.name)
 

@@ -15,7 +15,9 @@ from .state import TableState
 
 # Only the stream has shown this. A cause that a survey has found says more.
 OTHER_COLUMNS: Final = "its columns were changed"
-LACKS_VALUES: Final = "some events lack large values, which a lock or a migration has kept back"
+LACKS_VALUES: Final = "some events lack large values, because the table was locked or altered"
+AMBIGUOUS: Final = "after a migration, it is unclear which column some events mean by"
+AWAITS_SURVEY: Final = "The capture will check whether that needs a snapshot"
 NEEDS_SNAPSHOT: Final = "its topic continues only with a new snapshot"
 
 
@@ -75,7 +77,8 @@ def judge_followed(
     if known.unfilled_keys:
         return Verdict(difference=f"{LACKS_VALUES}. The capture will send them", is_repairing=True)
     if awaits_survey(known):
-        return Verdict(difference=f"{OTHER_COLUMNS}. The capture will check how", is_repairing=True)
+        names = ", ".join(name for name in known.columns if name not in known.hidden)
+        return Verdict(difference=f"{OTHER_COLUMNS} to {names}. {AWAITS_SURVEY}", is_repairing=True)
     return Verdict()
 
 

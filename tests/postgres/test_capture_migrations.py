@@ -63,13 +63,28 @@ MIGRATIONS = {
         NOTHING,
         [f"{ALTER} ADD tmp int", "UPDATE users SET tmp = id", f"{ALTER} DROP tmp"],
     ),
-    "last column replaced": (
+    "last column replaced by another type": (
         NOTHING,
+        ["UPDATE users SET age = 1", f"{ALTER} DROP age, ADD n text; UPDATE users SET n = 1"],
+    ),
+    "inner column replaced": (
+        NOTHING,
+        ["UPDATE users SET age = 1", f"{ALTER} DROP name, ADD n text; UPDATE users SET n = 1"],
+    ),
+    "last column replaced": (
+        REREAD,
         ["UPDATE users SET age = 1", f"{ALTER} DROP age, ADD n int", "UPDATE users SET n = 1"],
     ),
     "name of a later column": (
         REREAD,
         [f"{ALTER} RENAME age TO n", "UPDATE users SET n = 1", f"{ALTER} DROP n, ADD n int"],
+    ),
+    "name and type of a later column": (
+        REREAD,
+        [
+            f"{ALTER} ALTER age TYPE oid; {ALTER} RENAME age TO n; UPDATE users SET n = 1",
+            f"{ALTER} DROP n, ADD n oid",
+        ],
     ),
     "replacement rolled back": (
         REREAD,

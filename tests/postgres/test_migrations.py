@@ -8,12 +8,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pyarrow as pa
 import pytest
 from psycopg.rows import dict_row
 
 import raftlog
 from raftlog.postgres import rereads
+from raftlog.tables.sinks import retries
 from tests.seeds import seeds
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import eventually
@@ -234,6 +236,67 @@ def test_copies_of_a_large_table_follow_what_changes_no_value(
     # Earlier events have other values under this name.
     database.run("ALTER TABLE t ADD pad text")
     assert "has taken the name pad" in pipeline.capture("t", *options)
+
+
+def test_writes_during_migrations_leave_no_large_table_differing(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rereads, "TABLE_BYTES_MAX", -1)
+    database = pipeline.database
+    changes = {
+        "a": "ADD c text",
+        "b": "DROP b",
+        "c": "ALTER b TYPE text",
+        "d": "DROP b, ADD c text",
+    }
+    for table in changes:
+        database.run(f"CREATE TABLE {table} (id int PRIMARY KEY, b varchar(9))")
+    pipeline.capture("public.*")
+    with psycopg.connect(database.url) as migration:
+        migration.execute("SELECT txid_current()")  # Its id is lower than those of the writes.
+        for table, change in changes.items():
+            database.run(f"INSERT INTO {table} VALUES (1, 'b')")
+            migration.execute(f"ALTER TABLE {table} {change}; INSERT INTO {table} VALUES (2)")
+    pipeline.capture("public.*")
+    assert [pipeline.ops(table) for table in changes] == ["cc", "cc", "cc", "ccrr"]
+    assert not any(pipeline.definition(table).difference for table in changes)
+
+
+def test_copies_with_a_foreign_key_catch_up(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    tables = (
+        "CREATE TABLE {0}.parent (id int PRIMARY KEY); "
+        "CREATE TABLE {0}.child (id int PRIMARY KEY, p int REFERENCES {0}.parent)"
+    )
+    database.run("CREATE SCHEMA copy", tables.format("public"), tables.format("copy"))
+    load = "INSERT INTO parent VALUES (1), ({0}); INSERT INTO child VALUES (1, 1)"
+    move = (
+        "INSERT INTO parent VALUES ({0}); UPDATE child SET p = {0}; "
+        "DELETE FROM parent WHERE id < {0}"
+    )
+
+    def sink(table: str, status: int = 0) -> None:
+        target = ("--postgres", database.url, "--table", f"copy.{table}", "--upsert", "--until-end")
+        with pytest.MonkeyPatch.context() as patch:
+            if status:
+                patch.setattr(retries, "RETRY_S_MAX", -1)
+            pipeline.command("sink", pipeline.topic(table), *target, status=status)
+
+    for statements, must_wait in [
+        ([load.format(2)], False),
+        (["TRUNCATE parent, child", load.format(3)], True),
+        (["DELETE FROM child; DELETE FROM parent", load.format(2)], True),
+        ([move.format(4), move.format(5)], True),
+        (["ALTER TABLE parent ADD n int DEFAULT 0", move.format(6)], True),
+    ]:
+        database.run(*statements)
+        pipeline.capture("public.*")
+        sink("parent", status=int(must_wait))
+        sink("child")
+        if must_wait:
+            sink("parent")
+        for query in ("SELECT id FROM {}.parent ORDER BY 1", "SELECT p FROM {}.child"):
+            assert database.run(query.format("copy")) == database.run(query.format("public"))
 
 
 def test_another_spelling_needs_a_snapshot_even_without_a_rewrite(pipeline: Pipeline) -> None:
