@@ -8,9 +8,11 @@ from typing import Final
 
 from raftlog.registry.formats.limits import DEFINITIONS_MAX, PARTS_MAX, TooLarge, quoted
 
+# Before Python 3.11.5, a possessive repeat keeps the text of its last, failed round. The
+# alternative (?!) never matches, but resets the position.
 TOKEN: Final = re.compile(
     r"""
-    (?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ )*+    # Whitespace and comments are skipped.
+    (?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ | (?!) )*+  # Whitespace and comments are skipped.
     (
         \.?[A-Za-z_]\w*+(?:\.[A-Za-z_]\w*+)*+       # A name.
         | \.?\d(?:[eE][+-]|[\w.])*+                 # A number.
@@ -32,7 +34,7 @@ NUMBER: Final = re.compile(
 STRING: Final = re.compile(r""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'""")
 ESCAPE: Final = re.compile(
     rb"\\(?:([0-7]{1,3})|[xX]([0-9a-fA-F]{1,2})"
-    rb"|(u[0-9a-fA-F]{4}(?:\\u[0-9a-fA-F]{4})*+|U[0-9a-fA-F]{8})|(.))"
+    rb"|(u[0-9a-fA-F]{4}(?:\\u[0-9a-fA-F]{4}|(?!))*+|U[0-9a-fA-F]{8})|(.))"
 )
 ESCAPED: Final = dict(zip(b"abfnrtv\\?'\"", b"\a\b\f\n\r\t\v\\?'\"", strict=True))
 QUOTES: Final = ('"', "'")
