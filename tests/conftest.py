@@ -43,7 +43,7 @@ for client in ("kafka", "aiokafka"):
 
 # For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
 EXAMPLES_SHORT = 25
-EXAMPLES_LONG = 100
+EXAMPLES_LONG = 50
 EXAMPLES_SOAK = 500
 # With the default of 700, the garbage collector slows all tests down.
 OBJECTS_PER_COLLECTION = 10_000

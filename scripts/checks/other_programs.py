@@ -2,7 +2,7 @@
 
 Usage: python -m checks.other_programs DIRECTORY [--large]. Each program gets a folder there, whose
 variables.sh makes it available to the tests. --large adds those that only the tests outside CI
-need. It needs no root, installs nothing outside DIRECTORY, and fails if it can't get a program.
+need. It needs no root, and fails if it can't get a program.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ from __future__ import annotations
 import argparse
 import shlex
 import shutil
+import stat
 import sys
+import tempfile
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -65,6 +67,11 @@ def conda_program(name: str, package: str, place: Path) -> str:
 def postgresql(version: int, place: Path) -> str:
     if version in postgres_server.installations():
         return ""
+    # Under root, the server runs as another user, who may not enter a clone in /root.
+    is_private = any(not each.stat().st_mode & stat.S_IXOTH for each in place.parents)
+    if postgres_server.UNPRIVILEGED and is_private:
+        place = Path(tempfile.mkdtemp(prefix="raftlog-programs-"), place.name)
+        place.parent.chmod(0o755)
     directory = shlex.quote(str(from_conda_forge(place, f"postgresql={version}")))
     return f'export POSTGRES_PATH="${{POSTGRES_PATH:-}}":{directory}'
 
@@ -117,6 +124,7 @@ def main() -> int:
     options = parser.parse_args()
     wanted = {**PROGRAMS, **LARGE_PROGRAMS} if options.large else PROGRAMS
     directory = options.directory.resolve()
+    directory.mkdir(parents=True, exist_ok=True)
     missing = [name for name, download in wanted.items() if not install(download, directory / name)]
     return 1 if missing else 0
 

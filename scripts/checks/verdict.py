@@ -24,7 +24,7 @@ from checks.results import Result
 
 FLAKY_MAX: Final = 3
 REPEATS_MAX: Final = 10  # More failures are no accident, and repeating them could take hours.
-DURATION_S_MIN: Final = 30  # The order of quicker files does not matter.
+DURATION_S_MIN: Final = 60  # The order of quicker files does not matter.
 # These skips are cells of a table that can't exist. All others mean that something is not tested.
 EXPECTED_SKIPS: Final = ("does not offer it",)
 

@@ -28,6 +28,7 @@ from raftlog.mirror import followers, groups
 from raftlog.mirror.source import Bounds
 from raftlog.mirror.topics import MirroredPartition
 from tests.in_process import run_here
+from tests.seeds import seeds
 from tests.waiting import WAIT_S, eventually
 
 STREAM_TIME = "AQAAAZQAAAAA"  # Kafka Streams 2.8 does not start with other text than Base64.
@@ -237,8 +238,7 @@ class Shop:
         getattr(self._billing, f"{end}_transaction")(WAIT_S)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20, short=0, long=3))
 def test_each_order_gets_its_invoice_after_a_failover(pair: Pair, topic: str, seed: int) -> None:
     chance = random.Random(seed)
     create(pair.source, topic, 2)

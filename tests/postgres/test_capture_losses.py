@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from clusters.postgres_server import HOST, PostgresServer, installations
+from clusters.postgres_server import HOST, VERSIONS, PostgresServer, installations
 
 from raftlog.client.errors import Unreachable
 from raftlog.postgres import events
@@ -256,10 +256,10 @@ def test_another_server_has_the_oid_of_a_table_with_an_excluded_column(pipeline:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("each_version", [VERSIONS[-1]], indirect=True)
 def test_it_continues_after_pg_upgrade(pipeline: Pipeline) -> None:
+    """pg_upgrade keeps slots from PostgreSQL 17 on."""
     version = pipeline.database.server.version
-    if version < 17:
-        pytest.skip("pg_upgrade keeps slots from PostgreSQL 17 on")
     old_version = min(each for each in installations() if each >= 17)
     name = pipeline.database.name
     with PostgresServer(old_version) as old, PostgresServer(version) as new:

@@ -132,7 +132,7 @@ def random_writes(chance: random.Random, types: dict[str, str], ids: Iterator[in
     return [each for each in statements if chance.random() < 0.6]
 
 
-@pytest.mark.parametrize("seed", seeds(12, short=0, long=3))
+@pytest.mark.parametrize("seed", seeds(12, short=0, long=1))
 def test_random_migrations(pipeline: Pipeline, tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     database = pipeline.database

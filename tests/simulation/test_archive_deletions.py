@@ -517,7 +517,7 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(
     assert newest(scene).end_offset == 12
 
 
-@pytest.mark.parametrize("seed", seeds(100, short=1, long=6))
+@pytest.mark.parametrize("seed", seeds(100, short=1, long=1))
 @on_stage(3)
 async def test_no_record_is_lost_while_tiered_storage_is_switched_at_random(
     scene: Scene, seed: int

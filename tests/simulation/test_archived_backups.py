@@ -447,7 +447,7 @@ async def churn(scene: Scene, name: str, rng: random.Random, until_s: float) -> 
         await producer.transact(work)
 
 
-@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=1))
 @on_stage(3, archive_interval_ms=1000, log_cleaner_backoff_ms=100)
 async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
     scene: Scene, seed: int

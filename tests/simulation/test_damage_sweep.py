@@ -225,9 +225,7 @@ class Trial:
 
 
 def marks_of(part: int) -> list[pytest.MarkDecorator]:
-    if part < 4:
-        return []
-    return [pytest.mark.long if part < 12 else pytest.mark.soak]
+    return [] if part < 4 else [pytest.mark.soak]
 
 
 def parts() -> list:

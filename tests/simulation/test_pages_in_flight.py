@@ -72,7 +72,7 @@ def read_and_lose() -> Outcome:
     )
 
 
-@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=1))
 def test_random_faults_change_nothing_that_is_in_flight(
     seed: int, zero_copy_sizes: list[int]
 ) -> None:

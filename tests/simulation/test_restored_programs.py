@@ -26,12 +26,12 @@ pytestmark = pytest.mark.usefixtures("quiet")
 SEEDS_MAX = 8
 
 
-@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=6))
+@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=1))
 def test_each_input_has_its_output_after_a_total_loss(seed: int) -> None:
     assert not pipelines.simulate(seed)
 
 
-@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=6))
+@pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=1))
 def test_a_restore_to_an_earlier_moment_has_what_the_cluster_held_then(seed: int) -> None:
     assert not undoing.simulate(seed)
 

@@ -19,7 +19,7 @@ RUNS = 5  # Per test.
 FAULTS_UNTIL_S = 12.0
 
 
-@pytest.mark.parametrize("first", seeds(1, 31, RUNS, short=0))
+@pytest.mark.parametrize("first", seeds(1, 31, RUNS, short=0, long=1))
 def test_no_job_is_lost_and_none_is_done_twice(first: int) -> None:
     jobs = 0
     for seed in range(first, first + RUNS):

@@ -22,7 +22,7 @@ from tests.simulation.cluster.mutants import MUTANTS
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=2))
+@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=1))
 def test_a_machine_fails_with_all_its_brokers_and_nothing_is_lost(seed: int) -> None:
     outcome = run_machines(seed)
     assert not outcome.problems
@@ -103,7 +103,7 @@ async def three_machines(seed: int) -> tuple[FragileCluster, int]:
     return cluster, active
 
 
-@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=1))
 def test_the_machine_of_the_active_controller_is_replaced_within_a_second(seed: int) -> None:
     async def main() -> None:
         cluster, active = await three_machines(seed)
@@ -150,7 +150,7 @@ async def fenced_soon(cluster: FragileCluster) -> set[int]:
 
 
 @pytest.mark.parametrize("fault", ["kill", "kill with slow links", "freeze"])
-@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=1))
 def test_a_broker_stays_if_only_the_active_controller_on_its_machine_fails(
     seed: int, fault: str
 ) -> None:

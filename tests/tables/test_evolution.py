@@ -88,7 +88,7 @@ def sink_with_advice(lake: Lake, topic: str) -> None:
             declared = ["--types", advice[1]]
 
 
-@pytest.mark.parametrize("seed", seeds(40, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(40, short=1, long=1))
 @pytest.mark.parametrize("kind", [Avro, Protobuf, JsonSchema])
 def test_all_versions_are_rows_of_one_table(
     kind: type[Dialect], seed: int, topic_with: Callable[..., str], admin: Admin, tmp_path: Path

@@ -66,7 +66,7 @@ def records(chance: random.Random) -> pa.RecordBatch:
     return pa.RecordBatch.from_struct_array(pa.array(rows, pa.struct(RAW)))
 
 
-@pytest.mark.parametrize("seed", seeds(3, short=1))
+@pytest.mark.parametrize("seed", seeds(3, short=1, long=1))
 def test_columns_give_the_same_rows_as_changes(seed: int) -> None:
     chance = random.Random(seed)
     parser = ChangeParser(None, "orders", NO_REGISTRY)

@@ -64,34 +64,34 @@ def test_a_script_needs_neither_bash_4_nor_gnu_tools(script: Path) -> None:
     assert [found[0] for found in NOT_ON_MACOS.finditer(code)] == []
 
 
-@pytest.mark.long  # The result depends on the newest releases of other projects.
-@pytest.mark.parametrize("python", ["3.11", "3.13"])
-@pytest.mark.parametrize("system", PLATFORMS)
-def test_the_plain_installation_has_wheels(system: str, python: str, tmp_path: Path) -> None:
+def downloaded_wheels(folder: Path, *options: str) -> dict[str, str]:
+    """Return the version of each wheel that pip chooses for the plain installation."""
     wanted = [line for name, line in requirements().items() if name not in BUILT_WITHOUT_COMPILER]
+    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", str(folder)]
+    subprocess.run([*pip, *options, *wanted], check=True)
+    return dict(wheel.name.split("-")[:2] for wheel in folder.glob("*.whl"))
+
+
+@pytest.fixture(scope="module")
+def newest(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return downloaded_wheels(tmp_path_factory.mktemp("here"))
+
+
+# The result depends on the newest releases of other projects, so CI tries only one case.
+@pytest.mark.long
+@pytest.mark.parametrize("python", ["3.11", pytest.param("3.13", marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "system",
+    [pytest.param(name, marks=[] if name == "Windows" else pytest.mark.soak) for name in PLATFORMS],
+)
+def test_the_plain_installation_has_wheels(
+    system: str, python: str, newest: dict[str, str], tmp_path: Path
+) -> None:
     target = ["--python-version", python, *(f"--platform={name}" for name in PLATFORMS[system])]
-    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", str(tmp_path), *target]
-    subprocess.run([*pip, "--only-binary", ":all:", *wanted], check=True)
+    there = downloaded_wheels(tmp_path, *target, "--only-binary", ":all:")
     # Without a wheel of the newest release, pip would build that release instead of taking an older
     # wheel.
-    subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "pip",
-            "download",
-            "--quiet",
-            "--dest",
-            str(tmp_path / "here"),
-            *wanted,
-        ],
-        check=True,
-    )
-    there, here = (
-        {tuple(wheel.name.split("-")[:2]) for wheel in folder.glob("*.whl")}
-        for folder in (tmp_path, tmp_path / "here")
-    )
-    assert {name for name, _ in there - here} & {name for name, _ in here} == set()
+    assert [name for name, version in there.items() if newest.get(name, version) != version] == []
 
 
 @pytest.mark.long

@@ -145,7 +145,7 @@ class Trial:
             self._send()
 
 
-@pytest.mark.parametrize("seed", seeds(40, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(40, short=1, long=2))
 def test_windows(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     query = TOP_PAGES if seed % 2 else ODD_PAGES
     trial = Trial(pipeline, seed, monkeypatch, query, has_retention=False, **BY_PAGE)
@@ -153,7 +153,7 @@ def test_windows(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int)
     assert not trial.set_aside()
 
 
-@pytest.mark.parametrize("seed", seeds(200, 220, short=0, long=2))
+@pytest.mark.parametrize("seed", seeds(200, 220, short=0, long=1))
 def test_windows_under_retention(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -164,7 +164,7 @@ def test_windows_under_retention(
         assert all("retention has deleted" in reason for reason in pipeline.reasons())
 
 
-@pytest.mark.parametrize("seed", seeds(100, 120, short=1, long=2))
+@pytest.mark.parametrize("seed", seeds(100, 120, short=1, long=1))
 def test_a_filter(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     trial = Trial(pipeline, seed, monkeypatch, SLOW, has_retention=True)
     trial.run()

@@ -298,7 +298,7 @@ def test_a_follower_replicates_a_compacted_log() -> None:
     assert again.log_end_offset == log.log_end_offset
 
 
-@pytest.mark.parametrize("seed", seeds(12, short=1))
+@pytest.mark.parametrize("seed", seeds(12, short=1, long=1))
 def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
     """Crash or cut the power at each step of a round that replaces several segments, then restart
     and clean again.

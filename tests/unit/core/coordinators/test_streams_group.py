@@ -374,7 +374,7 @@ def test_an_application_moves_between_the_protocols_while_it_is_stopped():
     )
 
 
-@pytest.mark.parametrize("seed", seeds(500, short=20))
+@pytest.mark.parametrize("seed", seeds(500, short=20, long=100))
 def test_standbys_even_out_the_load_while_members_come_and_go(seed: int) -> None:
     rng = random.Random(seed)
     standby_count = rng.randint(1, 2)
