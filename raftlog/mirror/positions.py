@@ -174,19 +174,24 @@ class StoredPositions:
 
     def read_stable(self, brokers: Brokers) -> bool:
         """Read up to the first open transaction. Return False if one may hide newer values."""
-        bounds = self._bounds(brokers)
+        bounds = self._checked_bounds(brokers)
         self._read(brokers, range(bounds.start, bounds.stable_end))
         return bounds.stable_end == bounds.end
 
     def read_all(self, brokers: Brokers) -> None:
         """Read to the high watermark. This waits for the open transactions of other mirrors."""
-        bounds = self._bounds(brokers)
+        bounds = self._checked_bounds(brokers)
         self._read(brokers, range(bounds.start, bounds.end))
 
     def _bounds(self, brokers: Brokers) -> Bounds:
         bounds = bounds_in(brokers, [self._key], retry_s=brokers.retry_s)[self._key]
         if isinstance(bounds, ClientError):
             raise ClientError(f"can't read {self.topic}: {bounds}")
+        return bounds
+
+    def _checked_bounds(self, brokers: Brokers) -> Bounds:
+        """Return the bounds, and forget all that was read if the topic may have lost records."""
+        bounds = self._bounds(brokers)
         if bounds.end < self._offset or not self._has_last(brokers, bounds):
             self._on_truncation()
             self.values = {}
@@ -214,7 +219,7 @@ class StoredPositions:
         return Batches(self._key, fetched.data, offset, aborted=fetched.aborted)
 
     def _read(self, brokers: Brokers, offsets: range) -> None:
-        """Raises ClientError if nothing arrives within the session's timeout."""
+        """Raises ClientError if the topic shrinks, or nothing arrives within the timeout."""
         key = self._key
         self._offset = max(self._offset, offsets.start)
         progress_s = time.monotonic()
@@ -234,3 +239,5 @@ class StoredPositions:
             if batches.offset > self._offset:
                 self._offset = batches.offset
                 progress_s = time.monotonic()
+            elif self._bounds(brokers).end < offsets.stop:
+                raise ClientError(f"{self.topic} has lost records while the mirror read it")

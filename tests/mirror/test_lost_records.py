@@ -341,6 +341,35 @@ def test_positions_that_were_lost_before_the_mirror_read_them(
         eventually(lambda: len(read(pair.target, topic)) == 6)
 
 
+def test_positions_that_are_lost_while_the_mirror_reads_them(
+    pair, topic, node, tmp_path, monkeypatch
+) -> None:
+    """The mirror must not wait for an end that the target no longer has."""
+    pair = Pair(pair.source, node.bootstrap_servers, timeout_s=10 * WAIT_S)
+    surveys = Surveys(monkeypatch)
+    is_put_back = threading.Event()
+    read_positions = positions.StoredPositions._read
+
+    def late_read(stored, brokers, wanted: range) -> None:
+        if wanted.stop > stored._offset and not is_put_back.is_set():
+            put_back(node, tmp_path)
+            is_put_back.set()
+        read_positions(stored, brokers, wanted)
+
+    send(pair.source, topic, 3)
+    with pair.running(topic, into=topic) as mirror:
+        eventually(lambda: mirror.report.copied_count == 3)
+        surveys.wait_for(2)
+        copy_directory(node, tmp_path)
+        surveys.wait_for(2)
+        with surveys.pause:
+            send(pair.source, topic, 3, value="lost")
+            eventually(lambda: mirror.report.copied_count == 6)
+            monkeypatch.setattr(positions.StoredPositions, "_read", late_read)
+        assert is_put_back.wait(WAIT_S)
+        eventually(lambda: len(read(pair.target, topic)) == 6)
+
+
 def test_another_mirror_does_not_hide_lost_positions(pair, topic, node, tmp_path, monkeypatch):
     pair = Pair(pair.source, node.bootstrap_servers)
     other = f"{topic}.other"
