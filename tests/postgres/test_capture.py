@@ -427,6 +427,8 @@ def test_a_table_whose_topic_is_taken_gets_another_and_keeps_it(pipeline: Pipeli
     with pipeline.running("*") as capture:
         (difference,) = capture.wait_for(lambda: capture.report.differences)
         assert str(difference).startswith("public.订单 differs from its source: it is not captured")
+        # The first report comes before the snapshots, which give the tables their topics.
+        capture.wait_for(lambda: pipeline.events("__"))
         database.run("ALTER TABLE 订单 ADD PRIMARY KEY (id); INSERT INTO 订单 VALUES (1)")
         capture.wait_for(lambda: not capture.report.differences)
     pipeline.capture("*")
