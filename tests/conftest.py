@@ -41,9 +41,8 @@ if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_I
 for client in ("kafka", "aiokafka"):
     logging.getLogger(client).setLevel(logging.CRITICAL + 1)
 
-# For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
-EXAMPLES_SHORT = 25
-EXAMPLES_LONG = 50
+# For each test with Hypothesis, without and with a TEST_SEED.
+EXAMPLES = 50
 EXAMPLES_SOAK = 500
 # With the default of 700, the garbage collector slows all tests down.
 OBJECTS_PER_COLLECTION = 10_000
@@ -62,12 +61,7 @@ def pytest_configure(config: pytest.Config) -> None:
         "print_blob": True,
         "database": None,
     }
-    if SEED:
-        examples = EXAMPLES_SOAK
-    elif "not long" in config.option.markexpr:
-        examples = EXAMPLES_SHORT
-    else:
-        examples = EXAMPLES_LONG
+    examples = EXAMPLES_SOAK if SEED else EXAMPLES
     settings.register_profile("raftlog", max_examples=examples, derandomize=not SEED, **common)
     settings.load_profile("raftlog")
     if not SEED:

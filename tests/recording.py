@@ -42,6 +42,7 @@ class Recorder:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._reports: dict[str, list[pytest.TestReport]] = {}
+        self._finished: set[str] = set()
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if not report.passed:
@@ -51,9 +52,15 @@ class Recorder:
         self._reports.setdefault(report.nodeid, []).append(report)
         if report.when in ("setup", "call"):
             return  # The teardown follows, or the report that the worker has crashed.
+        self._finished.add(report.nodeid)
         reports = self._reports.pop(report.nodeid)
         worst = max(reports, key=lambda each: (each.failed, each.skipped))
         self._record(worst, sum(each.duration for each in reports))
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        # xdist gives up after too many crashes, with the status of an ordinary failure.
+        if len(self._finished) < session.testscollected:
+            session.exitstatus = pytest.ExitCode.INTERRUPTED
 
     def _record(self, report: pytest.TestReport | pytest.CollectReport, duration_s: float) -> None:
         has_reason = report.skipped and isinstance(report.longrepr, tuple)

@@ -50,8 +50,10 @@ def sort_for_workers(config: pytest.Config, items: list[pytest.Item]) -> None:
 
     def place(item: pytest.Item) -> float:
         file = item.nodeid.partition("::")[0]
-        latest_start = 1 - durations_s.get(file, 0) / (2 * longest_s)  # As a share of the run.
-        return crc32(file.encode()) * latest_start
+        # As shares of the run: the longest file starts in its first half, a quick one anywhere.
+        latest_start = 1 - durations_s.get(file, 0) / longest_s / 2
+        chance = crc32(file.encode()) / 2**32
+        return chance * latest_start
 
     items.sort(key=place)
 
@@ -65,6 +67,16 @@ class Scheduling(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         independent = ("tests/simulation/", "tests/chaos/", "tests/released/test_upgrade.py")
         return nodeid if nodeid.startswith(independent) else super()._split_scope(nodeid)
+
+    def remove_node(self, node: Any) -> str | None:
+        """Return the test that has crashed a worker, if any. Unlike xdist, do not run it again."""
+        for is_done in self.assigned_work[node].values():
+            for test in is_done:
+                if not is_done[test]:
+                    is_done[test] = True
+                    super().remove_node(node)
+                    return test
+        return super().remove_node(node)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling:

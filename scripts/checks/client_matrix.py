@@ -157,7 +157,7 @@ PROGRAM_TESTS: Final[Mapping[str, Mapping[str, ProgramTest]]] = {
             "with `raftlog` and confluent-kafka"
         ): ProgramTest(
             "cli/test_cli_registry.py",
-            "registry",
+            "not context",  # Apicurio has none.
             Build("APICURIO_DIRECTORY", programs.apicurio_registry),
         ),
     },

@@ -65,6 +65,7 @@ def conda_program(name: str, package: str, place: Path) -> str:
 
 
 def postgresql(version: int, place: Path) -> str:
+    postgres_server.installations.cache_clear()  # It may have the copy that was in `place`.
     if version in postgres_server.installations():
         return ""
     # Under root, the server runs as another user, who may not enter a clone in /root.

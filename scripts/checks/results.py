@@ -34,5 +34,15 @@ def read(path: Path) -> list[Result]:
 
 
 def latest(path: Path) -> list[Result]:
-    """Return the last result of each test."""
-    return list({result.test: result for result in read(path)}.values())
+    """Return the last result of each test. A test that has passed after a failure is flaky."""
+    found: dict[str, Result] = {}
+    failed = set()
+    for result in read(path):
+        if result.outcome == "failed":
+            failed.add(result.test)
+        elif result.outcome == "passed" and result.test in failed:
+            result = result._replace(outcome="flaky")
+        # A file has a result of its own only while it can't be loaded.
+        found.pop(result.test.partition("::")[0], None)
+        found[result.test] = result
+    return list(found.values())

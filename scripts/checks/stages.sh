@@ -35,8 +35,8 @@ stage() {
 once() {
   if grep -qxF "$*" "$work/passed"; then echo "it has passed before" && return; fi
   "$@" 2>&1 | tee "$work/output" || return
-  # A script says this if the machine lacks a program. That is no pass.
-  ! grep -aq '^NOT TESTED' "$work/output" && echo "$*" >>"$work/passed"
+  # A script says one of these if the machine lacks a program. That is no pass.
+  ! grep -aqiE '^(not tested|skipped)' "$work/output" && echo "$*" >>"$work/passed"
 }
 
 verdict() {  # See verdict.py.

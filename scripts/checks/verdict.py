@@ -52,9 +52,7 @@ def _run(path: Path, command: Sequence[str]) -> tuple[int, list[Result]]:
 def _passes_alone(path: Path, command: Sequence[str], test: str) -> bool:
     print(f"== once more, alone: {test}", flush=True)
     status, outcomes = _run(path, [*command, test])
-    has_passed = status == ExitCode.OK and [each.outcome for each in outcomes] == ["passed"]
-    results.append(path, Result(test, "flaky" if has_passed else "failed"))
-    return has_passed
+    return status == ExitCode.OK and [each.outcome for each in outcomes] == ["passed"]
 
 
 def is_complete(path: Path) -> bool:
@@ -65,7 +63,7 @@ def is_complete(path: Path) -> bool:
     others = [function for function in functions if function not in ran]
     missing = [function for function in others if not inventory.is_among(function, outside)]
     for function in missing:
-        print(f"NOT RUN: {function}")
+        results.append(path, Result(function, "skipped", reason="no case of it has run"))
     print(
         f"{len(functions) - len(others)} of {len(functions)} test functions have run; "
         f"{inventory.OUTSIDE_CI} names {len(others) - len(missing)} of the others"

@@ -176,6 +176,7 @@ def commit_marked(database: Database, row_count: int, mark: str) -> None:
 
 
 @long
+@pytest.mark.seeded
 def test_a_standby_takes_over_from_a_killed_job(pipeline: Pipeline, tmp_path: Path) -> None:
     database = pipeline.database
     create_items(database, 300)

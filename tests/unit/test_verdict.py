@@ -9,6 +9,7 @@ from checks.results import Result
 
 ROOT = Path(__file__).parents[2]
 PYTEST = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "tests.recording"]
+WORKER = ["-n1", "-p", "tests.scheduling"]
 HEAD = """
 import os, pathlib, pytest
 
@@ -27,6 +28,8 @@ def path(tmp_path, monkeypatch):
     (tmp_path / "tests").mkdir()
     (tmp_path / "pytest.ini").touch()
     monkeypatch.chdir(tmp_path)
+    inventory.OUTSIDE_CI.touch()
+    inventory.DURATIONS.write_text("# Seconds\n1 tests/test_a.py\n")
     monkeypatch.setenv("PYTHONPATH", f"{ROOT}:{ROOT / 'scripts'}")
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.setenv(results.VARIABLE, str(tmp_path / "results"))
@@ -38,15 +41,15 @@ def write_tests(source):
 
 
 @pytest.mark.parametrize(
-    ("failure", "options"), [("assert False", []), ("os._exit(1)", ["-n1"])], ids=["error", "crash"]
+    ("failure", "options"), [("assert False", []), ("os._exit(1)", WORKER)], ids=["error", "crash"]
 )
 def test_a_test_that_passes_alone_is_named_as_flaky(path, capsys, failure, options):
-    write_tests(f"def test_odd():\n    if is_first('odd'): {failure}")
+    write_tests(f"def test_odd():\n    if is_first('odd'): {failure}\ndef test_later(): pass")
     assert verdict.run(path, [*PYTEST, *options, "tests/test_a.py"])
     assert verdict.summarize(path)
     assert capsys.readouterr().out.splitlines()[-2:] == [
         "FLAKY: tests/test_a.py::test_odd failed, and then passed alone",
-        "2 passed, 0 failed, 0 skipped",
+        "3 passed, 0 failed, 0 skipped",
     ]
 
 
@@ -60,6 +63,12 @@ def test_a_failure_is_repeated_once_and_a_later_run_leaves_out_what_has_passed(p
     assert verdict.run(path, PYTEST)
     assert verdict.summarize(path)
     assert Path("calls").read_text().split() == ["right", "wrong", "wrong", "wrong"]
+    assert [result.outcome for result in results.latest(path)] == ["passed", "flaky"]
+
+
+def test_a_run_that_gives_up_before_its_last_test_fails(path):
+    write_tests("def test_odd():\n    if is_first('odd'): os._exit(1)\ndef test_later(): pass")
+    assert not verdict.run(path, [*PYTEST, *WORKER, "--max-worker-restart=0"])
 
 
 @pytest.mark.parametrize(
@@ -104,9 +113,8 @@ def test_each_function_must_run_or_be_listed(path, capsys):
     results.append(path, Result("tests/test_a.py::TestKafka::test_older", "skipped"))
     inventory.OUTSIDE_CI.write_text("tests/test_a.py::TestKafka::test_old\n")
     assert not verdict.is_complete(path)
-    assert capsys.readouterr().out.splitlines()[:-1] == [
-        "NOT RUN: tests/test_a.py::TestKafka::test_older"
-    ]
+    assert not verdict.summarize(path)
+    assert "TestKafka::test_older: no case of it has run" in capsys.readouterr().out
     inventory.OUTSIDE_CI.write_text("scripts/kafka\n  tests/test_a.py::TestKafka\n")
     assert verdict.is_complete(path)
 

@@ -193,6 +193,7 @@ def test_round_trip(record: r.MetadataRecord) -> None:
     ("cls", "version"),
     [(cls, version) for cls in r.TYPES.values() for version in range(cls.version_max + 1)],
 )
+@pytest.mark.seeded
 def test_every_version_is_read(cls: type[r.MetadataRecord], version: int) -> None:
     @given(structures(cls, version))
     def check(record: r.MetadataRecord) -> None:
