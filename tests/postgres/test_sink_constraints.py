@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -139,6 +140,48 @@ def test_copies_with_a_plain_foreign_key_wait_for_each_other(
     follow_advice(database, target.sink(change("d", 2), options=UPSERT, status=1).splitlines()[-1])
     target.sink(options=UPSERT)
     assert database.run("SELECT id FROM orders") == []
+
+
+@pytest.fixture
+def held(target: Target, database: Database, monkeypatch: pytest.MonkeyPatch) -> Target:
+    """Its delete at offset 1 waits for the table `items`. The row of offset 2 is written ahead."""
+    monkeypatch.setattr(retries, "RETRY_S_MAX", -1)
+    database.run("CREATE TABLE orders (id int PRIMARY KEY)")
+    target.sink(change("r", 1), options=UPSERT)
+    database.run("CREATE TABLE items (n int REFERENCES orders, _offset bigint)")
+    database.run("INSERT INTO items VALUES (1, 0)")
+    target.sink(change("d", 1), change("c", 2), options=UPSERT, status=1)
+    assert database.run("SELECT id FROM orders ORDER BY 1") == [(1,), (2,)]
+    return target
+
+
+def test_rows_ahead_are_no_loss_while_the_topic_has_them(held: Target, database: Database) -> None:
+    database.run("DELETE FROM items")
+    held.sink(options=UPSERT)
+    assert database.run("SELECT id FROM orders") == [(2,)]
+    assert database.value("SELECT state FROM raftlog_sinks")["records_ahead"] == {}
+
+
+@pytest.mark.parametrize("lost_offset", [1, 3], ids=["replaced", "beyond the end"])
+def test_a_row_ahead_whose_record_is_lost_stops_the_sink(
+    held: Target, database: Database, lost_offset: int
+) -> None:
+    # The shared cluster must not lose records, so the table gets one that the topic lacks.
+    state = database.value("SELECT state FROM raftlog_sinks")
+    offset, checksum = state["records_ahead"]["0"]
+    assert offset == 2
+    state["records_ahead"]["0"] = [lost_offset, checksum]
+    database.run(f"UPDATE raftlog_sinks SET state = $q${json.dumps(state)}$q$")
+    database.run("UPDATE orders SET id = 9, _key = '9' WHERE id = 2")
+
+    notes = held.sink(options=UPSERT, status=1)
+    assert f"offset {lost_offset}, but the cluster has lost" in notes
+    accept = f"{UPSERT} --accept-loss"
+    assert "DROP CONSTRAINT" in held.sink(options=accept, status=1)
+    follow_advice(database, notes)
+    held.sink(options=accept)
+    held.sink(options=UPSERT)
+    assert database.run("SELECT id FROM orders") == [(2,)]
 
 
 def test_a_check_finds_a_foreign_key_before_the_first_start(

@@ -1,5 +1,6 @@
 """The tables' definitions. The samples never change: later releases must read them."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -7,6 +8,9 @@ import pytest
 from raftlog.client.errors import ClientError
 from raftlog.postgres.definitions import ColumnDefinition, Snapshot, decode_definition, places_of
 from raftlog.postgres.state import decode_state
+from raftlog.tables.sinks.moves import not_moved
+from raftlog.tables.sinks.postgres_store import Database, PostgresStore
+from raftlog.tables.sinks.store import LastRecord, Moved
 
 TOPIC = "shop.public.orders"
 
@@ -62,6 +66,29 @@ def test_a_renamed_column_and_the_work_that_a_lock_has_left():
     (sent,) = orders.unchecked
     assert (sent.columns, sent.last_number) == ((("id", 23), ("views", 23), ("body", 25)), 3)
     assert state.tables["public.old"].must_unpublish
+
+
+def stored_copy() -> PostgresStore:
+    """Return a table whose row of `raftlog_sinks` is the sample."""
+    stored = json.loads((Path(__file__).with_name("definitions-2") / "postgres.json").read_bytes())
+    store = PostgresStore(Database("postgresql://127.0.0.1:1/unused"), "orders")
+    store.state = store._parse_state(stored, stored["topic_id"])
+    return store
+
+
+def test_a_copy_finds_its_renamed_fields_and_its_rows_ahead():
+    state = stored_copy().state
+    assert state.layout.origin.renamed_fields == {"n": "views"}
+    assert state.records_ahead == {0: LastRecord(6, 823864238)}
+
+
+def test_a_copy_needs_the_records_of_its_rows_ahead_in_a_mirror():
+    store = stored_copy()
+    offset = store.state.records_ahead[0].offset
+    store.moved = Moved("earlier", {0: offset})
+    assert [each.end_offset for each in not_moved(store, TOPIC)] == [offset]
+    store.moved = Moved("earlier", {0: offset + 1})
+    assert not_moved(store, TOPIC) == []
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,8 @@ def not_moved(store: Store, topic: str) -> list[Truncation]:
     if store.moved is None or store.state is None:
         return []
     found = []
-    for partition, offset in store.state.offsets.items():
+    ahead = {partition: last.offset + 1 for partition, last in store.state.records_ahead.items()}
+    for partition, offset in {**store.state.offsets, **ahead}.items():
         if (end := store.moved.ends.get(partition, 0)) < offset:
             problem = (
                 f"{topic}-{partition}: the table has the offsets {end} to {offset - 1}, "

@@ -111,6 +111,19 @@ def advice_for_references(store: PostgresStore) -> str | None:
     )
 
 
+def advice_for_emptying(store: PostgresStore) -> str | None:
+    """Return what to do before all rows are removed, or None if no other copy can refer to one."""
+    found = store.database.run(FOREIGN_KEYS_QUERY, store.sql_name, OFFSET)
+    fixes = [
+        _drop_statement(child, name)
+        for name, child, _, is_child, is_copy, *_ in found
+        if is_copy and not is_child
+    ]
+    if not fixes:
+        return None
+    return f"To empty it, first drop the foreign keys of other copies: {' '.join(fixes)}"
+
+
 def _drop_statement(table: str, constraint: str) -> str:
     return f"ALTER TABLE {table} DROP CONSTRAINT {quote(constraint)};"
 

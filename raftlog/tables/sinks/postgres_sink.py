@@ -20,6 +20,8 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
+from raftlog.jobs.work import PossibleLoss
+from raftlog.postgres.connections import reason_of
 from raftlog.postgres.definitions import Definition
 from raftlog.text.display import counted
 
@@ -29,21 +31,26 @@ from ..columns import KEY, OFFSET, PARTITION
 from ..scan import Offsets, Scanner
 from .change_sink import size_as_changes
 from .copy_sink import CopySink
-from .last_records import last_records_of
+from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .migrations import Migration
 from .newer_records import has_newer_records
 from .postgres_columns import Columns, ensure_index, ensure_unavailable_index
-from .postgres_constraints import refuse_foreign_keys, refuse_source_table, refuse_unfilled_columns
+from .postgres_constraints import (
+    advice_for_emptying,
+    refuse_foreign_keys,
+    refuse_source_table,
+    refuse_unfilled_columns,
+)
 from .postgres_locks import TableLock
 from .postgres_rows import rows_of_chunk, wanted_columns
 from .postgres_stage import PostgresStage
 from .postgres_store import NAMING, PostgresStore, quote
 from .postgres_text import Unfit
-from .postgres_writer import CONFLICTING, UNMATCHED, StillReferenced, Writer
+from .postgres_writer import CONFLICTING, REFERENCES, UNMATCHED, StillReferenced, Writer
 from .repair import Repair
 from .replaced_records import RecordId
-from .store import Overtaken, RowsRefused, State
+from .store import LastRecord, Overtaken, RowsRefused, State
 
 # For fewer records, the fast path costs more than it saves.
 BACKLOG_RECORDS_MIN: Final = 500
@@ -204,9 +211,26 @@ class PostgresSink(CopySink):
     def _commit_empty(self) -> None:
         # Unlike TRUNCATE, this follows foreign keys and fires the triggers of rows.
         def delete() -> None:
-            self._store.database.run(f"DELETE FROM {self._store.sql_name}")
+            advice = advice_for_emptying(self._store)
+            try:
+                self._store.database.run(f"DELETE FROM {self._store.sql_name}")
+            except REFERENCES as error:
+                if advice is None:
+                    raise
+                raise ClientError(f"{self._store.place}: {reason_of(error)}. {advice}") from None
 
-        self._store.write(self._state(), delete)
+        self._held = {}
+        self._store.write(self._state()._replace(records_ahead={}), delete)
+
+    def _report_replacement(self, problem: str) -> None:
+        try:
+            super()._report_replacement(problem)
+        except PossibleLoss as loss:
+            with self._store.transaction():
+                advice = advice_for_emptying(self._store)
+            if advice is None or not self._is_upsert:
+                raise
+            raise PossibleLoss(f"{loss}. {advice}") from None
 
     def _commit_changes(self, changes: list[Change]) -> None:
         self._store.write(self._state(), partial(self._write, changes))
@@ -286,9 +310,49 @@ class PostgresSink(CopySink):
                     return
                 changes = self._parser.parse(raw)
                 self._adopt(self._grown(changes))
+                ahead = self._records_ahead()
+                for partition, last in last_records_of(raw).items():
+                    # An earlier attempt may have written more.
+                    if partition not in ahead or ahead[partition].offset < last.offset:
+                        ahead[partition] = last
+                state = self._state()._replace(records_ahead=ahead)
                 self._is_loaded = False
-                self._store.write(self._state(), partial(write, changes))
+                self._store.write(state, partial(write, changes))
                 self._is_loaded = True
+
+    def _records_ahead(self) -> dict[int, LastRecord]:
+        """Return the last records of `_write_ahead` that the offsets have not passed."""
+        stored = self._store.state.records_ahead if self._store.state else {}
+        return {n: last for n, last in stored.items() if last.offset >= self._offsets.get(n, 0)}
+
+    def _state(self) -> State:
+        return super()._state()._replace(records_ahead=self._records_ahead())
+
+    def _check_positions(self, scanner: Scanner) -> None:
+        """Also check that the topic still has the records whose rows were written ahead."""
+        super()._check_positions(scanner)
+        if not (ahead := self._records_ahead()):
+            return
+        # Another sink may have written ahead since this step has looked at the topic.
+        kept = self._find_topic().offsets
+        lost = [n for n, last in ahead.items() if n not in kept or last.offset >= kept[n].stop]
+        tails = {
+            n: range(last.offset, last.offset + 1)
+            for n, last in ahead.items()
+            if last.offset in kept.get(n, ())
+        }
+        lost = lost or replaced_partitions(scanner, ahead, tails)
+        if not lost:
+            return
+        self._commit()
+        self._store.refresh(self._topic_id)  # Another sink may have accepted it already.
+        for partition in lost:
+            self._report_replacement(
+                f"{self._topic.name}-{partition}: the table has rows up to offset "
+                f"{ahead[partition].offset}, but the cluster has lost that record, "
+                "and perhaps earlier ones"
+            )
+        self._start_empty()
 
     @property
     def awaits_other_tables(self) -> bool:

@@ -78,6 +78,7 @@ class _StoredState(msgspec.Struct):
     complete_ms: Count
     other_topics: dict[str, dict[Count, Count]]
     last_records: dict[Count, LastRecord] = {}
+    records_ahead: dict[Count, LastRecord] = {}
 
 
 def quote(*names: str) -> str:
@@ -269,6 +270,7 @@ class PostgresStore(Store):
             found.epochs if is_last else {},
             found.complete_ms,
             found.last_records if is_last else {},
+            found.records_ahead if is_last else {},
         )
 
     def _store_state(self, state: State) -> None:

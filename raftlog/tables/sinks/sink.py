@@ -38,7 +38,7 @@ from raftlog.records.schemas.registry import Failing
 
 from ..client import TableClient
 from ..declared import Wanted
-from ..scan import BYTES_MAX, Offsets, Scanner, count_of
+from ..scan import BYTES_MAX, Offsets, Scanner, Topic, count_of
 from . import INTERVAL_S_DEFAULT
 from .bad_records import ERRORS, Reason, reasons_of
 from .errors_table import commit_bad, find_bad_ahead
@@ -388,12 +388,7 @@ class Sink(ABC):
         started_s = time.monotonic()
         if not self._options.until_end:
             self._found_ms = wall_ms()
-        try:
-            found = self._client.find(self._topic.name)
-        except Refused:
-            raise
-        except ClientError as error:  # A partition has no leader, for example.
-            raise Unreachable(str(error)) from None
+        found = self._find_topic()
         if found.id in self._former_ids:
             raise PossiblyStale(f"{found.name}: a broker still has the topic that was deleted")
         if found.id != self._topic.id:
@@ -429,6 +424,14 @@ class Sink(ABC):
             self._repair()
         self._review(scanner)
         return True
+
+    def _find_topic(self) -> Topic:
+        try:
+            return self._client.find(self._topic.name)
+        except Refused:
+            raise
+        except ClientError as error:  # A partition has no leader, for example.
+            raise Unreachable(str(error)) from None
 
     def _refresh(self) -> None:
         """Detect a rollback of a table, even while there are no new records to commit.

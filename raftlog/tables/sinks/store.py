@@ -55,7 +55,7 @@ def wall_ms() -> int:
 
 
 class LastRecord(NamedTuple):
-    """The last record before a table's offset. See last_records.py."""
+    """The last record that a table has of a partition. See last_records.py."""
 
     offset: int
     checksum: int
@@ -81,6 +81,8 @@ class State(NamedTuple):
     epochs: Mapping[int, int] = {}
     complete_ms: int = 0  # Only a table with upserts has it. See missed_deletes.py.
     last_records: Mapping[int, LastRecord] = {}  # Only a table of changes has them.
+    # The last record whose row was written ahead of each offset. See postgres_sink.py.
+    records_ahead: Mapping[int, LastRecord] = {}
 
 
 class Moved(NamedTuple):
