@@ -256,7 +256,8 @@ def _view_without_copy(
     )
     if file.is_for_duckdb:
         for doubt in doubts:
-            if doubt.is_refusal:
+            is_used = uses.has_unnamed or name_in_query(doubt.place) in words
+            if doubt.is_refusal or (is_used and "all_varchar" not in file.options):
                 warn(doubt.problem)
     elif doubts or file.function or query != f"{start})":
         yield FileView(

@@ -17,7 +17,7 @@ from raftlog.records.schemas.declared_types import Place, text_of_place
 from .sql_doubts import Doubt
 from .sql_files import FORMAT_OPTIONS, IS_NULL_WORD, ONLY_ISO, FileReference
 from .sql_nested import fields_of, types_of, values_at, with_replaced
-from .sql_text import quoted_string
+from .sql_text import quoted_name, quoted_string
 from .sql_uses import TableUses, name_in_query
 
 DAY: Final = re.compile(r"^[0-9]{1,2}([-/. ])[0-9]{1,2}[-/. ]([0-9]{4}|[0-9]{2})")
@@ -59,7 +59,7 @@ def dates_of(
     typed = [place for place, kind in kinds.items() if kind.startswith(tuple(FORMAT_OPTIONS))]
     # A query that parses text needs it as text.
     is_parsing = not words.isdisjoint({"strptime", "try_strptime"})
-    texts = [place for place, kind in kinds.items() if kind == "VARCHAR" and not is_parsing]
+    texts = [place for place, kind in kinds.items() if kind == "VARCHAR"]
 
     def with_text_at(places: Sequence[Place]) -> str:
         casts = {place: "_0::varchar" for place in places if place in typed}
@@ -71,7 +71,7 @@ def dates_of(
         for option in FORMAT_OPTIONS.values()
         if (form := file.options.get(option))
     ]
-    compared = uses.compared - uses.texts
+    as_text = with_text_at(list(found))
     conversions = {}
     doubts = []
     for place, cells in found.items() if ONLY_ISO not in given else ():
@@ -81,15 +81,25 @@ def dates_of(
         forms = named or proven or cells.forms
         if not named and FORMAT_OPTIONS[cells.kind] in file.options:
             forms = []
-        # Text that a query only passes on is right as it is.
-        is_date = place in typed or bool(forms and (named or name_in_query(place) in compared))
+        is_date = place in typed or bool(named and not is_parsing and not file.is_for_duckdb)
+        if is_parsing and not is_date and not uses.may_compare(name_in_query(place)):
+            continue
+        is_misread = False
         if is_date and forms:
-            formats = ", ".join(quoted_string(forms[0] + clock) for clock in cells.clocks)
-            parsed = f"strptime(trim(_0), [{formats}])::{cells.kind}"
+            parsed = f"strptime(trim(_0), {_with_clocks(forms[0], cells)})::{cells.kind}"
             conversions[place] = f"if({HAS_VALUE}, {parsed}, null)"
-        if not named and (doubt := _doubt(file, place, cells, forms, is_date=is_date)):
+            is_misread = file.is_for_duckdb and _differ(
+                rows, database.sql(with_replaced(as_text, conversions)), place
+            )
+        if named and is_date:
+            continue
+        if doubt := _doubt(file, place, cells, forms, is_date=is_date, is_misread=is_misread):
             doubts.append(doubt)
-    return Dates(with_replaced(with_text_at(list(found)), conversions), doubts)
+    return Dates(with_replaced(as_text, conversions), doubts)
+
+
+def _differ(rows: Any, others: Any, place: Place) -> bool:
+    return bool(values_at(rows, place).except_(values_at(others, place)).limit(1).fetchall())
 
 
 def _date_fields(database: Any, query: str, places: Sequence[Place]) -> dict[Place, Cells]:
@@ -122,10 +132,21 @@ def _date_fields(database: Any, query: str, places: Sequence[Place]) -> dict[Pla
 
 
 def _doubt(
-    file: FileReference, place: Place, cells: Cells, forms: Sequence[str], *, is_date: bool
+    file: FileReference,
+    place: Place,
+    cells: Cells,
+    forms: Sequence[str],
+    *,
+    is_date: bool,
+    is_misread: bool,
 ) -> Doubt | None:
     def meanings(day: str) -> list[str]:
         return [str(datetime.strptime(day, form).date()) for form in forms]
+
+    def way_to(form: str) -> str:
+        if file.is_for_duckdb and not is_date:  # DuckDB may keep the text in spite of a format.
+            return f"try_strptime({quoted_name(place[0])}, {_with_clocks(form, cells)})"
+        return file.with_options(**{FORMAT_OPTIONS[cells.kind]: form + cells.clocks[-1]})
 
     if "%d.%m.%Y" in forms:  # By convention, such a date has the day first.
         forms = ["%d.%m.%Y"]
@@ -141,19 +162,25 @@ def _doubt(
 
     is_ambiguous = len(set(meanings(day))) > 1
     if not is_date:
-        problem = "which are text"
+        problem = "which are sorted and compared as text"
     elif is_ambiguous:
         problem = "with several meanings"
+    elif is_misread:
+        problem = "some of which DuckDB reads in another format"
     elif "%y" in forms[0]:
         problem = "without a century, which are taken for 1969 to 2068"
     else:
         return None
-    option = FORMAT_OPTIONS[cells.kind]
     ways = ", or ".join(
-        f"{file.with_options(**{option: form + cells.clocks[-1]})} for {date}"
-        for form, date in zip(forms, meanings(day), strict=True)
+        f"{way_to(form)} for {date}" for form, date in zip(forms, meanings(day), strict=True)
     )
-    return Doubt(place, f"{start}, {problem}; write {ways}; {as_text}", is_date and is_ambiguous)
+    is_refusal = is_misread or (is_date and is_ambiguous)
+    return Doubt(place, f"{start}, {problem}; write {ways}; {as_text}", is_refusal)
+
+
+def _with_clocks(form: str, cells: Cells) -> str:
+    """Return SQL for the list of formats that `strptime` needs."""
+    return f"[{', '.join(quoted_string(form + clock) for clock in cells.clocks)}]"
 
 
 def _formats_like(days: Mapping[str, str]) -> list[str]:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, Final
 
+import duckdb
 import pyarrow as pa
 
 from raftlog.client.errors import InvalidArgument, file_error
-from raftlog.records.schemas.declared_types import text_of_place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.records.text.input import lines_from, opened
 from raftlog.records.text.lines import JSON_NAME
 from raftlog.text.compression import START_BYTES
@@ -20,7 +21,8 @@ from raftlog.text.display import counted
 from raftlog.text.file_kinds import kind_of
 
 from .sql_csv import VOTES_MAX, FileView, TextColumn
-from .sql_dates import Dates, dates_of
+from .sql_dates import DAY, Dates, dates_of
+from .sql_doubts import Doubt
 from .sql_files import IS_NULL_WORD, FileReference, filename_option, struct_of
 from .sql_nested import fields_of, types_of, values_at, with_replaced
 from .sql_text import quoted_string
@@ -28,6 +30,7 @@ from .sql_uses import ColumnUses, TableUses
 from .usual_types import UsualType
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
+MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")
 DOUBLE_DIGITS: Final = 15  # A double keeps every number of this length.
 
 
@@ -37,16 +40,30 @@ def json_views(
     words: Set[str],
     uses: ColumnUses,
     folder: Path,
+    warn: Callable[[str], None],
 ) -> Iterator[FileView]:
     """Yield a view for each JSON or Parquet file that needs one. See `csv_views`."""
     for number, file in enumerate(files):
         is_json = (
             file.function in JSON_FUNCTIONS if file.function else JSON_NAME.fullmatch(file.name)
         )
+        schema = f"raftlog_json_{number}"
         is_file = os.path.isfile(file.path)
         if is_json and file.can_be_read_again and not file.is_for_duckdb:
             path = _in_utf_8(file, folder / f"{number}.json") if is_file else file.path
-            source, doubts = _read_json(database, file, path, words, uses.of_table(file.text))
+            start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
+            try:
+                source, doubts = _read_json(database, file, start, words, uses.of_table(file.text))
+            except duckdb.InvalidInputException:  # A query with a limit may end before that row.
+                query = f"{start}{filename_option(database.sql(f'{start})').columns, words)})"
+                warn(
+                    f"{file.name} can't be read to its end, "
+                    "so DuckDB guesses its types and date formats from the first rows"
+                )
+                yield FileView(
+                    file.text, schema, file.alias, database.sql(query).columns, {}, query
+                )
+                continue
         elif is_file and file.text.lower().endswith(".parquet"):
             source, doubts = Dates(file.query, [])
         else:
@@ -64,7 +81,6 @@ def json_views(
                 spellings[place] = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
         if texts or is_json:
             query = with_replaced(source, spellings)
-            schema = f"raftlog_json_{number}"
             view = FileView(file.text, schema, file.alias, rows.columns, texts, query, doubts)
             yield view.with_gaps_as_null(uses.of_table(file.text))
 
@@ -87,23 +103,66 @@ def _in_utf_8(file: FileReference, copy: Path) -> Path:
 
 
 def _read_json(
-    database: Any, file: FileReference, path: Path, words: Set[str], uses: TableUses
+    database: Any, file: FileReference, start: str, words: Set[str], uses: TableUses
 ) -> Dates:
-    """Choose the types from all rows, as for CSV."""
-    start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
-    whole = f"{start}, sample_size = -1, maximum_sample_files = -1"
-    rows = database.sql(f"{whole}, hive_partitioning = false)")
+    """Read a file with DuckDB's sampled types. Later rows widen them, but text stays text.
+
+    `start` is the call of `read_json` without its closing bracket.
+    """
+    sample = database.sql(f"{start}, hive_partitioning = false)")
+    # Rare fields in later rows must not turn the objects of the sample into maps.
+    for option in ("", ", field_appearance_threshold = 0", ", map_inference_threshold = -1"):
+        whole = f"{start}, sample_size = -1, maximum_sample_files = -1{option}"
+        rows = database.sql(f"{whole}, hive_partitioning = false)")
+        if _objects_in(sample) <= _objects_in(rows):
+            break
+    kinds = dict(fields_of(rows))
+    as_text = {
+        place: "json_extract_string(_0, '$')"
+        for place, kind in fields_of(sample)
+        if (kind, kinds.get(place)) == ("VARCHAR", "JSON")
+        and not _has_numbers(values_at(rows, place))  # The sample may have only `n/a`.
+    }
+    if as_text:
+        rows = database.sql(with_replaced(f"{whole}, hive_partitioning = false)", as_text))
     found = types_of(rows)
     filename = filename_option(list(found), words)
+    guessed = with_replaced(f"{whole}{filename})", as_text)
     # `columns` finds no values under a name that DuckDB has made up.
     if list(found) == ["json"] or _has_renamed_field(rows):
-        return Dates(f"{whole}{filename})", [])
+        return Dates(guessed, [])
 
     def with_types(types: Mapping[str, str]) -> str:
         columns = struct_of({name: types[name] for name in found})
         return f"{start}, columns = {columns}{filename})"
 
+    # With `columns`, DuckDB guesses no format, and `dates_of` does not look into maps.
+    maps = {place[0]: "JSON" for place, kind in kinds.items() if MAP_OF_DATES.match(kind)}
+    if not file.options and any(
+        _has_days(database.sql(with_types(found | maps)), name) for name in maps
+    ):
+        problem = (
+            f"{file.name} has dates in a map, so DuckDB guesses the format of each date; "
+            f"name it, as with {file.with_options(dateformat='%d-%m-%Y')}, or timestampformat"
+        )
+        doubts = dates_of(database, file, with_types(found | maps), with_types, words, uses).doubts
+        dates = [place for place, kind in kinds.items() if re.search("DATE|TIMESTAMP", kind)]
+        return Dates(guessed, doubts + [Doubt(place, problem, is_refusal=False) for place in dates])
     return dates_of(database, file, with_types(found), with_types, words, uses)
+
+
+def _objects_in(rows: Any) -> set[Place]:
+    """Return the places of the objects whose fields have their own types. A row is at ()."""
+    places = [place for place, _ in fields_of(rows) if place != ("json",)]
+    return {place[:depth] for place in places for depth in range(len(place))}
+
+
+def _has_days(rows: Any, column: str) -> bool:
+    """True if a column of JSON has a string that begins like `25-03-2026`."""
+    pattern = DAY.pattern.replace("^", '"')
+    return bool(
+        values_at(rows, (column,)).filter(f"regexp_matches(_0, '{pattern}')").limit(1).fetchall()
+    )
 
 
 def _has_renamed_field(rows: Any) -> bool:
@@ -113,15 +172,19 @@ def _has_renamed_field(rows: Any) -> bool:
     return not set(map(str.lower, originals)).isdisjoint(map(str.lower, names))
 
 
+def _has_numbers(values: Any) -> bool:
+    """True if most of the first JSON values are numbers. Words such as `n/a` do not count."""
+    double = UsualType.of(pa.float64(), is_json=True)
+    first = values.filter(f"not {IS_NULL_WORD.replace('_0', double.as_text)}").limit(VOTES_MAX)
+    ((has_numbers,),) = first.aggregate(f"2 * count({double.as_usual}) > count(*)").fetchall()
+    return bool(has_numbers)
+
+
 def _json_column(values: Any, file: str, column: str) -> TextColumn:
+    if not _has_numbers(values):
+        return TextColumn()
     whole, double = (UsualType.of(kind, is_json=True) for kind in (pa.int64(), pa.float64()))
     is_null_word = IS_NULL_WORD.replace("_0", double.as_text)
-    first_values = values.filter(f"not {is_null_word}").limit(VOTES_MAX)
-    ((has_numbers,),) = first_values.aggregate(
-        f"2 * count({double.as_usual}) > count(*)"
-    ).fetchall()
-    if not has_numbers:
-        return TextColumn()
     counts = (
         f"count(*), count({whole.as_usual}), count({double.as_usual}), count_if({is_null_word})"
     )

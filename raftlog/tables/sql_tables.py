@@ -127,7 +127,7 @@ def views_of_files(
 
     return [
         *csv_views(database, files, words, tables.uses, folder, warn),
-        *json_views(database, files, words, tables.uses, folder),
+        *json_views(database, files, words, tables.uses, folder, warn),
     ]
 
 

@@ -64,7 +64,7 @@ class TableUses(NamedTuple):
     arguments: frozenset[str] = frozenset()
     # These go to a function of strings, or stand next to a word such as 'n/a'.
     texts: frozenset[str] = frozenset()
-    # These come before `::varchar` or `->>`, or are selected for an IN.
+    # These go to `::varchar`, `->>` or `json_type`, or are selected for an IN.
     as_written: frozenset[str] = frozenset()
 
     def may_look_into(self, place: Place) -> bool:
@@ -157,7 +157,7 @@ class ColumnUses:
         if node.get("subquery_type") == "ANY":  # A null would leave no row after NOT IN.
             for selected in select_lists(node["subquery"]["node"]):
                 self._as_written.update(names_within(selected))
-        if is_cast_to_text(node) or function == "->>":
+        if is_cast_to_text(node) or function in ("->>", "json_type"):
             self._as_written.update(each.name for each in _references_of(operands))
         if function in BY_SECOND_ARGUMENT:
             self._add_compared(operands[1:2])

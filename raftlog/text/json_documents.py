@@ -179,6 +179,20 @@ def _is_document(line: bytes) -> bool:
     return not (isinstance(found, list) and found and all(isinstance(each, dict) for each in found))
 
 
+def _begins_documents(line: bytes) -> bool:
+    """True if a line has only objects and arrays. The last one may continue in the next line."""
+    rest = line.decode(errors="replace").strip() if _JSON_START.match(line) else None
+    while rest and rest.startswith(("[", "{")):
+        try:
+            _, end = json.JSONDecoder().raw_decode(rest)
+        except json.JSONDecodeError as error:
+            return error.pos == len(rest)
+        except (ValueError, RecursionError):
+            return False
+        rest = rest[end:].lstrip(", \t")
+    return rest == ""
+
+
 def _over_lines(
     numbered: Iterator[tuple[int, bytes]], *, may_be_log: bool = False
 ) -> Iterator[tuple[int, bytes]]:
@@ -189,7 +203,7 @@ def _over_lines(
     parts: list[bytes] = []
     is_first = True
     for index, (number, line) in enumerate(numbered):
-        if may_be_log and index and not (depth or parts or _JSON_START.match(line)):
+        if may_be_log and index and not (depth or parts or _begins_documents(line)):
             if not _is_document(line):
                 raise TextFollows(number, line)
             if not _EMPTY_ARRAY.fullmatch(line):

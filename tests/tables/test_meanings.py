@@ -212,7 +212,59 @@ def write_column(name: str, *cells: Any) -> None:
 def test_all_values_decide(name: str, cells: list[Any], first: str) -> None:
     write_column(name, *cells)
     query = f"select min(x)::varchar from '{name}' where iso = date '2026-01-05'"
-    assert sql(query) == ([first], "")
+    found, warning = sql(query)
+    if "compared as text" in warning:
+        found, warning = sql(query.replace(f"'{name}'", ADVICE.findall(warning)[0]))
+    assert (found, warning) == ([first], "")
+
+
+def test_sorting_does_not_change_the_type_of_dates() -> None:
+    write_column("a.csv", "01/13/2026", "n/a")
+    found, warning = sql("select x[1:2] from 'a.csv' where x::varchar = '01/13/2026' order by x")
+    assert found == ["01"]
+    assert "compared as text" in warning
+    assert "as text" in sql("select max(x) from 'a.csv' where iso > strptime('2020', '%Y')")[1]
+
+
+def test_dates_that_duckdb_reads_have_a_warning_with_a_way_out() -> None:
+    Path("a.csv").write_text("k,x\n1,2/13/2026\n")
+    Path("b.csv").write_text("k,x\n2,3/1/2026\n")
+    assert sql("select x from read_csv('a.csv')") == (["2026-02-13"], "")
+    _, warning = sql("select x from read_csv('*.csv', union_by_name=true)")
+    assert sql(f"select max(x) from {ADVICE.findall(warning)[0]}") == (["2026-03-01"], "")
+    write_column("a.csv", "2/13/2026", "n/a")
+    (way,) = re.findall("write (.+?) for", sql("select max(x) from read_csv('a.csv')")[1])
+    assert sql(f"select max({way})::date from read_csv('a.csv')") == (["2026-02-13"], "")
+
+
+def test_late_rows_of_json_keep_text_and_columns() -> None:
+    first = '{"a": "x", "n": 1, "p": "n/a", "o": {"b": 1}}\n' * 21_000
+    late = [{"a": 5, "n": 0.5, "p": n, "o": {f"f{n}": 1}, f"f{n}": 1} for n in range(60)]
+    Path("a.jsonl").write_text(first + "\n".join(map(json.dumps, late)))
+    query = "select [count_if(a like 'x%'), sum(n), max(p), sum(o.b), sum(f7)] from 'a.jsonl'"
+    assert sql(query)[0] == [[21_000, 21_030, 59, 21_000, 1]]
+
+
+def test_a_limit_ends_before_a_broken_line() -> None:
+    Path("a.jsonl").write_text('{"a": 1, "b": null}\n' * 50_000 + '{"a')
+    found, warning = sql("select a from 'a.jsonl' limit 1")
+    assert found == [1]
+    assert "can't be read to its end" in warning
+    assert "Malformed" in run_here("sql", "select sum(a) from 'a.jsonl'", status=1)[1]
+
+
+def test_dates_in_a_map_are_read() -> None:
+    Path("a.json").write_text(json.dumps([{"x": {f"k{n}": "25-03-2026"}} for n in range(300)]))
+    found, warning = sql("select max(x['k1']) from 'a.json'")
+    assert found == ["2026-03-25"]
+    assert sql(f"select max(x['k1']) from {ADVICE.findall(warning)[0]}") == (found, "")
+
+
+def test_json_type_and_a_join_can_ask_for_the_word() -> None:
+    write_column("a.json", 1, "n/a", 2.5)
+    assert sql("select count(*) from 'a.json' where json_type(x) = 'VARCHAR'")[0] == [1]
+    join = "'a.json' a join 'a.json' b on a.x::varchar = b.x::varchar"
+    assert sql(f"select count(*) from {join}")[0] == [3]
 
 
 def test_doubtful_dates_are_never_silent() -> None:

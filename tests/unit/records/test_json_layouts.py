@@ -88,6 +88,8 @@ def test_a_log_may_begin_with_json() -> None:
     assert list(values(text, note=notes.append)) == LINES + log
     assert "from there each line" in notes[0]
     assert list(values("{\n} up\ndown")) == ["{", "} up", "down"]
+    for line in ('{"id":2} done', '{"id":2} [INFO]', '["a" is up]'):
+        assert list(values(f"{LAYOUTS['objects']}\n{line}\nx")) == [*LINES, line, "x"]
 
 
 def test_the_only_line_of_json_lines_stays_whole() -> None:
