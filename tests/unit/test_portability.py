@@ -100,7 +100,12 @@ def test_the_other_packages_are_built_without_a_compiler(
 ) -> None:
     monkeypatch.setenv("CC", str(tmp_path / "missing"))
     wanted = [requirements()[name] for name in BUILT_WITHOUT_COMPILER]
-    from_source = ["--no-cache-dir", "--no-binary", ",".join(BUILT_WITHOUT_COMPILER)]
+    from_source = [
+        "--use-pep517",
+        "--no-cache-dir",
+        "--no-binary",
+        ",".join(BUILT_WITHOUT_COMPILER),
+    ]
     subprocess.run(
         [
             sys.executable,
