@@ -104,16 +104,12 @@ class FileView(NamedTuple):
         return {place: text.usual for place, text in self.texts.items() if text.usual}
 
     def with_gaps_as_null(self, uses: TableUses) -> FileView:
-        """Make `n/a` among numbers null, as in a topic, unless the query asks for the text."""
+        """Make `n/a` among numbers null, as in a topic, where the query needs that."""
         texts = dict(self.texts)
         doubts = list(self.doubts)
         conversions = {}
         for place, text in self.texts.items():
-            if (
-                text.usual
-                and text.has_only_gaps
-                and name_in_query(place) not in uses.texts | uses.as_written
-            ):
+            if text.usual and text.has_only_gaps and uses.needs_nulls(name_in_query(place)):
                 conversions[place] = (
                     f"if({IS_NULL_WORD.replace('_0', text.usual.as_text)}, null, _0)"
                 )

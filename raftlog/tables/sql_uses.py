@@ -66,6 +66,12 @@ class TableUses(NamedTuple):
     texts: frozenset[str] = frozenset()
     # These go to `::varchar`, `->>` or `json_type`, or are selected for an IN.
     as_written: frozenset[str] = frozenset()
+    operands: frozenset[str] = frozenset()  # These go to any function or operator.
+
+    def needs_nulls(self, name: str) -> bool:
+        """False if the query only passes a column on, or asks for its text."""
+        is_operand = self.has_unnamed or not self.operands.isdisjoint([ANY_NAME, name])
+        return is_operand and name not in self.texts | self.as_written
 
     def may_look_into(self, place: Place) -> bool:
         """True if the query may use the fields or the items of an object or a list."""
@@ -94,6 +100,7 @@ class ColumnUses:
         self._arguments: set[str] = set()
         self._texts: set[str] = set()
         self._as_written: set[str] = set()
+        self._operands: set[str] = set()
         # For each alias: the columns whose shape it may have.
         self._shapes: defaultdict[str, set[str]] = defaultdict(set)
         # For each alias: the columns that it renames.
@@ -118,6 +125,7 @@ class ColumnUses:
             arguments=_followed(self._arguments, self._shapes),
             texts=_followed(self._texts, self._shapes),
             as_written=_followed(self._as_written, self._shapes),
+            operands=_followed(self._operands, self._shapes),
         )
 
     def is_in_arithmetic(self, name: str) -> bool:
@@ -185,6 +193,8 @@ class ColumnUses:
     def _add_shapes(self, node: Node) -> None:
         qualifiers = [*node.get("column_names", ())[:-1], node.get("relation_name")]
         self._qualifiers.update(name.lower() for name in qualifiers if name)
+        if "class" in node:
+            self._operands.update(_shapes_of(operands_of(node)))
         if "class" in node and not _takes_json(node):
             self._arguments.update(_shapes_of(operands_of(node)))
         if "class" in node and node.get("alias"):

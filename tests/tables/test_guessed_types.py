@@ -168,7 +168,7 @@ def test_words_get_no_advice_for_numbers(topic_with: TopicWith) -> None:
 
 
 @pytest.mark.usefixtures("cluster")
-@pytest.mark.parametrize("cells", [["9.50", "100.00", "-"], ["100,00", "9,50", "n/a"]], ids=str)
+@pytest.mark.parametrize("cells", [["9.50", "100.00", "n/a"], ["100,00", "9,50", "n/a"]], ids=str)
 def test_sorting_keeps_the_cells_of_a_file(cells: list[str], tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text("x;id\n" + "".join(f"{x};a\n" for x in cells[::-1]))
     found, warning = sql(f"from '{path}' order by x")

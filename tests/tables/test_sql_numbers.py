@@ -241,7 +241,7 @@ def test_numbers_of_a_file_are_found_in_any_form(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("cluster")
 def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> None:
     ids = file_with(tmp_path, [2**64 + 1, 2**64, "n/a"])
-    assert sql(f"select distinct x from {ids} order by x")[0] == [str(2**64), str(2**64 + 1), None]
+    assert sql(f"select distinct x from {ids} order by x")[0] == [str(2**64), str(2**64 + 1), "n/a"]
     extreme = file_with(tmp_path, [9, 10**40, 100])
     assert sql(f"select x from {extreme}")[0] == ["9", str(10**40), "100"]
     assert sql(f"select x, x from {extreme} order by x") == (["9", "100", str(10**40)], "")
@@ -279,11 +279,11 @@ def test_long_ids_of_a_topic_are_not_blamed_for_another_overflow(topic_with: Top
 def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -> None:
     query = f"select case when zip is not null then price end p from {prices} order by p"
     assert "price has numbers in strings" in sql(query)[1]
-    file = file_with(tmp_path, [9, 100, "-"])
+    file = file_with(tmp_path, [9, 100, "n/a"])
     assert sql(f"select sqrt(case when x > 10 then x else 0 end) from {file}")[0] == [0, 10, 0]
     assert sql(f"select c::int from (select coalesce(x, 0) c from {file} where x > 10)")[0] == [100]
     found, _ = sql(f"select coalesce(x, id::varchar) c from {file} order by c")
-    assert found == ["9", "100", "-"]
+    assert found == ["1", "9", "100"]  # Among numbers, n/a is null.
 
 
 def test_computing_with_integers_needs_no_temporary_file(
