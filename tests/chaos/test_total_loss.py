@@ -15,10 +15,9 @@ import pytest
 RUN_TIMEOUT_S = 900.0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "more",
-    [[], ["--quiet"]],
+    [pytest.param([], marks=pytest.mark.long), pytest.param(["--quiet"], marks=pytest.mark.soak)],
     ids=["busy", "quiet"],
 )
 def test_the_restored_cluster_has_what_the_clients_saw(tmp_path: Path, more: list[str]) -> None:

@@ -31,9 +31,12 @@ def test_a_power_cut_fails_without_flushing(tmp_path: Path) -> None:
     assert re.search(r"FAILED +power-cut .*\n +\d+ acknowledged records are lost", done.stdout)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
-    ("event", "place"), [("payment-service-is-down", "dlq.billing"), ("one-slow-job", "bills")]
+    ("event", "place"),
+    [
+        pytest.param("payment-service-is-down", "dlq.billing", marks=pytest.mark.long),
+        pytest.param("one-slow-job", "bills", marks=pytest.mark.soak),
+    ],
 )
 def test_the_year_fails_with_a_plain_share_consumer(tmp_path: Path, event: str, place: str) -> None:
     done = year(tmp_path, event, f"--worker={Path(__file__).with_name('plain_worker.py')}")
