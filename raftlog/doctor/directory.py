@@ -90,7 +90,7 @@ class _Collected:
     directories: list[Directory] = field(default_factory=list)
     controllers: list[StoredController] = field(default_factory=list)
     metadata: list[StoredMetadata] = field(default_factory=list)  # The newest of each node.
-    brokers: list[Settings] = field(default_factory=list)  # Of those whose settings are known.
+    brokers: list[Settings] = field(default_factory=list)  # Only the settings that are known.
 
 
 def read_directory(path: Path) -> Facts:

@@ -90,7 +90,7 @@ class SentColumns(Struct, frozen=True):
 
     columns: tuple[tuple[str, int], ...]  # The name and the type's OID of each, in order.
     surveyed: dict[int, ColumnShape]  # The columns of the survey before, by `attnum`.
-    last_number: int  # That of the same survey. See `Shape`.
+    last_number: int  # The last column number in the same survey. See `Shape`.
 
 
 class Description(Struct, frozen=True):

@@ -73,7 +73,7 @@ class Copy(NamedTuple):
     query: str  # It selects the rows of the copy.
     number_columns: set[str]  # At least half of their values look like numbers.
     with_types: Callable[[Mapping[str, str]], str]  # Returns the query with these types.
-    separator: str  # That of the file.
+    separator: str  # The separator in the file.
 
 
 class TextColumn(NamedTuple):
