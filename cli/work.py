@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Any, Final, TypeAlias
 
-from raftlog.jobs.work import Difference, OnReport, Task, WorkReport
+from raftlog.jobs.runtime.work import Difference, OnReport, Task, WorkReport
 from raftlog.text.display import counted
 from raftlog.text.passwords import without_passwords
 
@@ -43,8 +43,8 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
             if task.name is None:
                 report = stack.enter_context(closing(CatchUpBar())).show
             else:
-                from raftlog.jobs.job_file import Job
-                from raftlog.jobs.runner import reporting
+                from raftlog.jobs.runtime.job_file import Job
+                from raftlog.jobs.runtime.runner import reporting
 
                 job = Job(task.name, prepare.__name__, {})
                 report = stack.enter_context(

@@ -16,10 +16,8 @@ The tools. Each can be used from Python. The commands that call them are in cli/
     api.py        `Admin`, which combines admin/, records/ and doctor/
     types.py      the public types that `Admin` takes and returns
     doctor/       finds what is wrong with a cluster or a data directory
-    tables/       topics as Arrow tables: `read`, `write`, SQL, files, Delta Lake and Iceberg
-    mirror/       copies topics from another cluster, at the same offsets
-    postgres/     captures the rows and changes of PostgreSQL tables into topics
-    jobs/         keeps captures, mirrors, sinks and queries running, and reports their state
+    jobs/         captures, mirrors, sinks and continuous queries, and their runtime
+    tables/       topics as Arrow tables: `read`, `write`, SQL and files
     restore/      builds a new cluster from an archive
     local/        prepares and runs nodes on this machine; up/ is `raftlog up`
     datadir/      reads and repairs a node's files: dump, migration, quorum recovery

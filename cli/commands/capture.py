@@ -13,9 +13,16 @@ from raftlog.admin.queries.configs import value_of
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.extras import require
-from raftlog.jobs.job_file import NAME
-from raftlog.jobs.work import OnReport, Task
-from raftlog.postgres.options import NOT_IN_TOPICS, CaptureOptions, Format, is_pattern, qualified
+from raftlog.jobs.capture.options import (
+from raftlog.records.captured.values import Format
+    NOT_IN_TOPICS,
+    CaptureOptions,
+    Format,
+    is_pattern,
+    qualified,
+)
+from raftlog.jobs.runtime.job_file import NAME
+from raftlog.jobs.runtime.work import OnReport, Task
 from raftlog.text.display import counted
 
 from ..command import CommandSession, command
@@ -139,7 +146,7 @@ def capture(
 
 
 def _checked_prefix(given: str | None, url: str) -> str:
-    from raftlog.postgres.connections import parse_url
+    from raftlog.jobs.capture.connections import parse_url
 
     database = parse_url(url).get("dbname")
     if given is None and not database:
@@ -161,7 +168,7 @@ def _column_of(typed: str) -> str:
 
 
 def _check(session: CommandSession, options: CaptureOptions) -> list[str]:
-    from raftlog.postgres.checks import check_capture
+    from raftlog.jobs.capture.checks import check_capture
 
     return check_capture(session, options)
 
@@ -172,7 +179,7 @@ def _copy(
     is_stopped: Callable[[], bool],
     report: OnReport,
 ) -> int:
-    from raftlog.postgres.capture import Capture
+    from raftlog.jobs.capture.capture import Capture
 
     printer = ReportPrinter("capture", report)
     is_done = Capture(session, options, say=printer.say).run(is_stopped, printer.show)

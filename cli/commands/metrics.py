@@ -67,7 +67,7 @@ def jobs(
     Run it beside Prometheus, so that it still answers when the machine of a job is down. It asks
     for no login.
     """
-    from raftlog.jobs.metrics import JobMetricsServer
+    from raftlog.jobs.runtime.metrics import JobMetricsServer
 
     session = replace(session, shows_waiting=False)
     # Wrong client properties must fail now, and not at each scrape.

@@ -18,8 +18,8 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
-from raftlog.jobs.work import OnReport, Task
-from raftlog.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions, is_pattern
+from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions, is_pattern
+from raftlog.jobs.runtime.work import OnReport, Task
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -30,7 +30,7 @@ from ..terminal.output import confirm, print_json, print_text, print_warning
 from ..work import Action, CatchUpBar, ReportPrinter, as_plain_command
 
 if TYPE_CHECKING:
-    from raftlog.mirror.promotion import Promotion
+    from raftlog.jobs.mirror.promotion import Promotion
 
 PROMOTE: Final = "promote"
 INTERVAL_S_MAX: Final = 3600
@@ -218,7 +218,7 @@ def _session_of(cluster: str, config: Path | None, flag: str, common: Session) -
 
 
 def _check(source: Session, target: Session, options: MirrorOptions) -> list[str]:
-    from raftlog.mirror.checks import check_mirror
+    from raftlog.jobs.mirror.checks import check_mirror
 
     return check_mirror(source, target, options)
 
@@ -231,7 +231,7 @@ def _copy(
     is_stopped: Callable[[], bool],
     report: OnReport,
 ) -> int:
-    from raftlog.mirror.mirror import Mirror
+    from raftlog.jobs.mirror.mirror import Mirror
     from raftlog.system.memory import share_heap
 
     # Each broker has a thread. Between clusters of three nodes, this saves 40 of 120 MiB.
@@ -248,7 +248,7 @@ def _copy(
 def _promote(
     session: CommandSession, source: Session, target: Session, options: MirrorOptions
 ) -> int:
-    from raftlog.mirror.promotion import promote
+    from raftlog.jobs.mirror.promotion import promote
 
     with Brokers(source) as old, Brokers(target) as new, closing(CatchUpBar()) as bar:
         view = ReportPrinter("mirror", bar.show)
@@ -260,7 +260,7 @@ def _promote(
 def _promote_by_force(
     session: CommandSession, target: Session, options: MirrorOptions, *, yes: bool
 ) -> int:
-    from raftlog.mirror.promotion import promote_by_force
+    from raftlog.jobs.mirror.promotion import promote_by_force
 
     def ask(planned: Promotion) -> None:
         topics = ", ".join(planned.topics) or "no topic"

@@ -31,8 +31,8 @@ from raftlog.ids import (
     SQL_MARK,
     TopicPartition,
 )
-from raftlog.jobs.identity import mirror_configs
 from raftlog.protocol.batches import iterate_batches
+from raftlog.records.identity import mirror_configs
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
 from .checks.queues import UNATTENDED_MS_MAX

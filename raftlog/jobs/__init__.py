@@ -1,17 +1,11 @@
-"""The runtime of long-running tools: captures, mirrors, sinks and queries.
+"""Jobs: the tools that keep running, and commit their position together with their output.
 
-Start with work.py, then runner.py.
+runtime/   what all kinds share; start here
+capture/   captures the rows and changes of PostgreSQL tables into topics
+mirror/    copies topics from another cluster
+sink/      copies topics into Delta Lake, Iceberg or PostgreSQL
+query/     SQL that keeps running
+verify/    compares the tables of a sink with their sources in PostgreSQL
 
-work.py        the interface between a tool and the runtime
-identity.py    tells whether a topic is still the log of a stored position
-job_file.py    reads jobs.toml
-redaction.py   removes the secrets of a job from text
-processes.py   runs a process for each job of a file
-runner.py      runs one job in its process: retries its work, and reports
-standby.py     chooses the active one among the instances of a job
-health.py      decides the state of a job from what its work reports
-status.py      writes and reads the status of jobs in the cluster
-metrics.py     serves that status to Prometheus
-rights.py      finds the rights that a job lacks
-removal.py     removes a job from the cluster
+The first three work without Arrow.
 """

@@ -9,6 +9,7 @@ consuming.py          the steps that `Admin.consume` and `raftlog consume` share
 record.py             the public `Record`
 record_file.py        the public `RecordFile`, a file of records to produce
 delivery_problems.py  explains why records are not delivered
+identity.py           tells whether a topic is still the log of a stored position
 
 sending/              sends records with librdkafka, with or without transactions
 working/              `raftlog.work`, which runs a function for each record
@@ -16,6 +17,7 @@ reading/              reads records, alone or in a consumer group
 fetching/             fetches batches from the leaders, and unpacks them
 share_groups/         reads and acknowledges records in a share group
 dead_letters/         retries and dismisses the records that a share group has given up
+captured/             the definitions and values of captured PostgreSQL tables
 text/                 converts records from and to lines, JSON and CSV
 schemas/              converts records with the schemas of a registry, or with declared types
 formats/              converts Avro, Protobuf and JSON Schema from and to JSON

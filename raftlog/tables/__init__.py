@@ -11,9 +11,6 @@ client.py          finds a topic and its schema registry, and opens the topic as
 columns.py         the columns that every topic has, such as `_offset`
 formats/           the Arrow types and values of Avro, Protobuf and JSON
 changes/           reads records as changes of a table: envelopes, and keys with tombstones
-sinks/             copies a topic into Delta Lake, Iceberg or PostgreSQL
-continuous/        SQL that keeps running
-verify/            compares the tables of a sink with their sources in PostgreSQL
 
 Reading:
 table.py           a topic as a table with fixed columns and end offsets
@@ -62,6 +59,8 @@ row_forms.py       other encodings to try for a row that does not fit its schema
 absent_fields.py   leaves out nulls that mean "no such field"
 protobuf_nulls.py  finds nulls that Protobuf can't store
 intervals.py       converts SQL intervals to durations
+written_back.py    restores the topic's columns when a sink's table is written back to a topic
+lake_partitions.py the partitions of such a table
 
 Data frames:
 frames.py          reads pandas, Polars and DuckDB frames as Arrow streams

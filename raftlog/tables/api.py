@@ -218,8 +218,9 @@ def write(
         _connect("raftlog.write", bootstrap_servers, client_config, timeout_s) as client,
         ExitStack() as stack,
     ):
+        from raftlog.tables.written_back import as_topic_rows
+
         from .frames import stream_of
-        from .sinks.written_back import as_topic_rows
         from .writing import Rows
 
         rows = Rows(as_topic_rows(stack.enter_context(stream_of(frame))), key_columns)

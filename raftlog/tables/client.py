@@ -34,10 +34,10 @@ from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, NO_UUID, SCHEMAS_TOPIC, TopicId, TopicPartition
-from raftlog.jobs.identity import mirror_configs, shared_ends
-from raftlog.postgres.definition_reader import DefinitionReader
 from raftlog.records.admin import RecordAdmin, as_client_errors
+from raftlog.records.captured.definition_reader import DefinitionReader
 from raftlog.records.consuming import partitions_of
+from raftlog.records.identity import mirror_configs, shared_ends
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
 

@@ -24,8 +24,8 @@ from raftlog.admin.queries.groups import commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
+from raftlog.jobs.query.options import group_of
 from raftlog.local.processes import kill_processes, raftlog_command, start_process
-from raftlog.tables.continuous.options import group_of
 
 RAFTLOG: Final = "raftlog"
 QUIX: Final = "Quix Streams"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.jobs.job_file import read_jobs
+from raftlog.jobs.runtime.job_file import read_jobs
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.jobs import runner
-from raftlog.jobs.job_file import Job
-from raftlog.jobs.standby import LOOK_INTERVAL_S, SESSION_S
+from raftlog.jobs.runtime import runner
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.standby import LOOK_INTERVAL_S, SESSION_S
 
 
 def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,12 +12,12 @@ from raftlog_cli import work
 
 from raftlog import Admin, Record
 from raftlog.client.brokers import Brokers
-from raftlog.jobs import status
-from raftlog.jobs.health import STUCK_AFTER_S, Health
-from raftlog.jobs.job_file import Job
-from raftlog.jobs.redaction import Redaction
-from raftlog.jobs.status import JobStatus, StatusWriter, as_seen_at, list_jobs, read_status
-from raftlog.jobs.work import Difference, WorkReport
+from raftlog.jobs.runtime import status
+from raftlog.jobs.runtime.health import STUCK_AFTER_S, Health
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.redaction import Redaction
+from raftlog.jobs.runtime.status import JobStatus, StatusWriter, as_seen_at, list_jobs, read_status
+from raftlog.jobs.runtime.work import Difference, WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.testing import Cluster
 

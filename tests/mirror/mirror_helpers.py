@@ -11,9 +11,9 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 import raftlog
 from raftlog.client.session import Session
-from raftlog.jobs.work import WorkReport
-from raftlog.mirror.mirror import Mirror
-from raftlog.mirror.options import MirrorOptions
+from raftlog.jobs.mirror.mirror import Mirror
+from raftlog.jobs.mirror.options import MirrorOptions
+from raftlog.jobs.runtime.work import WorkReport
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 

@@ -9,9 +9,9 @@ from raftlog.admin.queries.groups import commit_offsets, committed_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
-from raftlog.mirror import targets
-from raftlog.mirror.checks import check_mirror
-from raftlog.mirror.options import MirrorOptions
+from raftlog.jobs.mirror import targets
+from raftlog.jobs.mirror.checks import check_mirror
+from raftlog.jobs.mirror.options import MirrorOptions
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of, run_here
 from tests.waiting import PATIENT, WAIT_S, eventually

@@ -11,8 +11,8 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 from mirror_helpers import Pair, delete_records, offsets, read, send, transact, transactional
 
+from raftlog.jobs.mirror import promotion
 from raftlog.local.ports import free_ports
-from raftlog.mirror import promotion
 from raftlog.restore import moments
 from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.testing import Cluster

@@ -16,8 +16,8 @@ from mirror_helpers import Pair, Running, create, read, send
 from raftlog.chaos.links import Slowness
 from raftlog.chaos.namespaces import CLIENTS, CLIENTS_NODE, Namespaces, address_of
 from raftlog.client.errors import ClientError
-from raftlog.jobs.work import WorkReport
-from raftlog.mirror import reporting, same_offsets, topics
+from raftlog.jobs.mirror import reporting, same_offsets, topics
+from raftlog.jobs.runtime.work import WorkReport
 from raftlog.records.fetching import broker_threads, request_size
 from raftlog.testing import Cluster
 from tests.waiting import PATIENCE, PATIENT, eventually

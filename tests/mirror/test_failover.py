@@ -24,9 +24,9 @@ from mirror_helpers import (
     transactional,
 )
 
-from raftlog.mirror import followers, groups
-from raftlog.mirror.source import Bounds
-from raftlog.mirror.topics import MirroredPartition
+from raftlog.jobs.mirror import followers, groups
+from raftlog.jobs.mirror.source import Bounds
+from raftlog.jobs.mirror.topics import MirroredPartition
 from tests.in_process import run_here
 from tests.seeds import seeds
 from tests.waiting import WAIT_S, eventually

@@ -14,10 +14,10 @@ from mirror_helpers import Pair, Running, create, delete_records, offsets, read,
 from test_mirroring import COMPACTED, compact_until
 
 from raftlog.client.errors import ClientError
-from raftlog.mirror import mirror as mirror_module
-from raftlog.mirror import positions, promotion
-from raftlog.mirror.same_offsets import SameOffsets
-from raftlog.mirror.transactions import TopicWriter
+from raftlog.jobs.mirror import mirror as mirror_module
+from raftlog.jobs.mirror import positions, promotion
+from raftlog.jobs.mirror.same_offsets import SameOffsets
+from raftlog.jobs.mirror.transactions import TopicWriter
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import PATIENT, WAIT_S, eventually

@@ -18,11 +18,11 @@ from raftlog.admin.queries.offsets import delete_records
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
-from raftlog.mirror.acls import AclCopier
-from raftlog.mirror.checks import check_mirror
-from raftlog.mirror.mirror import Mirror
-from raftlog.mirror.options import MirrorOptions
-from raftlog.mirror.promotion import promote
+from raftlog.jobs.mirror.acls import AclCopier
+from raftlog.jobs.mirror.checks import check_mirror
+from raftlog.jobs.mirror.mirror import Mirror
+from raftlog.jobs.mirror.options import MirrorOptions
+from raftlog.jobs.mirror.promotion import promote
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.testing import Cluster

@@ -18,11 +18,11 @@ from mirror_helpers import Pair, create, read
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.jobs.work import PossibleLoss
-from raftlog.mirror.checks import check_mirror
-from raftlog.mirror.options import MirrorOptions
-from raftlog.mirror.registries import ServerRegistry
-from raftlog.mirror.schemas import NO_SCHEMAS, SchemaCopier
+from raftlog.jobs.mirror.checks import check_mirror
+from raftlog.jobs.mirror.options import MirrorOptions
+from raftlog.jobs.mirror.registries import ServerRegistry
+from raftlog.jobs.mirror.schemas import NO_SCHEMAS, SchemaCopier
+from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.registry import Missing, SchemaRegistry
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.testing import Cluster
@@ -284,7 +284,7 @@ def test_records_do_not_wait_for_the_regular_comparison(
     with pair.running("orders", copies_schemas=True, source_registry=url) as running:
         eventually(lambda: running.report.copied_count == 1)
         monkeypatch.setattr(ServerRegistry, "settings", slow_settings)
-        monkeypatch.setattr("raftlog.mirror.schemas.REFRESH_S", 0)
+        monkeypatch.setattr("raftlog.jobs.mirror.schemas.REFRESH_S", 0)
         try:
             assert is_comparing.wait(WAIT_S)
             source.produce("orders", avro("Order", "a"), {"a": "2"})

@@ -17,8 +17,8 @@ from mirror_helpers import (
     transactional,
 )
 
-from raftlog.jobs.work import PossibleLoss
-from raftlog.mirror import reporting
+from raftlog.jobs.mirror import reporting
+from raftlog.jobs.runtime.work import PossibleLoss
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 
@@ -291,7 +291,9 @@ def test_a_run_that_stored_no_time_hides_no_tombstone(pair: Pair, topic: str, mo
     create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "2000"})
     send(pair.source, topic, 2)
     with monkeypatch.context() as patch:
-        patch.setattr("raftlog.mirror.same_offsets.SameOffsets.note_caught_up", lambda *_: None)
+        patch.setattr(
+            "raftlog.jobs.mirror.same_offsets.SameOffsets.note_caught_up", lambda *_: None
+        )
         pair.copy(topic)
     send(pair.source, topic, 1, value=None)
     compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
@@ -318,7 +320,7 @@ def test_a_clock_that_was_ahead_hides_no_tombstone(pair: Pair, topic: str, monke
     send(pair.source, topic, 2)
     with monkeypatch.context() as patch:
         for module in ("mirror", "topics"):
-            patch.setattr(f"raftlog.mirror.{module}.wall_ms", lambda: 4_000_000_000_000)
+            patch.setattr(f"raftlog.jobs.mirror.{module}.wall_ms", lambda: 4_000_000_000_000)
         pair.copy(topic)
     send(pair.source, topic, 1, value=None)
     compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))

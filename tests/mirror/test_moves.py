@@ -15,7 +15,7 @@ from test_target_retention import DAY, MEGABYTE, YEAR, alter, config, limits, wa
 import raftlog
 from raftlog import Admin, Record
 from raftlog.client.errors import Unreachable
-from raftlog.mirror import promotion, target_configs
+from raftlog.jobs.mirror import promotion, target_configs
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.lakes import Lake

@@ -14,13 +14,13 @@ from mirror_helpers import Pair, create, delete_records, read, send, transact, t
 from raftlog import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.jobs.work import PossibleLoss
-from raftlog.mirror import targets, transactions
-from raftlog.mirror.mirror import Mirror
-from raftlog.mirror.options import MirrorOptions
-from raftlog.mirror.positions import positions_topic
-from raftlog.mirror.source import cluster_id_of, describe_topics
-from raftlog.mirror.target import Fenced
+from raftlog.jobs.mirror import targets, transactions
+from raftlog.jobs.mirror.mirror import Mirror
+from raftlog.jobs.mirror.options import MirrorOptions
+from raftlog.jobs.mirror.positions import positions_topic
+from raftlog.jobs.mirror.source import cluster_id_of, describe_topics
+from raftlog.jobs.mirror.target import Fenced
+from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.kafka_node import running_kafka

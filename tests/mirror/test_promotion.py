@@ -24,7 +24,7 @@ from raftlog.admin.queries.configs import SET, Change
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
-from raftlog.mirror import promotion, same_offsets
+from raftlog.jobs.mirror import promotion, same_offsets
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import PATIENT, WAIT_S, eventually

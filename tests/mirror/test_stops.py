@@ -8,9 +8,9 @@ from test_lost_records import copy_directory, put_back
 from test_mirroring import COMPACTED, compact_until
 
 from raftlog.client.errors import ClientError
-from raftlog.mirror import mirror as mirror_module
-from raftlog.mirror import same_offsets
-from raftlog.mirror.same_offsets import SameOffsets
+from raftlog.jobs.mirror import mirror as mirror_module
+from raftlog.jobs.mirror import same_offsets
+from raftlog.jobs.mirror.same_offsets import SameOffsets
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT, eventually
 

@@ -8,7 +8,7 @@ import pytest
 from mirror_helpers import Pair, Running, create, offsets, send
 
 from raftlog import Admin
-from raftlog.mirror import targets
+from raftlog.jobs.mirror import targets
 from tests.in_process import run_here
 from tests.waiting import eventually
 

@@ -12,11 +12,11 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartiti
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.jobs.work import WorkReport
-from raftlog.postgres.capture import Capture
-from raftlog.postgres.definition_reader import DefinitionReader
-from raftlog.postgres.definitions import Definition
-from raftlog.postgres.options import CaptureOptions, qualified
+from raftlog.jobs.capture.capture import Capture
+from raftlog.jobs.capture.options import CaptureOptions, qualified
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.records.captured.definition_reader import DefinitionReader
+from raftlog.records.captured.definitions import Definition
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 

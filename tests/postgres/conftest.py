@@ -62,10 +62,10 @@ def cluster() -> Iterator[Cluster]:
 @pytest.fixture
 def pipeline(database: Database, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Pipeline:
     """Its captures look at the catalog, and store their position, more often than usual."""
-    monkeypatch.setattr("raftlog.postgres.attempt.SURVEY_INTERVAL_S", 0.2)
-    monkeypatch.setattr("raftlog.postgres.stream.IDLE_COMMIT_INTERVAL_S", 0.2)
-    monkeypatch.setattr("raftlog.postgres.stream.STATUS_INTERVAL_S", 0.1)
-    monkeypatch.setattr("raftlog.postgres.start.SECOND_LOOK_AFTER_S", 0)
+    monkeypatch.setattr("raftlog.jobs.capture.attempt.SURVEY_INTERVAL_S", 0.2)
+    monkeypatch.setattr("raftlog.jobs.capture.stream.IDLE_COMMIT_INTERVAL_S", 0.2)
+    monkeypatch.setattr("raftlog.jobs.capture.stream.STATUS_INTERVAL_S", 0.1)
+    monkeypatch.setattr("raftlog.jobs.capture.start.SECOND_LOOK_AFTER_S", 0)
     return Pipeline(database, cluster.bootstrap_servers)
 
 

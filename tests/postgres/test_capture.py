@@ -12,7 +12,7 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 from raftlog.client.session import Session
-from raftlog.postgres import writer
+from raftlog.jobs.capture import writer
 from raftlog.records.sending.partitioners import java_partition
 from raftlog.registry.embedded import start_registry
 from tests.in_process import run_here

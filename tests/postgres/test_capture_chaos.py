@@ -19,10 +19,10 @@ from clusters.postgres_server import PostgresServer
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from raftlog import ClientError
+from raftlog.jobs.capture.attempt import Attempt
+from raftlog.jobs.capture.decoder import Decoder
+from raftlog.jobs.capture.progress import Progress
 from raftlog.local.processes import kill_processes, raftlog_command, start_process
-from raftlog.postgres.attempt import Attempt
-from raftlog.postgres.decoder import Decoder
-from raftlog.postgres.progress import Progress
 from tests.kafka_node import running_kafka
 from tests.seeds import SEED
 from tests.tables.lakes import FORMATS, Lake
@@ -40,7 +40,7 @@ BATCH_BYTES = 32 * 1024  # About 50 events, so that small tables take many commi
 # The pause keeps snapshots and transactions long enough to be killed in, also on a fast machine.
 CAPTURE_IN_SMALL_STEPS = f"""
 import runpy, time
-from raftlog.postgres import events, snapshot, writer
+from raftlog.jobs.capture import events, snapshot, writer
 events.BATCH_BYTES_MAX = {BATCH_BYTES}
 snapshot.STEP_S = 0.3
 commit = writer.Writer.commit
@@ -60,7 +60,7 @@ def capture_one_batch(pipeline: Pipeline) -> None:
             raise Interrupted
 
     with pytest.MonkeyPatch.context() as patch, pytest.raises(Interrupted):
-        patch.setattr("raftlog.postgres.events.BATCH_BYTES_MAX", BATCH_BYTES)
+        patch.setattr("raftlog.jobs.capture.events.BATCH_BYTES_MAX", BATCH_BYTES)
         patch.setattr(Progress, "note_commit", interrupt)
         pipeline.capture("items", "--partitions", str(PARTITION_COUNT))
 

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from raftlog.postgres import rereads, tables
-from raftlog.postgres.catalog import Table
-from raftlog.postgres.snapshot import Step
+from raftlog.jobs.capture import rereads, tables
+from raftlog.jobs.capture.catalog import Table
+from raftlog.jobs.capture.snapshot import Step
 
 from .captures import Pipeline, Running
 

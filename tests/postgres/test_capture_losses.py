@@ -15,9 +15,9 @@ import pytest
 from clusters.postgres_server import HOST, VERSIONS, PostgresServer, installations
 
 from raftlog.client.errors import Unreachable
-from raftlog.postgres import events
-from raftlog.postgres.stream import Stream
-from raftlog.postgres.writer import Writer
+from raftlog.jobs.capture import events
+from raftlog.jobs.capture.stream import Stream
+from raftlog.jobs.capture.writer import Writer
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT, eventually
 
@@ -71,7 +71,7 @@ def test_a_large_transaction_continues_after_each_commit(
 
     monkeypatch.setattr(Writer, "commit", commit_and_fail)
     if not is_confirmed:
-        monkeypatch.setattr("raftlog.postgres.stream.encode_status", lambda *_, **__: ping())
+        monkeypatch.setattr("raftlog.jobs.capture.stream.encode_status", lambda *_, **__: ping())
         monkeypatch.setattr(Stream, "finish", Stream.close)
     with pipeline.running("t") as capture:
         capture.wait_until_caught_up()

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from clusters.postgres_server import PostgresServer
 
-from raftlog.postgres import rereads
+from raftlog.jobs.capture import rereads
 from raftlog.testing import Cluster
 from tests.released.releases import python_of
 from tests.waiting import PATIENT, eventually
@@ -181,7 +181,7 @@ MIGRATIONS = {
 # Runs a command, and dies in the open transaction of its third batch of events.
 KILLED = """
 import itertools, os, runpy, signal
-from raftlog.postgres import events, writer
+from raftlog.jobs.capture import events, writer
 
 events.BATCH_BYTES_MAX = 5000
 numbers = itertools.count(1)
@@ -289,7 +289,7 @@ def test_an_excluded_column_is_replaced_before_queries_see_it(
         f"{ALTER} DROP name; {ALTER} RENAME age TO old; {ALTER} ADD age int; "
         "UPDATE users SET id = id"
     )
-    monkeypatch.setattr("raftlog.postgres.visibility.VISIBLE_S_MAX", 0)
+    monkeypatch.setattr("raftlog.jobs.capture.visibility.VISIBLE_S_MAX", 0)
     with PostgresServer(version, settings) as server, ThreadPoolExecutor() as threads:
         server.create_database(pipeline.database.name)
         database = Database(server, pipeline.database.name)

@@ -13,7 +13,7 @@ from clusters.postgres_server import HOST, PostgresServer
 from prometheus_client import CollectorRegistry
 
 from raftlog import Admin
-from raftlog.jobs.metrics import JobMetrics
+from raftlog.jobs.runtime.metrics import JobMetrics
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.waiting import catch_up
@@ -121,7 +121,7 @@ def test_a_user_that_owns_no_table(pipeline: Pipeline, published: str) -> None:
 def test_it_never_becomes_the_synchronous_standby(
     version: int, pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.postgres.stream.UNCONFIRMED_S_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.capture.stream.UNCONFIRMED_S_MAX", 1)
     # The test's own commits must not wait for the standby, which does not exist.
     with PostgresServer(version, {"synchronous_commit": "local"}) as server:
         server.create_database(pipeline.database.name)
@@ -178,7 +178,7 @@ def test_a_pooler_that_ignores_the_replication_option_is_refused(
 ) -> None:
     """Supabase's pooler gives such a client an ordinary session."""
     monkeypatch.setattr(
-        "raftlog.postgres.database.Database.open_replication", lambda self: self.open_session()
+        "raftlog.jobs.capture.database.Database.open_replication", lambda self: self.open_session()
     )
     pipeline.database.run(ORDERS)
     assert "passes on no replication commands" in pipeline.capture("orders", status=1)
@@ -370,7 +370,7 @@ def test_a_removal_that_is_refused_keeps_the_slot(
 ) -> None:
     pipeline.database.run(ORDERS)
     pipeline.capture("orders")
-    monkeypatch.setattr("raftlog.postgres.removal.may_use_topic", lambda *_: False)
+    monkeypatch.setattr("raftlog.jobs.capture.removal.may_use_topic", lambda *_: False)
     output = pipeline.command("jobs", "remove", pipeline.database.name, "--yes", status=1)
     assert "needs DELETE" in output
     assert pipeline.database.value(SLOTS) == 1

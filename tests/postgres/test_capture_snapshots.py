@@ -6,12 +6,12 @@ from collections import Counter
 
 import pytest
 
-from raftlog.postgres import events, snapshot
-from raftlog.postgres.attempt import Attempt
-from raftlog.postgres.connections import connect
-from raftlog.postgres.database import Database as CapturedDatabase
-from raftlog.postgres.snapshot import Step
-from raftlog.postgres.writer import Writer
+from raftlog.jobs.capture import events, snapshot
+from raftlog.jobs.capture.attempt import Attempt
+from raftlog.jobs.capture.connections import connect
+from raftlog.jobs.capture.database import Database as CapturedDatabase
+from raftlog.jobs.capture.snapshot import Step
+from raftlog.jobs.capture.writer import Writer
 
 from .captures import Pipeline
 
@@ -247,7 +247,7 @@ def test_a_change_without_events_warns_until_the_next_snapshot(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, table: str, statement: str, warning: str
 ) -> None:
     """Traps 12 and 14. A smaller table would be read again unasked."""
-    monkeypatch.setattr("raftlog.postgres.rereads.TABLE_BYTES_MAX", -1)
+    monkeypatch.setattr("raftlog.jobs.capture.rereads.TABLE_BYTES_MAX", -1)
     pipeline.database.run(table)
     pipeline.capture("orders")
     pipeline.database.run(statement)
@@ -311,8 +311,8 @@ def test_a_snapshot_names_the_transaction_that_blocks_it(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Trap 19. The other tables continue meanwhile."""
-    monkeypatch.setattr("raftlog.postgres.progress.PATIENCE_S", 0)
-    monkeypatch.setattr("raftlog.postgres.progress.REPORT_INTERVAL_S", 0)
+    monkeypatch.setattr("raftlog.jobs.capture.progress.PATIENCE_S", 0)
+    monkeypatch.setattr("raftlog.jobs.capture.progress.REPORT_INTERVAL_S", 0)
     database = pipeline.database
     database.run(ORDERS)
     with database.server.connect(database.name) as blocker:

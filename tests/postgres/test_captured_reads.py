@@ -14,7 +14,7 @@ import pytest
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.postgres.definitions import Definition, Snapshot, encode_definition, places_of
+from raftlog.records.captured.definitions import Definition, Snapshot, encode_definition, places_of
 from raftlog.tables.client import TableClient
 from tests.tables.envelopes import change
 

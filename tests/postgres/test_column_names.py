@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
-from raftlog.postgres.column_names import ambiguous_names, former_names, numbers_by_name
-from raftlog.postgres.state import ColumnShape, SentColumns, Shape, TableState
+from raftlog.jobs.capture.column_names import ambiguous_names, former_names, numbers_by_name
+from raftlog.jobs.capture.state import ColumnShape, SentColumns, Shape, TableState
 
 TEXT, INTEGER = 25, 23
 TYPES: Any = SimpleNamespace(are_alike=operator.eq, may_convert_in_place=operator.eq)

@@ -8,10 +8,10 @@ from unittest import mock
 import pytest
 
 from raftlog import Record
-from raftlog.jobs.work import WorkReport
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.jobs.sink import progress
+from raftlog.jobs.sink.unresolved import UnresolvedRecords
 from raftlog.tables.scan import Scanner
-from raftlog.tables.sinks import progress
-from raftlog.tables.sinks.unresolved import UnresolvedRecords
 from tests.tables.envelopes import UNCHANGED, change, tombstone
 from tests.waiting import eventually
 

@@ -14,8 +14,8 @@ import pytest
 from psycopg.rows import dict_row
 
 import raftlog
-from raftlog.postgres import rereads
-from raftlog.tables.sinks import retries
+from raftlog.jobs.capture import rereads
+from raftlog.jobs.sink import retries
 from tests.seeds import seeds
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import eventually

@@ -15,11 +15,11 @@ from raftlog_cli.commands.jobs.tasks import KINDS, task_of
 from raftlog_cli.common_options import Given
 
 from raftlog import Admin, Record
-from raftlog.jobs.job_file import read_jobs
-from raftlog.jobs.work import WorkReport
-from raftlog.tables.sinks import copy_sink, destinations, postgres_locks, topic_ends
-from raftlog.tables.sinks.copy_sink import CopySink
-from raftlog.tables.sinks.destinations import matching, table_name
+from raftlog.jobs.runtime.job_file import read_jobs
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.jobs.sink import copy_sink, destinations, postgres_locks, topic_ends
+from raftlog.jobs.sink.copy_sink import CopySink
+from raftlog.jobs.sink.destinations import matching, table_name
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import change, unreadable

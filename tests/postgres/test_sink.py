@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 from raftlog import Record
+from raftlog.jobs.sink import postgres_database, postgres_writer
+from raftlog.jobs.sink.postgres_sink import PostgresSink
+from raftlog.jobs.sink.postgres_store import Database as Connection
+from raftlog.jobs.sink.postgres_store import PostgresStore
+from raftlog.jobs.sink.postgres_text import as_csv, sql_type
+from raftlog.jobs.sink.sink import Options, Sink
 from raftlog.tables.client import TableClient
-from raftlog.tables.sinks import postgres_database, postgres_writer
-from raftlog.tables.sinks.postgres_sink import PostgresSink
-from raftlog.tables.sinks.postgres_store import Database as Connection
-from raftlog.tables.sinks.postgres_store import PostgresStore
-from raftlog.tables.sinks.postgres_text import as_csv, sql_type
-from raftlog.tables.sinks.sink import Options, Sink
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import change, tombstone

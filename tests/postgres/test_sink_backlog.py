@@ -8,9 +8,9 @@ from decimal import Decimal
 import pytest
 
 from raftlog import Record
+from raftlog.jobs.sink import postgres_sink
+from raftlog.jobs.sink.postgres_sink import BACKLOG_RECORDS_MIN, PostgresSink
 from raftlog.tables.changes.parsing import ChangeParser
-from raftlog.tables.sinks import postgres_sink
-from raftlog.tables.sinks.postgres_sink import BACKLOG_RECORDS_MIN, PostgresSink
 from tests.seeds import seeds
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
 
@@ -53,7 +53,7 @@ def test_large_headers_fill_the_buffer(
 ) -> None:
     monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
     monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
-    monkeypatch.setattr("raftlog.tables.sinks.sink.BUFFER_BYTES", 10_000)
+    monkeypatch.setattr("raftlog.jobs.sink.sink.BUFFER_BYTES", 10_000)
     record = change("c", 1, n=1, big="a")
     headers = dict(record.headers) | {"trace": "x" * 10_000}
     for _ in range(2):
@@ -168,7 +168,7 @@ def test_the_fast_path_gives_the_same_table(
         target.admin.produce(target.topic, records)
     # Each chunk has one batch, and each commit has a few chunks.
     monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
-    monkeypatch.setattr("raftlog.tables.sinks.sink.BATCHES_MAX", 3)
+    monkeypatch.setattr("raftlog.jobs.sink.sink.BATCHES_MAX", 3)
 
     target.sink(options=f"{options} --table expected")
     assert fast_commits == []

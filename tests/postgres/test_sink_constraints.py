@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftlog import Record
-from raftlog.tables.sinks import postgres_store, postgres_writer, retries
+from raftlog.jobs.sink import postgres_store, postgres_writer, retries
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import UNCHANGED, change

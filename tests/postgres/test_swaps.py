@@ -15,9 +15,14 @@ from deltalake import DeltaTable, Field
 
 import raftlog
 from raftlog import Record
-from raftlog.jobs.work import WorkReport
-from raftlog.mirror import promotion
-from raftlog.postgres.definitions import (
+from raftlog.jobs.mirror import promotion
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.jobs.sink import progress
+from raftlog.jobs.sink.change_sink import ChangeSink
+from raftlog.jobs.sink.copy_sink import CopySink
+from raftlog.jobs.sink.lake_stage import LakeStage
+from raftlog.jobs.sink.postgres_stage import PostgresStage
+from raftlog.records.captured.definitions import (
     SNAPSHOT_HEADER,
     ColumnDefinition,
     Definition,
@@ -25,12 +30,7 @@ from raftlog.postgres.definitions import (
     encode_definition,
     places_of,
 )
-from raftlog.postgres.topics import identity_of
-from raftlog.tables.sinks import progress
-from raftlog.tables.sinks.change_sink import ChangeSink
-from raftlog.tables.sinks.copy_sink import CopySink
-from raftlog.tables.sinks.lake_stage import LakeStage
-from raftlog.tables.sinks.postgres_stage import PostgresStage
+from raftlog.records.identity import identity_of
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change

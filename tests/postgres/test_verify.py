@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.jobs.verify import catching_up, comparison, database_table
 from raftlog.local.processes import raftlog_command, start_process
-from raftlog.tables.verify import catching_up, comparison, database_table
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of
 from tests.waiting import PATIENT, WAIT_S, eventually

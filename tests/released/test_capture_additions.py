@@ -4,8 +4,8 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.postgres.placeholders import LITERALS_HEADER
-from raftlog.postgres.state import HiddenColumns, Shape, decode_state
+from raftlog.jobs.capture.state import HiddenColumns, Shape, decode_state
+from raftlog.records.captured.placeholders import LITERALS_HEADER
 
 
 def values_in(path: str) -> dict[bytes, bytes]:

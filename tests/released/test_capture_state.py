@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.jobs.work import PossibleLoss
-from raftlog.postgres.encodings import JsonEncodings
-from raftlog.postgres.options import slot_of
-from raftlog.postgres.pgoutput import Transaction
-from raftlog.postgres.state import LastRecord, Position, decode_state
-from raftlog.postgres.topics import checksum_of
-from raftlog.postgres.values import ValueType
+from raftlog.jobs.capture.encodings import JsonEncodings
+from raftlog.jobs.capture.options import slot_of
+from raftlog.jobs.capture.pgoutput import Transaction
+from raftlog.jobs.capture.state import LastRecord, Position, decode_state
+from raftlog.jobs.capture.topics import checksum_of
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.records.captured.values import ValueType
 
 SAMPLE = Path(__file__).with_name("capture-1") / "records.tsv"
 VALUES = dict(line.split(b"\t") for line in SAMPLE.read_bytes().splitlines())

@@ -6,11 +6,16 @@ from pathlib import Path
 import pytest
 
 from raftlog.client.errors import ClientError
-from raftlog.postgres.definitions import ColumnDefinition, Snapshot, decode_definition, places_of
-from raftlog.postgres.state import decode_state
-from raftlog.tables.sinks.moves import not_moved
-from raftlog.tables.sinks.postgres_store import Database, PostgresStore
-from raftlog.tables.sinks.store import LastRecord, Moved
+from raftlog.jobs.capture.state import decode_state
+from raftlog.jobs.sink.moves import not_moved
+from raftlog.jobs.sink.postgres_store import Database, PostgresStore
+from raftlog.jobs.sink.store import LastRecord, Moved
+from raftlog.records.captured.definitions import (
+    ColumnDefinition,
+    Snapshot,
+    decode_definition,
+    places_of,
+)
 
 TOPIC = "shop.public.orders"
 

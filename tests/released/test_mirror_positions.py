@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.jobs.identity import encode_moves, moves_in, shared_ends
-from raftlog.jobs.work import PossibleLoss
-from raftlog.mirror.losses import Reason, Stop
-from raftlog.mirror.positions import Claim, StoredPositions, TopicIds, positions_topic
-from raftlog.mirror.target import LastRecord, Position
-from raftlog.mirror.target_configs import COPIED, OWN
+from raftlog.jobs.mirror.losses import Reason, Stop
+from raftlog.jobs.mirror.positions import Claim, StoredPositions, TopicIds, positions_topic
+from raftlog.jobs.mirror.target import LastRecord, Position
+from raftlog.jobs.mirror.target_configs import COPIED, OWN
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.records.identity import encode_moves, moves_in, shared_ends
 from raftlog.records.text.lines import Consumed
 
 SAMPLE = Path(__file__).with_name("mirror-positions-1") / "records.tsv"

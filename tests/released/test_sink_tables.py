@@ -22,14 +22,14 @@ import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
 from raftlog.client.errors import ClientError
+from raftlog.jobs.sink.delta import DeltaStore
+from raftlog.jobs.sink.iceberg import IcebergStore
+from raftlog.jobs.sink.layout import Fields, Layout, Provenance
+from raftlog.jobs.sink.postgres_store import Database, PostgresStore
+from raftlog.jobs.sink.store import State
 from raftlog.records.schemas.codec import Schema
 from raftlog.tables.changes.layout import ChangeLayout, Column
-from raftlog.tables.sinks.delta import DeltaStore
-from raftlog.tables.sinks.iceberg import IcebergStore
-from raftlog.tables.sinks.layout import Fields, Layout, Provenance
-from raftlog.tables.sinks.partitions import PartitionField
-from raftlog.tables.sinks.postgres_store import Database, PostgresStore
-from raftlog.tables.sinks.store import State
+from raftlog.tables.lake_partitions import PartitionField
 
 TOPIC_ID = "7e010297-3d74-ad0e-ff38-e1ee4892caaa"
 VALUES = pa.struct(

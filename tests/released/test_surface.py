@@ -21,8 +21,8 @@ from raftlog_cli.main import make_app
 import raftlog.testing
 import raftlog.types
 from raftlog.config import client_metrics, group, ignored, node, topic
+from raftlog.jobs.sink.store import TOPIC_ID
 from raftlog.tables.columns import OF_RECORD, TOPIC_PARTITION
-from raftlog.tables.sinks.store import TOPIC_ID
 from raftlog.testing import plugin
 
 RECORD = Path(__file__).with_name("surface.txt")

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
+from raftlog.jobs.sink import sink as sinks
+from raftlog.jobs.sink import store as stores
+from raftlog.jobs.sink.append_sink import AppendSink
+from raftlog.jobs.sink.delta import DeltaStore
+from raftlog.jobs.sink.iceberg import IcebergStore
+from raftlog.jobs.sink.turns import Stopped
 from raftlog.tables.client import TableClient
-from raftlog.tables.sinks import sink as sinks
-from raftlog.tables.sinks import store as stores
-from raftlog.tables.sinks.append_sink import AppendSink
-from raftlog.tables.sinks.delta import DeltaStore
-from raftlog.tables.sinks.iceberg import IcebergStore
-from raftlog.tables.sinks.turns import Stopped
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
 

@@ -16,10 +16,10 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.jobs.sink import delta
+from raftlog.jobs.sink.layout import Layout
+from raftlog.jobs.sink.store import BUFFER_BYTES, LakeStore, Overtaken, Replacement, State
 from raftlog.tables.changes.layout import ChangeLayout
-from raftlog.tables.sinks import delta
-from raftlog.tables.sinks.layout import Layout
-from raftlog.tables.sinks.store import BUFFER_BYTES, LakeStore, Overtaken, Replacement, State
 from tests.tables.lakes import Lake
 
 SCHEMA = pa.schema({"_partition": pa.int32(), "_offset": pa.int64(), "text": pa.string()})
@@ -30,7 +30,7 @@ only_delta = pytest.mark.parametrize("lake", ["delta"], indirect=True)
 SHORT_TURNS = """
 import sys
 from pathlib import Path
-from raftlog.tables.sinks.turns import Turn
+from raftlog.jobs.sink.turns import Turn
 from raftlog_cli.main import run
 
 assert "pyarrow" not in sys.modules  # The command chooses its allocator.

@@ -19,11 +19,11 @@ from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.table import StaticTable
 
 from raftlog import Admin, ClientError, Record
+from raftlog.jobs.sink import delta, iceberg
+from raftlog.jobs.sink import store as stores
+from raftlog.jobs.sink.flushing import flush_files
+from raftlog.jobs.sink.iceberg_recovery import Damage, find_damage, set_back
 from raftlog.system import files
-from raftlog.tables.sinks import delta, iceberg
-from raftlog.tables.sinks import store as stores
-from raftlog.tables.sinks.flushing import flush_files
-from raftlog.tables.sinks.iceberg_recovery import Damage, find_damage, set_back
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import numbered
 

@@ -14,10 +14,10 @@ from raftlog import Admin, ClientError, Record
 from raftlog.client.session import Session
 from raftlog.core.metadata.entities import Partition
 from raftlog.ids import TopicPartition
+from raftlog.jobs.sink import delta
+from raftlog.jobs.sink import sink as sinks
+from raftlog.jobs.sink.truncations import Truncations
 from raftlog.records.reading.reader import Events, Reader, Selection
-from raftlog.tables.sinks import delta
-from raftlog.tables.sinks import sink as sinks
-from raftlog.tables.sinks.truncations import Truncations
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.restored import in_kit

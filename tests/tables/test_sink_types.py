@@ -18,10 +18,10 @@ from deltalake import write_deltalake
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.tables.sinks import sink as sinks
-from raftlog.tables.sinks.delta import DeltaStore
-from raftlog.tables.sinks.layout import Layout
-from raftlog.tables.sinks.partitions import parse_partitions, unfit_for_partitions
+from raftlog.jobs.sink import sink as sinks
+from raftlog.jobs.sink.delta import DeltaStore
+from raftlog.jobs.sink.layout import Layout
+from raftlog.tables.lake_partitions import parse_partitions, unfit_for_partitions
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import STORES, before_commit, follow, numbered
@@ -155,7 +155,7 @@ def test_a_table_of_an_earlier_release_keeps_its_types(
     topic = topic_with(*numbered(1))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            "raftlog.tables.sinks.reading.Layout", lambda *fields, may_widen=False: Layout(*fields)
+            "raftlog.jobs.sink.reading.Layout", lambda *fields, may_widen=False: Layout(*fields)
         )
         lake.sink(topic)
     admin.produce(topic, numbered(1.5, 2))

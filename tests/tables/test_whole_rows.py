@@ -8,13 +8,13 @@ import random
 import pyarrow as pa
 import pytest
 
-from raftlog.postgres.values import COLUMNS_HEADER, PLACEHOLDER
+from raftlog.jobs.sink.postgres_rows import newest_rows, rows_of_changes, rows_of_chunk
+from raftlog.records.captured.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.schemas.codec import header_of
 from raftlog.tables.changes.change import NetChanges
 from raftlog.tables.changes.layout import ChangeLayout, Column
 from raftlog.tables.changes.parsing import ChangeParser
 from raftlog.tables.client import NO_REGISTRY
-from raftlog.tables.sinks.postgres_rows import newest_rows, rows_of_changes, rows_of_chunk
 from raftlog.tables.unpacking import RAW
 from tests.seeds import seeds
 

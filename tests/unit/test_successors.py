@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftlog.config.successors import NO_TIME_LIMIT, TIME_DIFFERENCE, TIME_LIMITS, with_successors
-from raftlog.mirror.differences import lacking_configs
-from raftlog.mirror.source import Config
+from raftlog.jobs.mirror.differences import lacking_configs
+from raftlog.jobs.mirror.source import Config
 
 BEFORE, AFTER = TIME_LIMITS
 

@@ -16,7 +16,7 @@ import typer
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
-from raftlog.jobs.status import JobStatus, list_jobs
+from raftlog.jobs.runtime.status import JobStatus, list_jobs
 from raftlog.system.signals import STOP_SIGNALS
 from raftlog.text.display import duration_text, iso_time, size_text
 
@@ -27,7 +27,7 @@ from ...terminal.output import print_json, print_table, print_text
 from ...terminal.signals import check_interrupted, noting_signals
 
 if TYPE_CHECKING:
-    from raftlog.jobs.job_file import Job
+    from raftlog.jobs.runtime.job_file import Job
 
 app = typer.Typer()
 
@@ -89,8 +89,8 @@ def run(
     Outages and crashes are retried for ever. A possible loss stops that job. The same file on a
     second machine is a standby. `raftlog docs run-jobs` has an example.
     """
-    from raftlog.jobs.job_file import read_jobs
-    from raftlog.jobs.processes import run_processes
+    from raftlog.jobs.runtime.job_file import read_jobs
+    from raftlog.jobs.runtime.processes import run_processes
     from raftlog.local.processes import raftlog_command
 
     from .tasks import KINDS, task_of
@@ -126,8 +126,8 @@ def run(
 
 
 def _run_own_job(given: Given) -> None:
-    from raftlog.jobs.processes import own_job
-    from raftlog.jobs.runner import run_job
+    from raftlog.jobs.runtime.processes import own_job
+    from raftlog.jobs.runtime.runner import run_job
 
     from .tasks import task_of
 
@@ -166,7 +166,7 @@ def check(session: CommandSession, file: FileArgument) -> int:
 
     The exit status is 1 if a job can't work, and 4 if it only can't report or have a standby.
     """
-    from raftlog.jobs.job_file import read_jobs
+    from raftlog.jobs.runtime.job_file import read_jobs
 
     from .tasks import KINDS
 
@@ -187,8 +187,8 @@ def check(session: CommandSession, file: FileArgument) -> int:
 
 
 def _check_job(job: Job, given: Given) -> dict[str, Any]:
-    from raftlog.jobs.redaction import Redaction
-    from raftlog.jobs.rights import reporting_problems
+    from raftlog.jobs.runtime.redaction import Redaction
+    from raftlog.jobs.runtime.rights import reporting_problems
 
     from .tasks import task_of
 
@@ -223,7 +223,7 @@ def snapshot(
     Each topic gets all rows again, after an event that truncates the table if that is needed. A
     running capture begins within seconds, and a stopped one at its next start.
     """
-    from raftlog.postgres.requests import request_snapshots
+    from raftlog.jobs.capture.requests import request_snapshots
 
     with Brokers(session) as brokers:
         chosen = request_snapshots(brokers, name, tables)

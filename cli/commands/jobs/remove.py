@@ -36,8 +36,8 @@ def remove(
     For a capture, this also deletes its position, and drops its replication slot and its
     publication. It asks first.
     """
-    from raftlog.jobs.removal import remove_job
-    from raftlog.postgres.removal import is_capture, remove_capture
+    from raftlog.jobs.capture.removal import is_capture, remove_capture
+    from raftlog.jobs.runtime.removal import remove_job
 
     def ask(question: str) -> None:
         if not yes and not is_at_terminal():

@@ -10,9 +10,9 @@ import typer
 from typer.core import TyperOption
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.jobs.job_file import Job, Value, with_variables
-from raftlog.jobs.redaction import Redaction
-from raftlog.jobs.work import Task
+from raftlog.jobs.runtime.job_file import Job, Value, with_variables
+from raftlog.jobs.runtime.redaction import Redaction
+from raftlog.jobs.runtime.work import Task
 from raftlog.text.names import quoted_with_hint
 
 from ...command import command

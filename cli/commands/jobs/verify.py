@@ -19,7 +19,7 @@ from ...terminal.output import print_json, print_table, print_text, progress_bar
 from .command import app
 
 if TYPE_CHECKING:
-    from raftlog.tables.verify.results import TableResult
+    from raftlog.jobs.verify.results import TableResult
 
 
 @command(app, "verify", "jobs verify lake", "jobs verify lake --source postgresql://cdc@db/shop")
@@ -39,7 +39,7 @@ def verify(
     """
     for extra in ("postgres", "tables"):
         require("raftlog jobs verify", extra=extra)
-    from raftlog.tables.verify.verification import verify_sink
+    from raftlog.jobs.verify.verification import verify_sink
 
     with Brokers(session) as brokers, progress_bar(total=1) as show:
         tables = verify_sink(brokers, name, source_url=source_url, on_progress=show)

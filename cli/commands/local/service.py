@@ -70,7 +70,7 @@ def service(
 
 
 def _jobs_unit(file: Path, user: str) -> str:
-    from raftlog.jobs.job_file import read_jobs
+    from raftlog.jobs.runtime.job_file import read_jobs
     from raftlog.local.service.systemd_unit import jobs_unit_of
 
     from ..jobs.tasks import KINDS

@@ -9,9 +9,9 @@ from typing import Final
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.jobs.work import OnReport, Task, Work
+from raftlog.jobs.query.options import MEMORY_BYTES_DEFAULT, WINDOW_START, Options
+from raftlog.jobs.runtime.work import OnReport, Task, Work
 from raftlog.system.terminal import check_reader
-from raftlog.tables.continuous.options import MEMORY_BYTES_DEFAULT, WINDOW_START, Options
 from raftlog.text.numbers import parse_size
 from raftlog.text.times import parse_duration
 
@@ -56,9 +56,9 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
 @contextmanager
 def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Work]:
     with needed_for("raftlog sql", extra="tables"):
+        from raftlog.jobs.query.steps import ContinuousQuery, Signals
+        from raftlog.jobs.query.target import Target
         from raftlog.tables.client import TableClient
-        from raftlog.tables.continuous.steps import ContinuousQuery, Signals
-        from raftlog.tables.continuous.target import Target
 
         from .follow_output import Screen
 
@@ -79,8 +79,8 @@ def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Wo
 
 def _check(session: CommandSession, options: Options) -> list[str]:
     with needed_for("raftlog sql", extra="tables"):
+        from raftlog.jobs.query.checks import problems_of
         from raftlog.tables.client import TableClient
-        from raftlog.tables.continuous.checks import problems_of
 
     with connect(TableClient, session) as client:
         return problems_of(client, options)

@@ -11,8 +11,8 @@ import pyarrow as pa
 from rich.text import Text
 
 from raftlog.client.progress import Status
-from raftlog.tables.continuous.output import BadRecord, Firsts, Output
-from raftlog.tables.continuous.position import Position
+from raftlog.jobs.query.output import BadRecord, Firsts, Output
+from raftlog.jobs.query.position import Position
 from raftlog.tables.rows import texts_of
 from raftlog.tables.scan import Topic
 from raftlog.text.display import counted

@@ -15,12 +15,12 @@ import typer
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
-from raftlog.jobs.job_file import NAME
-from raftlog.jobs.work import Destination, OnReport, Task, Work
+from raftlog.jobs.runtime.job_file import NAME
+from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work
+from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
+from raftlog.jobs.sink.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.system.memory import release_large_buffers, share_heap
-from raftlog.tables.sinks import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
-from raftlog.tables.sinks.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.text.display import counted
 from raftlog.text.passwords import without_passwords
 
@@ -32,10 +32,10 @@ from .sql import REGISTRY_HELP
 from .table_options import TypesOption
 
 if TYPE_CHECKING:
+    from raftlog.jobs.sink.bad_records import Reason
+    from raftlog.jobs.sink.sink import Committed, Options, Repaired, Sink
+    from raftlog.jobs.sink.store import Store
     from raftlog.tables.client import TableClient
-    from raftlog.tables.sinks.bad_records import Reason
-    from raftlog.tables.sinks.sink import Committed, Options, Repaired, Sink
-    from raftlog.tables.sinks.store import Store
 
 INTERVAL_S_MAX: Final = 86_400
 _PRINTING: Final = threading.Lock()  # The sinks of a pattern run on several threads.
@@ -167,10 +167,10 @@ def sink(
 
     # This imports Arrow, which the process that only starts jobs should not load.
     def options_of(topic: str) -> Options:
+        from raftlog.jobs.sink.pattern_sink import THREAD_COUNT
+        from raftlog.jobs.sink.sink import Options
         from raftlog.tables.declared import Wanted
-        from raftlog.tables.sinks.partitions import parse_partitions
-        from raftlog.tables.sinks.pattern_sink import THREAD_COUNT
-        from raftlog.tables.sinks.sink import Options
+        from raftlog.tables.lake_partitions import parse_partitions
 
         return Options(
             until_end=until_end or repair,
@@ -234,8 +234,8 @@ def _opened_pattern(
     tables.check_place()
     options = options_of(destination.topics)
 
+    from raftlog.jobs.sink.pattern_sink import PatternSink
     from raftlog.tables.client import TableClient
-    from raftlog.tables.sinks.pattern_sink import PatternSink
 
     def new_sink(topic: str, store: Store) -> Sink:
         fields = (
@@ -297,11 +297,11 @@ def _print_end(topic: str, copier: Sink, *, repairs: bool) -> None:
 
 
 def _sink_class(store: Store, options: Options) -> type[Sink]:
-    from raftlog.tables.sinks.append_sink import AppendSink
-    from raftlog.tables.sinks.lake_upserts import LakeUpsertSink
+    from raftlog.jobs.sink.append_sink import AppendSink
+    from raftlog.jobs.sink.lake_upserts import LakeUpsertSink
 
     if store.FORMAT == "postgres":
-        from raftlog.tables.sinks.postgres_sink import PostgresSink
+        from raftlog.jobs.sink.postgres_sink import PostgresSink
 
         return PostgresSink
     return LakeUpsertSink if options.upserts else AppendSink
@@ -313,7 +313,7 @@ def _check(
     with closing(Tables(destination)) as tables:
         tables.check_place()
 
-        from raftlog.tables.sinks.checks import check_sink
+        from raftlog.jobs.sink.checks import check_sink
 
         return check_sink(session, tables, options_of(destination.topics))
 

@@ -16,12 +16,12 @@ from raftlog.admin.arguments import timestamp_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.jobs.work import Task
+from raftlog.jobs.query.options import Options
+from raftlog.jobs.runtime.work import Task
 from raftlog.records.reading.reader import Events
 from raftlog.records.sending.ignored_properties import warn_for_reader
 from raftlog.records.text.input import lines_from, opened
 from raftlog.tables import SAMPLE_DEFAULT
-from raftlog.tables.continuous.options import Options
 from raftlog.text.decoding import NotText
 from raftlog.text.shell import shell_command
 

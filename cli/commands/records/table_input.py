@@ -44,8 +44,8 @@ def table_rows(
         )
     with needed_for(kind, extra="tables"):
         from raftlog.tables.row_files import read_rows
-        from raftlog.tables.sinks.written_back import as_topic_rows
         from raftlog.tables.writing import Rows
+        from raftlog.tables.written_back import as_topic_rows
     file = read_rows(source, kind)
     key_columns = None
     if layout.key_field is not None:

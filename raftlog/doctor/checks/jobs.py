@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
-from raftlog.mirror.losses import Stop
+from raftlog.jobs.mirror.losses import Stop
 from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
 
@@ -14,7 +14,7 @@ from ..facts import Facts
 from ..findings import Finding, Fix, Level
 
 if TYPE_CHECKING:
-    from raftlog.jobs.status import JobState, JobStatus
+    from raftlog.jobs.runtime.status import JobState, JobStatus
 
 RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.

@@ -2,6 +2,7 @@
 
 fetcher.py         fetches partitions continuously, and detects truncated or deleted logs
 single_fetch.py    reads a few records between known offsets, for the console
+ranges.py          reads a range of offsets from one partition
 fetch_session.py   the position in each partition, and the incremental fetch session (KIP-227)
 leaders.py         tracks the leaders, and refreshes the metadata
 broker_threads.py  a connection and a thread for each broker

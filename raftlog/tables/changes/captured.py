@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 
 from raftlog.client.errors import ClientError, Unreachable
-from raftlog.postgres.definitions import Definition
+from raftlog.records.captured.definitions import Definition
 
 from ..client import TableClient
 from ..scan import Topic

@@ -1,6 +1,6 @@
 """The columns of a table of changes, and how they grow.
 
-These rules are for topics without a definition; sinks/copy_sink.py has those for the others.
+These rules are for topics without a definition; jobs/sink/ has those for the others.
 A column is never dropped. If the source changes a type, the column takes a kind that holds the old
 and the new values. A kind that was guessed from a value changes a column in only one case: from
 whole numbers to fractions.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
-from raftlog.postgres.values import SPECIAL_DECIMALS
+from raftlog.records.captured.values import SPECIAL_DECIMALS
 
 from ..formats.types import DECIMAL_DIGITS_MAX
 from .change import Change

@@ -20,8 +20,8 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from raftlog.client.errors import ClientError, SubjectForbidden
-from raftlog.postgres.placeholders import LITERALS_HEADER, apparent_placeholders
-from raftlog.postgres.values import COLUMNS_HEADER, PLACEHOLDER
+from raftlog.records.captured.placeholders import LITERALS_HEADER, apparent_placeholders
+from raftlog.records.captured.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.schemas.codec import Frame, Part, Unconvertible, frame_of, header_of
 from raftlog.records.schemas.conversion import subject_of

@@ -14,8 +14,8 @@ from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlia
 import msgspec
 from msgspec import Raw
 
-from raftlog.postgres.placeholders import PLACEHOLDERS
-from raftlog.postgres.values import PLACEHOLDER
+from raftlog.records.captured.placeholders import PLACEHOLDERS
+from raftlog.records.captured.values import PLACEHOLDER
 
 from .change import Form
 from .layout import COLUMNS_MAX

@@ -19,4 +19,4 @@ def pipeline(cluster: Cluster, admin: Admin) -> Pipeline:
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.tables.continuous.steps.PAUSE_S", 0.01)
+    monkeypatch.setattr("raftlog.jobs.query.steps.PAUSE_S", 0.01)

@@ -10,11 +10,11 @@ from confluent_kafka import Message
 
 from raftlog import Admin, Record
 from raftlog.admin.queries.groups import commits_of
-from raftlog.jobs.work import WorkReport
+from raftlog.jobs.query.options import Options
+from raftlog.jobs.query.steps import ContinuousQuery, Signals
+from raftlog.jobs.query.target import Target
+from raftlog.jobs.runtime.work import WorkReport
 from raftlog.tables.client import TableClient
-from raftlog.tables.continuous.options import Options
-from raftlog.tables.continuous.steps import ContinuousQuery, Signals
-from raftlog.tables.continuous.target import Target
 from tests.in_process import run_here
 from tests.tables.continuous import judge
 from tests.waiting import WAIT_S

@@ -13,10 +13,10 @@ import pytest
 from raftlog import Record
 from raftlog.admin.queries.groups import commits_of
 from raftlog.client.errors import InvalidArgument, Unreachable
+from raftlog.jobs.query.options import Options
+from raftlog.jobs.query.query import Earlier, Query
+from raftlog.jobs.query.transactions import Transactions
 from raftlog.tables.client import TableClient
-from raftlog.tables.continuous.options import Options
-from raftlog.tables.continuous.query import Earlier, Query
-from raftlog.tables.continuous.transactions import Transactions
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.test_read import read
@@ -203,7 +203,7 @@ def test_a_new_record_that_fails_takes_no_earlier_one_with_it(bind: Bind) -> Non
 def test_a_window_that_has_failed_for_a_moment_becomes_whole(
     topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.tables.continuous.steps.STEP_OFFSETS_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.query.steps.STEP_OFFSETS_MAX", 1)
     topic = topic_with(*(Record({"page": "a", "ms": ms}, timestamp_ms=10**12) for ms in (0, 7)))
     options = ("--into", f"{topic}_out", "--window", "1m", "--key", "page", "--until-end")
     run_here("sql", RATIO.replace("clicks", topic), *options, status=1)

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.jobs.query import steps
 from raftlog.local.processes import raftlog_command
-from raftlog.tables.continuous import steps
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.jobs.test_jobs_command import is_caught_up, running, status_of, write
@@ -38,7 +38,7 @@ SENDS_SIGNALS = pytest.mark.skipif(sys.platform == "win32", reason="it sends sig
 # This is the command, except that it stops itself before it commits more than 50 records.
 FREEZING = """
 import os, signal, sys
-from raftlog.tables.continuous.transactions import Transactions
+from raftlog.jobs.query.transactions import Transactions
 from raftlog_cli.main import run
 
 def freezing(self, commits, commit=Transactions.commit):

@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from raftlog import Record
-from raftlog.tables.continuous import steps
+from raftlog.jobs.query import steps
 from tests.in_process import run_here
 from tests.tables.continuous import judge
 from tests.tables.continuous.runs import (

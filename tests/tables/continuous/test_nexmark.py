@@ -127,7 +127,7 @@ def run_twice(pipeline: Pipeline, query: str, *options: str) -> None:
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.tables.continuous.steps.STEP_OFFSETS_MAX", 35)
+    monkeypatch.setattr("raftlog.jobs.query.steps.STEP_OFFSETS_MAX", 35)
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ import pytest
 from raftlog_cli.commands.records.follow_output import Screen
 
 from raftlog import Admin, Record
-from raftlog.tables.continuous.position import Facts, Position
+from raftlog.jobs.query.position import Facts, Position
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import WAIT_S

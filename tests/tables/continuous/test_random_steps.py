@@ -11,8 +11,8 @@ from confluent_kafka import Producer
 
 from raftlog import Record
 from raftlog.client.errors import Unreachable
-from raftlog.tables.continuous import step_header, steps, window_index, windows
-from raftlog.tables.continuous.transactions import Transactions
+from raftlog.jobs.query import step_header, steps, window_index, windows
+from raftlog.jobs.query.transactions import Transactions
 from tests.seeds import seeds
 from tests.tables.continuous import judge
 from tests.tables.continuous.runs import MINUTE_MS, SLOW, TOP_PAGES, Clicks, Pipeline

@@ -11,10 +11,10 @@ import pytest
 
 from raftlog import Record
 from raftlog.client.errors import InvalidArgument
+from raftlog.jobs.query import window_index
+from raftlog.jobs.query.window_index import WindowIndex
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
-from raftlog.tables.continuous import window_index
-from raftlog.tables.continuous.window_index import WindowIndex
 from raftlog.tables.scan import Chunk, Offsets, Scanner, count_of
 from tests.tables.continuous.runs import BY_MINUTE, COUNT, MINUTE_MS, TEN_MS, Pipeline, at
 

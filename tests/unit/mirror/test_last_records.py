@@ -10,10 +10,10 @@ from random_logs import KEY, random_log
 from raftlog.admin.queries.fetch import FetchedPartition
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
-from raftlog.mirror import last_records as module
-from raftlog.mirror.batches import pieces_of
-from raftlog.mirror.last_records import last_records
-from raftlog.mirror.target import Chunk
+from raftlog.jobs.mirror import last_records as module
+from raftlog.jobs.mirror.batches import pieces_of
+from raftlog.jobs.mirror.last_records import last_records
+from raftlog.jobs.mirror.target import Chunk
 from raftlog.protocol.batches import parse_header
 from tests.seeds import seeds
 

@@ -12,8 +12,8 @@ from raftlog.client.errors import ClientError
 from raftlog.core.log.mirrored import place_mirrored
 from raftlog.errors import InvalidRecord
 from raftlog.ids import MIRROR_BATCHES_MAX
-from raftlog.mirror.batches import GAP_OFFSETS_MAX, pieces_of
-from raftlog.mirror.target import Chunk
+from raftlog.jobs.mirror.batches import GAP_OFFSETS_MAX, pieces_of
+from raftlog.jobs.mirror.target import Chunk
 from raftlog.protocol.batches import (
     DELETE_HORIZON,
     Compression,

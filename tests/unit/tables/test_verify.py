@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from raftlog.tables.verify.cells import normalized
-from raftlog.tables.verify.results import Rows
-from raftlog.tables.verify.suspects import Row, Suspects
+from raftlog.jobs.verify.cells import normalized
+from raftlog.jobs.verify.results import Rows
+from raftlog.jobs.verify.suspects import Row, Suspects
 
 
 @pytest.mark.parametrize(

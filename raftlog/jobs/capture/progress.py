@@ -1,0 +1,82 @@
+"""Reports how a capture is doing, and notices that it is asked to stop."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raftlog.jobs.runtime.work import Difference, OnReport, WorkReport
+
+REPORT_INTERVAL_S: Final = 2.0
+PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.
+
+
+class Stopped(Exception):
+    """The caller has asked the capture to stop."""
+
+
+class Progress:
+    """What a capture reports. It lasts through all attempts."""
+
+    def __init__(
+        self, is_stopped: Callable[[], bool], report: OnReport, say: Callable[[str], object]
+    ) -> None:
+        self.is_stopped = is_stopped
+        self.say = say
+        # True once a start has passed its checks. A mistyped command must leave no job status.
+        self.has_begun = False
+        self.copied_count = 0
+        self.moved_s = time.monotonic()  # When it last delivered a record.
+        self.retained_wal_bytes: int | None = None
+        self.is_copying = False  # True while a table needs a snapshot.
+        self.delivered_s: float | None = None  # All commits before this time are delivered.
+        self.is_keeping_up = False  # True if the stream is less than a second behind.
+        self.failure: str | None = None  # The error of the last attempt, or of a long wait.
+        self.table_problems: Sequence[str] = ()
+        self.warnings: Sequence[str] = ()
+        self.differences: Sequence[Difference] = ()
+        self._report = report
+        self._reported_s = 0.0
+
+    def check_stop(self) -> None:
+        if self.is_stopped():
+            raise Stopped
+
+    def note_commit(self, record_count: int) -> None:
+        self.copied_count += record_count
+        if record_count:
+            self.moved_s = time.monotonic()
+            self.failure = None
+
+    def note_wait(self, what: str, waited_s: float) -> None:
+        """Report a long wait as a failure. Raises Stopped."""
+        if waited_s >= PATIENCE_S:
+            self.check_stop()
+            self.failure = f"waiting for {what}"
+        self.tick()
+
+    def tick(self, *, is_moving: bool = False) -> None:
+        if time.monotonic() - self._reported_s >= REPORT_INTERVAL_S:
+            self.report(is_moving=is_moving)
+
+    def report(self, *, is_moving: bool = False) -> None:
+        """Send a report. `is_moving` means that the capture advances through WAL without events."""
+        if not self.has_begun:
+            return
+        now_s = self._reported_s = time.monotonic()
+        delivered_s = None if self.is_copying else self.delivered_s
+        # The WAL does not tell how many events it holds, so any other lag is unknown.
+        is_caught_up = self.is_keeping_up and not self.is_copying and self.failure is None
+        self._report(
+            WorkReport(
+                copied_count=self.copied_count,
+                lag_records=0 if is_caught_up else None,
+                lag_s=None if delivered_s is None else now_s - delivered_s,
+                retained_wal_bytes=self.retained_wal_bytes,
+                is_idle=is_moving,
+                error=self.failure or "; ".join(self.table_problems) or None,
+                warnings=tuple(self.warnings),
+                differences=tuple(self.differences),
+            )
+        )

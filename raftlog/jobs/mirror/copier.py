@@ -1,0 +1,297 @@
+"""The loop that copies records: it fetches from the source, checks, and writes to the target.
+
+The next fetch runs while a write waits for its answer. After any error in a partition, the copier
+stops fetching it. The surveyor (see mirror.py) reads its position again, and restarts it.
+
+Two losses show only in the fetched batches:
+
+- The source's log has diverged from the copied one. While the fetcher runs, leader epochs show
+  that. At each start, the copier fetches the target's last record from the source and compares it.
+- Compaction has removed records that were not copied yet, and one of them may be a tombstone.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from queue import Empty, SimpleQueue
+from typing import Final
+
+from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.session import Session
+from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.records.fetching.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
+from raftlog.records.fetching.request_size import BYTES_MAX, RequestSize
+from raftlog.records.fetching.unpacking import Batches
+from raftlog.text.display import duration_text, offsets_text
+
+from .losses import Reason, Stop, diverged
+from .options import MirrorOptions
+from .target import Batch, Chunk, LastRecord, Target
+from .topics import LONG_AGO_MS, MirroredPartition, wall_ms
+
+WAIT_S: Final = 0.1
+# A write collects fetch responses until it has this size. It is below the limit of a response, so
+# that one nearly full response starts a write. Collecting a second one would double the memory.
+WRITE_BYTES_MAX: Final = BYTES_MAX * 7 // 8
+
+
+class Copier:
+    """Copies the partitions that `start` gives it, in the thread that calls `run`."""
+
+    def __init__(
+        self,
+        source: Session,
+        target: Target,
+        options: MirrorOptions,
+        *,
+        warn: Callable[[str], object],
+        before_write: Callable[[], None],
+    ) -> None:
+        self.copied_count = 0
+        self._source = source
+        self._target = target
+        self._options = options
+        self._warn = warn
+        self._before_write = before_write
+        self._started: SimpleQueue[MirroredPartition] = SimpleQueue()
+        self._partitions: dict[TopicPartition, MirroredPartition] = {}
+        self._topics: set[TopicName] = set()  # The fetcher looks up their leaders.
+        self._fetcher: Fetcher | None = None
+        self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
+        self._chunks: dict[TopicPartition, Chunk] = {}  # Fetched, and not written yet.
+        self._chunk_bytes = 0
+        self._swept_s = 0.0
+
+    def start(self, partition: MirroredPartition) -> None:
+        """Take over a partition whose position is known. Any thread may call this."""
+        partition.is_copied = True
+        self._started.put(partition)
+
+    def run(self, ended: threading.Event) -> None:
+        """Copy until `ended` is set. Raises PossibleLoss if `Target.write` raises it."""
+        try:
+            while not ended.is_set():
+                started_s = time.monotonic()
+                try:
+                    self._gather()
+                except ClientError as error:
+                    self._fail_all(error)
+                size_bytes = self._chunk_bytes
+                self._write()
+                if rate := self._options.bytes_per_s_max:
+                    ended.wait(size_bytes / rate - (time.monotonic() - started_s))
+        finally:
+            self._close_fetcher()
+
+    # --- partitions ---
+
+    def _take_started(self) -> None:
+        try:
+            while True:
+                self._begin(self._started.get(block=not self._partitions, timeout=WAIT_S))
+        except Empty:
+            return
+
+    def _begin(self, partition: MirroredPartition) -> None:
+        key = partition.key
+        assert partition.offset is not None
+        self._drop(key)
+        self._partitions[key] = partition
+        self._topics.add(key.topic)
+        if self._fetcher is None:
+            self._fetcher = Fetcher(
+                self._source,
+                self._topics,
+                is_committed=True,
+                on_outage=_raise_outage,
+                on_failure=self._fail,
+                size=self._size,
+            )
+        offset = max(partition.offset, partition.skip_offset)
+        if offset > partition.offset:
+            self._chunks[key] = Chunk(key, partition.offset, offset, offset)
+        if partition.unconfirmed is not None:
+            offset = partition.unconfirmed.offset
+        self._fetcher.seek(key, offset, partition.topic.source.topic_id)
+
+    def _sweep(self) -> None:
+        """Stop fetching the partitions whose topic has stopped, or whose position is wrong."""
+        if time.monotonic() - self._swept_s < WAIT_S:
+            return
+        self._swept_s = time.monotonic()
+        for key, partition in list(self._partitions.items()):
+            if not partition.topic.is_active or partition.is_target_short:
+                self._drop(key)
+                partition.is_copied = False
+        self._topics.intersection_update({key.topic for key in self._partitions})
+
+    def _drop(self, key: TopicPartition) -> MirroredPartition | None:
+        self._chunks.pop(key, None)
+        partition = self._partitions.pop(key, None)
+        if partition is not None and self._fetcher is not None:
+            self._fetcher.drop(key)
+        return partition
+
+    def _fail(self, key: TopicPartition, error: ClientError, where: str = "source") -> None:
+        if (partition := self._drop(key)) is None:
+            return
+        if isinstance(error, Stop):
+            partition.topic.stop_at(error)
+        partition.fail(error, where)
+
+    def _fail_all(self, error: ClientError) -> None:
+        self._close_fetcher()
+        for key in list(self._partitions):
+            self._fail(key, error)
+
+    def _close_fetcher(self) -> None:
+        if self._fetcher is not None:
+            self._fetcher.close()
+        self._fetcher = None
+
+    # --- fetching ---
+
+    def _gather(self) -> None:
+        """Wait for the next response, and take all that have arrived. Raises ClientError."""
+        self._sweep()
+        self._take_started()
+        wait_s = 0 if self._chunks else WAIT_S
+        while self._fetcher is not None and self._partitions:
+            fetched = self._fetcher.next(wait_s)
+            if fetched is None:
+                return
+            wait_s = 0
+            try:
+                self._take(self._partitions[fetched.key], fetched)
+            except ClientError as error:
+                self._fail(fetched.key, error)
+            if self._chunk_bytes >= min(self._size.bytes_max, WRITE_BYTES_MAX):
+                return
+
+    def _take(self, partition: MirroredPartition, fetched: Fetched) -> None:
+        """Raises ClientError if the partition can't continue."""
+        if isinstance(fetched, Batches):
+            self._take_batches(partition, fetched)
+        elif isinstance(fetched, End):
+            self._confirm(partition, [], end_offset=fetched.offset)
+            if partition.key not in self._chunks:
+                partition.succeed()
+        elif isinstance(fetched, Gap):
+            source = partition.topic.source
+            # A mirror topic has no markers and aborted records, even after its promotion.
+            if not source.compacts and not source.moves:
+                offsets = offsets_text(fetched.offsets.start, fetched.offsets.stop)
+                self._warn(f"{fetched.key}: the source has no offsets {offsets}, as if compacted")
+        elif isinstance(fetched, Unreadable):
+            raise ClientError(f"{fetched.problem}, for {duration_text(fetched.duration_s)}")
+        elif isinstance(fetched, Lost) and fetched.end is not None:
+            raise diverged(partition.key, f"was truncated at offset {fetched.end}")
+        else:
+            # The surveyor finds the cause when it compares the source's offsets with the position.
+            raise ClientError("it no longer has the next offset")
+
+    def _take_batches(self, partition: MirroredPartition, fetched: Batches) -> None:
+        key = partition.key
+        assert partition.offset is not None
+        offset = partition.offset
+        chunk = self._chunks.get(key) or Chunk(key, offset, offset, offset)
+        found = fetched.committed()
+        if partition.unconfirmed is not None:
+            again = [LastRecord.of(record) for record in fetched.checked(partition.offset)]
+            self._confirm(partition, again, end_offset=found.end_offset)
+        if found.end_offset <= chunk.end_offset:
+            return
+
+        if found.compacted_offset >= chunk.end_offset:
+            self._check_tombstones(partition)
+        batches: list[Batch] = [
+            (header, batch)
+            for header, batch in found.batches
+            if header.end_offset > chunk.end_offset
+        ]
+        self._chunks[key] = chunk._replace(
+            end_offset=found.end_offset, batches=[*chunk.batches, *batches]
+        )
+        self._chunk_bytes += found.size_bytes
+
+    def _confirm(
+        self, partition: MirroredPartition, records: list[LastRecord], *, end_offset: Offset
+    ) -> None:
+        """Compare the source's records below the position with the target's last record.
+
+        `records` are those of one response, which ends at `end_offset`. Raises Stop.
+        """
+        last = partition.unconfirmed
+        if last is None:
+            return
+        assert partition.offset is not None
+        others = [record for record in records if record != last]
+        partition.is_last_seen |= last in records
+        is_complete = end_offset >= partition.offset
+        if partition.topic.source.compacts:
+            # Each cluster compacts at its own pace, so either may lack a record of the other.
+            differs = any(record.offset == last.offset for record in others)
+        else:
+            differs = bool(others) or (is_complete and not partition.is_last_seen)
+        if differs:
+            problem = f"has other records than the target at offset {last.offset}"
+            raise diverged(partition.key, problem)
+        if is_complete:
+            partition.unconfirmed = None
+
+    def _check_tombstones(self, partition: MirroredPartition) -> None:
+        """Raise Stop if compaction may have removed the tombstone of a copied record."""
+        topic = partition.topic
+        if not topic.source.may_have_tombstones or not partition.has_records:
+            return
+        behind_ms = wall_ms() - max(topic.caught_up_ms, partition.complete_ms or 0)
+        if behind_ms <= topic.source.delete_retention_ms or self._options.accepts_loss:
+            return
+        lag = f"the mirror was {duration_text(behind_ms / 1000)} behind, which is"
+        if topic.caught_up_ms == LONG_AGO_MS:
+            lag = "the mirror has been behind, or a clock has been wrong, by"
+        problem = (
+            f"{partition.key}: {lag} more than the source's delete.retention.ms, and compaction "
+            "has removed records meanwhile. Keys that were deleted could stay on the target"
+        )
+        raise Stop(Reason.TOMBSTONES, partition.key.partition, problem)
+
+    # --- writing ---
+
+    def _write(self) -> None:
+        chunks = list(self._chunks.values())
+        self._chunks = {}
+        self._chunk_bytes = 0
+        if not chunks:
+            return
+        try:
+            self._before_write()
+            errors = self._target.write(chunks)
+        except PossibleLoss:
+            raise
+        except ClientError as error:
+            errors = {chunk.key: error for chunk in chunks}
+        for chunk in chunks:
+            if chunk.key in errors:
+                self._fail(chunk.key, errors[chunk.key], "target")
+            else:
+                self._advance(self._partitions[chunk.key], chunk)
+
+    def _advance(self, partition: MirroredPartition, chunk: Chunk) -> None:
+        if chunk.batches:
+            first, _ = chunk.batches[0]
+            last, _ = chunk.batches[-1]
+            skipped_count = min(max(chunk.first_offset - first.base_offset, 0), first.record_count)
+            self.copied_count += sum(header.record_count for header, _ in chunk.batches)
+            self.copied_count -= skipped_count
+            partition.has_records = True
+            partition.note_last_timestamp(last.max_timestamp_ms)
+        partition.offset = chunk.end_offset
+        partition.succeed()
+
+
+def _raise_outage() -> None:
+    raise Unreachable("no broker answers")

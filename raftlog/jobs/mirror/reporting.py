@@ -1,0 +1,152 @@
+"""The lag of a mirror, and its warnings."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, Unreachable
+from raftlog.ids import Offset, TopicPartition
+from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
+
+from .source import name_open_transaction
+from .topics import MirroredPartition, MirroredTopic, wall_ms
+
+# The mirror warns when it is behind by this fraction of the source's retention.
+RETENTION_SHARE: Final = 0.75
+HELD_BACK_S: Final = 10.0
+NAMED_MAX: Final = 3
+
+
+def summarize(
+    topics: Iterable[MirroredTopic],
+    problems: Sequence[ClientError],
+    warnings: Sequence[str],
+    *,
+    copied_count: int,
+    keeps_offsets: bool,
+) -> WorkReport:
+    """Return the state of all topics. `problems` are those that belong to no partition."""
+    topics = list(topics)
+    losses = [str(problem) for problem in problems if isinstance(problem, PossibleLoss)]
+    losses += (
+        each.stop.explain(
+            source=each.source.name, target=each.target_name, keeps_offsets=keeps_offsets
+        )
+        for each in topics
+        if each.stop is not None
+    )
+    active = [topic for topic in topics if topic.is_active]
+    partitions = [partition for topic in active for partition in topic.partitions]
+    errors = [str(problem) for problem in problems if not isinstance(problem, PossibleLoss)]
+    # The partitions of a topic mostly fail for one reason, and an outage hits all topics.
+    failing = {each.key.topic: each.error for each in reversed(partitions) if each.error}
+    if any(isinstance(problem, Unreachable) for problem in problems):
+        failing = {}
+    errors += sorted(set(failing.values()) - set(errors))[:NAMED_MAX]
+    if len(set(failing.values())) > NAMED_MAX:
+        errors.append(f"{len(failing)} topics fail in all")
+
+    now_ms = wall_ms()
+    lags = [_lag_records(partition) for partition in partitions]
+    ages_s = [_lag_s(partition, now_ms) for partition in partitions]
+    margins_s = [margin for each in partitions if (margin := _margin_s(each, now_ms)) is not None]
+    is_whole = not (losses or problems)  # The lag of a stopped or refused topic is unknown.
+    return WorkReport(
+        copied_count=copied_count,
+        lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,
+        lag_s=max(filter(None, ages_s), default=0) if is_whole and None not in ages_s else None,
+        retention_left_s=min(margins_s, default=None),
+        error="; ".join(errors) or None,
+        losses=tuple(losses),
+        warnings=(*warnings, *(text for topic in topics for text in _warnings(topic, now_ms))),
+    )
+
+
+def _lag_records(partition: MirroredPartition) -> int | None:
+    """Return how many offsets are not copied, including those of open transactions."""
+    bounds = partition.bounds
+    offset = partition.offset
+    if bounds is None or offset is None:
+        return None
+    return max(bounds.end - max(offset, bounds.start), 0)
+
+
+def _lag_s(partition: MirroredPartition, now_ms: int) -> float | None:
+    """Return how old the oldest record that is not copied can be, or None if that is unknown."""
+    if _lag_records(partition) == 0 and partition.error is None:
+        return 0.0
+    known_ms = max(partition.complete_ms or -1, partition.last_timestamp_ms)
+    return None if known_ms < 0 else max(now_ms - known_ms, 0) / 1000
+
+
+def _limit_s(topic: MirroredTopic) -> float | None:
+    """Return how far a mirror may fall behind before the source deletes what it needs."""
+    source = topic.source
+    tombstones_ms = source.delete_retention_ms if source.may_have_tombstones else None
+    limits_ms = [source.retention_ms, tombstones_ms]
+    return min((limit_ms / 1000 for limit_ms in limits_ms if limit_ms is not None), default=None)
+
+
+def _margin_s(partition: MirroredPartition, now_ms: int) -> float | None:
+    """Return the time until retention may overtake a partition that lags, or else None."""
+    lag_s = _lag_s(partition, now_ms)
+    if not lag_s:
+        return None
+    source = partition.topic.source
+    margins_s = [] if source.retention_ms is None else [source.retention_ms / 1000 - lag_s]
+    if source.may_have_tombstones:
+        # For tombstones, the time since the mirror last caught up counts, not the records' age.
+        behind_ms = now_ms - max(partition.topic.caught_up_ms, partition.complete_ms or 0)
+        margins_s.append((source.delete_retention_ms - behind_ms) / 1000)
+    return max(min(margins_s), 0) if margins_s else None
+
+
+def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
+    """Yield warnings whose texts stay the same while their causes last."""
+    if topic.warning is not None:
+        yield topic.warning
+    if topic.is_active and any(_is_in_danger(partition, now_ms) for partition in topic.partitions):
+        yield (
+            f"{topic.source.name}: the source may soon delete records that are not copied; "
+            "raise its retention, or let the mirror catch up"
+        )
+
+
+def _is_in_danger(partition: MirroredPartition, now_ms: int) -> bool:
+    limit_s = _limit_s(partition.topic)
+    margin_s = _margin_s(partition, now_ms)
+    if limit_s is not None and margin_s is not None and margin_s < (1 - RETENTION_SHARE) * limit_s:
+        return True
+    # Retention by size is visible only when the source's log start offset advances.
+    bounds = partition.bounds
+    if bounds is None or partition.offset is None or bounds.start <= partition.skip_offset:
+        return False
+    return bounds.stable_end - partition.offset > RETENTION_SHARE * (bounds.end - bounds.start)
+
+
+class HeldBack:
+    """Names the open transactions that hold a mirror back: it copies only committed records."""
+
+    def __init__(self, source: Brokers) -> None:
+        self.warnings: Sequence[str] = ()
+        self._source = source
+        # Since when each partition has had an open transaction at an offset.
+        self._since_s: dict[tuple[TopicPartition, Offset], float] = {}
+
+    def observe(self, partitions: Collection[MirroredPartition]) -> None:
+        now_s = time.monotonic()
+        places = [
+            (each.key, each.bounds.stable_end)
+            for each in partitions
+            if each.bounds is not None and each.bounds.stable_end < each.bounds.end
+        ]
+        self._since_s = {place: self._since_s.get(place, now_s) for place in places}
+        held = [place for place, since_s in self._since_s.items() if now_s - since_s >= HELD_BACK_S]
+        self.warnings = [
+            f"{key}: {name_open_transaction(self._source, key)} is open at offset {offset}, "
+            "and the mirror waits for its end"
+            for key, offset in held[:NAMED_MAX]
+        ]

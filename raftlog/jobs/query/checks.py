@@ -1,0 +1,62 @@
+"""Finds what would keep a continuous query from working, without changing anything."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from raftlog.admin.queries.topics import create_topics
+from raftlog.client.errors import NotAuthorized
+from raftlog.client.lookups import TRANSACTION
+from raftlog.jobs.runtime.rights import may_use_topic
+from raftlog.tables.client import TableClient
+from raftlog.tables.scan import Scanner
+
+from .options import Options, errors_topic_of, group_of, rights_text
+from .query import Query
+from .source import Source, choose_types
+from .steps import Signals
+from .target import Target
+
+
+def problems_of(client: TableClient, options: Options) -> list[str]:
+    """Return the missing rights. Raises ClientError for all that a start would refuse."""
+    assert options.target is not None
+    topics = options.target, errors_topic_of(options.target)
+    problems = [
+        f"it needs {operation} on the topic {topic}"
+        for topic in topics
+        for operation in ("READ", "WRITE")
+        if not may_use_topic(client.brokers, topic, operation)
+    ]
+    # The second topic is created at the first bad record, which may come months later.
+    if missing := sorted(set(topics) - set(client.topic_names())):
+        errors = create_topics(client.brokers, missing, partitions=1, validate_only=True)
+        problems += [
+            f"it can't create the topic {topic}: {error}"
+            for topic, error in errors.items()
+            if error
+        ]
+    try:
+        client.brokers.coordinator(group_of(options.target), TRANSACTION)
+    except NotAuthorized:
+        problems.append(f"it needs WRITE on the transactional id {group_of(options.target)}")
+    if problems:
+        return problems
+
+    signals = Signals(lambda _text: None)
+    with closing(Query(options, client.topic_names(), warn=signals.warn)) as query:
+        try:
+            _try_start(client, query, options, signals)
+        except NotAuthorized as error:
+            return [f"{error}. {rights_text(query.topic, options.target)}"]
+    return []
+
+
+def _try_start(client: TableClient, query: Query, options: Options, signals: Signals) -> None:
+    topic = client.find(query.topic)
+    position = Target(client, options, signals, signals.warn).start(topic, query.fingerprint)
+    with closing(Scanner(client.session(), topic, signals)) as scanner:
+        types = position.facts.types if position else None
+        types = types or choose_types(client, scanner, topic, query, options, signals.warn)
+    if types is not None:
+        Source(client, topic, query, options, signals.warn, types)

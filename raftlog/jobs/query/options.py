@@ -1,0 +1,45 @@
+"""The options of a continuous query, and the names that follow from them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.tables import SAMPLE_DEFAULT
+
+WINDOW_START: Final = "window_start"  # Each row of a window gets this column.
+MEMORY_BYTES_DEFAULT: Final = 2**30
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    text: str  # The query.
+    target: str | None = None  # Without one, nothing is stored.
+    since_ms: int | None = None  # Only without a target: where to start reading.
+    window_ms: int | None = None
+    key: tuple[str, ...] = ()  # Columns of the result.
+    types: tuple[str, ...] = ()  # The values of --types.
+    registry: str | None = None
+    sample: int = SAMPLE_DEFAULT
+    memory_bytes: int = MEMORY_BYTES_DEFAULT  # For the records of a window, and again for DuckDB.
+    until_end: bool = False
+    accepts_loss: bool = False
+
+
+def group_of(target: str) -> str:
+    """Return the group that has a query's offsets. It is also the transactional id."""
+    return f"sql-{target}"
+
+
+def errors_topic_of(target: str) -> str:
+    return f"{target}_errors"
+
+
+def rights_text(source: str, target: str) -> str:
+    """Return all rights that a query needs. A broker does not say which one is missing."""
+    group = group_of(target)
+    return (
+        f"The query needs READ and DESCRIBE_CONFIGS on the topic {source}; CREATE, READ, WRITE and "
+        f"DESCRIBE_CONFIGS on the topics {target} and {errors_topic_of(target)}; READ on the group "
+        f"{group}; and WRITE on the transactional id {group}"
+    )

@@ -1,0 +1,81 @@
+"""Where the rows of a continuous query go: into a topic, or to the terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from raftlog.jobs.runtime.work import Difference
+from raftlog.tables.columns import HEADERS, KEY, TIMESTAMP, TOMBSTONE
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from raftlog.tables.scan import Topic
+
+    from .position import Position
+
+# Without windows, these columns become parts of the new record.
+WRITTEN_COLUMNS: Final = (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
+
+Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
+# The first offset of a window's records in each partition. Retention deletes these first.
+Firsts: TypeAlias = Mapping[int, int]
+
+
+class BadRecord(NamedTuple):
+    """A record that the result lacks. The reason names its partition and offset."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: list[tuple[str, bytes | None]]
+    reason: str
+
+
+class Output:
+    """The defaults are those of an output that stores nothing. All methods raise ClientError.
+
+    A step gives it rows, and then calls `commit`. After any error, the next call is `start`.
+    """
+
+    differences: Sequence[Difference] = ()
+    # The windows whose rows come from records after the position, as after a restore.
+    windows_ahead: Collection[int] = ()
+
+    def start(self, source: Topic, fingerprint: str) -> Position | None:
+        """Drop what is not committed. Return where to continue, or None for a first start."""
+        raise NotImplementedError
+
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
+        """Get ready for rows, and return the position to work with. Nothing was changed before.
+
+        With `is_text`, the records of the source have a column `value` instead of fields.
+        `untyped` names the fields that are JSON only because their type is not known.
+        """
+        return position
+
+    def add(self, rows: pa.Table) -> None:
+        """Take further rows of a query without windows."""
+        raise NotImplementedError
+
+    def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        """Read the stored rows of these windows. Return the `Firsts` of those that have rows."""
+        return {}
+
+    def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
+        """Take all rows of a recalled window. Return the bytes that it keeps until `forget`."""
+        raise NotImplementedError
+
+    def forget(self, start_ms: int) -> None:
+        """Free the memory for a window."""
+
+    def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
+        raise NotImplementedError
+
+    def refresh(self) -> None:
+        """Update `differences`. It is called between steps, and also while there are none."""
+
+    def close(self) -> None:
+        """Free the connections."""

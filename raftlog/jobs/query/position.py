@@ -1,0 +1,81 @@
+"""PURE: how far a query has come, as the committed offsets of its group.
+
+The metadata of partition 0 is `raftlog sql 1 ` and the JSON of `Facts`, where 1 is the version.
+That of the other partitions is `raftlog sql`. A reset of an offset drops this text, so it shows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftlog.admin.queries.groups import Commit
+from raftlog.ids import NO_LEADER_EPOCH, SQL_MARK, TopicPartition
+from raftlog.jobs.runtime.work import PossibleLoss
+
+PREFIX: Final = f"{SQL_MARK} 1 "
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """The metadata of the offsets. It is committed with them, so the two always agree."""
+
+    fingerprint: str  # A hash of the query and its options.
+    source_id: str
+    types: str  # The columns of the source: see source.py.
+    run: str = ""  # It is random, and new whenever the source is read from its start.
+    step: int = 0  # The number of the last step that has written rows.
+    writer: str = ""  # It is random, and tells an instance that another one has taken over.
+
+
+class Position(NamedTuple):
+    facts: Facts
+    offsets: Mapping[int, int]  # The next offset of each partition.
+    epochs: Mapping[int, int] = {}  # The leader epoch of the record before it, if that is known.
+
+    def with_facts(self, **changes: object) -> Position:
+        return self._replace(facts=msgspec.structs.replace(self.facts, **changes))
+
+    def commits(self, source: str) -> dict[TopicPartition, Commit]:
+        first = PREFIX + msgspec.json.encode(self.facts).decode()
+        return {
+            TopicPartition(source, number): Commit(
+                offset, SQL_MARK if number else first, self.epochs.get(number, NO_LEADER_EPOCH)
+            )
+            for number, offset in self.offsets.items()
+        }
+
+
+def of_other_sources(commits: Mapping[TopicPartition, Commit], source: str) -> list[TopicPartition]:
+    """Return the partitions of other topics whose offsets a query has committed."""
+    return [
+        key
+        for key, each in commits.items()
+        if key.topic != source and each.metadata.startswith(SQL_MARK)
+    ]
+
+
+def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Position | None:
+    """Return None unless a query has made all commits of this topic. Raises PossibleLoss.
+
+    If this topic has no commits, those of another one count: a query of it has the same target.
+    """
+    if all(key.topic != source for key in commits):
+        source = min((key.topic for key in of_other_sources(commits, source)), default=source)
+    own = {key.partition: commit for key, commit in commits.items() if key.topic == source}
+    if 0 not in own or not all(commit.metadata.startswith(SQL_MARK) for commit in own.values()):
+        return None
+    # confluent-kafka ends the metadata with a zero byte.
+    text = own[0].metadata.removeprefix(PREFIX).rstrip("\0")
+    try:
+        facts = msgspec.json.decode(text, type=Facts)
+    except msgspec.DecodeError:
+        raise PossibleLoss(
+            "a newer release of raftlog has committed this query's offsets"
+        ) from None
+    return Position(
+        facts,
+        {number: commit.offset for number, commit in own.items()},
+        {number: each.leader_epoch for number, each in own.items() if each.leader_epoch >= 0},
+    )

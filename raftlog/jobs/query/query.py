@@ -1,0 +1,479 @@
+"""Runs one query again and again, each time over other records of its topic."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.records.schemas.declared_types import ITEM, Place
+from raftlog.tables import sql_text
+from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
+from raftlog.tables.declared import Wanted, wanted_by_topic
+from raftlog.tables.duckdb_types import check_exportable, with_json
+from raftlog.tables.formats.places import parts_of, simple_types, with_type_at
+from raftlog.tables.formats.shapes import Skips
+from raftlog.tables.formats.types import Type
+from raftlog.tables.sql import NO_COLUMN, OFFLINE
+from raftlog.tables.sql_csv import FileView, with_bignums_as_text
+from raftlog.tables.sql_files import file_calls
+from raftlog.tables.sql_scopes import Column, columns_of
+from raftlog.tables.sql_tables import (
+    check_doubts,
+    converted_text,
+    files_in,
+    register_views,
+    rewritten,
+    tables_in,
+    topics_among,
+    views_of_files,
+)
+from raftlog.tables.sql_uses import name_in_query
+
+from . import syntax
+from .options import WINDOW_START, Options, errors_topic_of
+from .output import WRITTEN_COLUMNS, Reasons
+from .plans import check_per_record, may_reorder, refuse_null_words
+
+# Once the query is bound, only a record causes these errors, as with an unknown time zone or a
+# text that is cast to a number. The others are those of the machine.
+RECORD_ERRORS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
+NEW_FIELD: Final = pa.field("raftlog_new", pa.string())  # It tests what a later field would change.
+# A query works with these types as with the usual ones. They test where a column comes from.
+OTHER_TYPES: Final = pa.schema({OFFSET: pa.int32(), TIMESTAMP: pa.timestamp("us")})
+FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
+
+
+class Result(NamedTuple):
+    rows: pa.Table
+    failures: Reasons  # The records that were left out, because the query fails at them.
+
+
+class Earlier(NamedTuple):
+    """The first records of a window, which earlier steps have computed already."""
+
+    record_count: int
+    failures: Reasons
+
+
+NO_EARLIER: Final = Earlier(0, {})
+
+
+class Query:
+    """A query of one topic and any files. Call `bind` before `run`, and `close` at the end.
+
+    The files are read here, once. All methods raise ClientError.
+    """
+
+    def __init__(
+        self,
+        options: Options,
+        topics: Sequence[str],
+        *,
+        warn: Callable[[str], None],
+        on_wait: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._options = options
+        self._warn = warn
+        self._on_wait = on_wait
+        self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
+        self._names = {token.name.lower() for token in self._tokens}
+        self._identifiers = {token.name.lower() for token in self._tokens if not token.is_string}
+        with ExitStack() as stack, _own_errors():
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-"))
+            # For the few records of a step, more threads only cost time.
+            config = {"temp_directory": folder, "threads": 1, **OFFLINE}
+            self._database = stack.enter_context(duckdb.connect(config=config))
+            self._database.execute(
+                "set enable_progress_bar = false; set explain_output = 'all'; "
+                f"set TimeZone = 'UTC'; set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
+            )
+            self._tables = tables_in(self._database, options.text, topics, is_confined=False)
+            if options.target is not None:
+                syntax.refuse_clock(self._tables.nodes)
+            self.topic = self._only_topic(topics)
+            self._views = self._read_files(topics, Path(folder))
+            views = {view.file: str(view) for view in self._views}
+            text = rewritten(self._database, options.text, self._tables, (), views)
+            self._unbound = sql_text.without_ending(text)
+            declared = wanted_by_topic(options.types, read=[self.topic], topics=topics)[self.topic]
+            self.wanted = Wanted(
+                declared.declaration,
+                declared.option,
+                json_names=sql_text.names_used_as_json(self._tokens),
+                uses=self._tables.uses.of_table(self.topic),
+            )
+            self.close = stack.pop_all().close
+
+    @property
+    def fingerprint(self) -> str:
+        """A hash of all that decides the rows. Spaces and comments do not count.
+
+        Like the content of a file, the options that say how it is written may change.
+        """
+        options = self._options
+        calls = [
+            call for call in file_calls(options.text, self._tables.nodes) if not call.is_for_duckdb
+        ]
+        names = [call.replaced_by(sql_text.quoted_string(call.name)) for call in calls]
+        tokens = sql_text.tokens_of(sql_text.edited(options.text, names))
+        parts = [[each.text for each in tokens if each.text != ";"], options.window_ms, options.key]
+        return hashlib.sha256(json.dumps([*parts, options.types]).encode()).hexdigest()[:16]
+
+    def may_use(self, column: str) -> bool:
+        """False if the query surely does not need this column of the topic."""
+        nodes = self._tables.nodes
+        is_named = column.lower() in self._names or (column == TIMESTAMP and self._keeps_times)
+        return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
+
+    def may_mean(self, field: Place) -> bool:
+        """True if a word of the query may stand for this field.
+
+        A string never stands for a column. A bare `id` stands for `user.id` only after `unnest`.
+        """
+        if field[0].lower() not in self._identifiers:
+            return False
+        name = name_in_query(field)
+        if self._may_be_column(field) and name in self._identifiers:
+            return True
+        # These are `user.id` and `user['id']`.
+        return any(
+            token.name.lower() == name and before.text == ("[" if token.is_string else ".")
+            for before, token in pairwise(self._tokens)
+        )
+
+    def may_clash(self, field: Place) -> bool:
+        """True if a new field could take the place of an alias, or of a column of a file."""
+        is_in_result = name_in_query(field) in map(str.lower, self.schema.names)
+        return self.may_mean(field) or (is_in_result and self._may_be_column(field))
+
+    def _may_be_column(self, field: Place) -> bool:
+        if set(field[1:]) <= {ITEM}:
+            return True
+        is_named = field[0].lower() in self._identifiers
+        return is_named and syntax.may_expand(self._tables.nodes, field)
+
+    @property
+    def _keeps_times(self) -> bool:
+        """True if each row becomes a record with the timestamp of the one that it comes from."""
+        return self._options.target is not None and self._options.window_ms is None
+
+    def _only_topic(self, topics: Sequence[str]) -> str:
+        found = topics_among(self._tables.names, topics)
+        ctes = {
+            entry["key"].lower()
+            for node in self._tables.nodes
+            for entry in node.get("cte_map", {}).get("map", ())
+        }
+        names = [name for name in found if name.lower() not in ctes] or found
+        if not names:
+            raise InvalidArgument(
+                "the query names no topic that exists and that you may see; "
+                "`raftlog topics list` shows the topics"
+            )
+        if len(names) > 1:
+            raise InvalidArgument(
+                f"a continuous query reads one topic, but this one reads {' and '.join(names)}. "
+                "It can join a local file. For joins of streams, see `raftlog docs continuous-sql`"
+            )
+        target = self._options.target
+        if target is not None and names[0] in (target, errors_topic_of(target)):
+            raise InvalidArgument(f"the query would read its own rows from {names[0]}")
+        return names[0]
+
+    def _read_files(self, topics: Sequence[str], folder: Path) -> list[FileView]:
+        """Copy each file into a table, and return the views that stand for them."""
+        database = self._database
+        views = views_of_files(
+            database, self._options.text, self._tables, topics, folder, self._warn
+        )
+        known = {view.file for view in views}
+        for number, file in enumerate(files_in(self._options.text, self._tables, topics)):
+            if file.text not in known and (file.function or not FILE_MARKS.isdisjoint(file.name)):
+                names = database.sql(file.query).columns
+                schema = f"raftlog_file_{number}"
+                views.append(FileView(file.text, schema, file.alias, names, {}, file.query))
+        for view in views:
+            database.execute(f"create table {view.schema}_rows as {view.query}")
+        return [view._replace(query=f"from {view.schema}_rows") for view in views]
+
+    def bind(self, columns: pa.Schema) -> Skips:
+        """Check the query with these columns of the topic, and set `schema` to those of its rows.
+
+        Return which later fields of the records the ordinary query would leave out, too.
+        """
+
+        def register() -> dict[str, list[Column]]:
+            self._database.register(self.topic, empty_table(columns))
+            of_topic = {self.topic.lower(): columns_of(columns.names, {})}
+            return register_views(self._database, self._views) | of_topic
+
+        usual_types = {view.file: view.usual_types for view in self._views}
+        with _own_errors():
+            self._text = converted_text(
+                self._database,
+                self._unbound,
+                usual_types,
+                register,
+                self._tables.uses,
+                may_bind=True,
+            )
+            result = with_bignums_as_text(self._database.sql(self._text))
+            check_exportable(result)
+            self._order_by = ""
+            plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
+            refuse_null_words(plans["logical_opt"])
+            if self._options.window_ms is None:
+                plan = json.loads(plans["logical_plan"])[0]
+                check_per_record(plan, self.topic)
+                if may_reorder(plan):
+                    self._keep_order(columns)
+            names = distinct(map(sql_text.as_written, result.columns))
+            # The limit keeps it from running. Without records, `1 // count(*)` would fail.
+            kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
+            self.schema = pa.schema(zip(names, kinds, strict=True))
+            self._check_names()
+            for view in self._views:
+                check_doubts(self._database, self._text, view, self._warn)
+                view.report(self._warn, is_saved=False)
+            skips = self._skips(columns)
+            if self._keeps_times and TIMESTAMP not in self.schema.names:
+                self._select_timestamp(columns)
+        return skips
+
+    def _keep_order(self, columns: pa.Schema) -> None:
+        """Sort the rows like their records, so that the last row of a key is its newest."""
+        for column in self._spellings_of(OFFSET, columns):
+            order_by = f" order by {column}"
+            with suppress(duckdb.BinderException):
+                self._database.sql(self._text + order_by)
+                self._order_by = order_by
+                return
+        advice = self._advice_for(OFFSET, places="each subquery and each part of a union")
+        self._warn(
+            f"the rows may be written in another order than their records; {advice} to keep it"
+        )
+
+    def _spellings_of(self, column: str, columns: pa.Schema) -> list[str]:
+        """Return the ways to name a column of the topic, the most exact first.
+
+        A file that was exported from a topic has such columns, too. The bare name may then be the
+        file's, so it counts only if it is the topic's, or if the user has selected it.
+        """
+        nodes = self._tables.nodes
+        aliases = syntax.aliases_of(nodes, self.topic)
+        spellings = [f"{sql_text.quoted_name(alias)}.{column}" for alias in aliases]
+        may_be_of_file = self._file_with(column) and column not in syntax.selected_names(nodes)
+        if not may_be_of_file or self._is_of_topic(column, columns):
+            spellings.append(column)
+        return spellings
+
+    def _is_of_topic(self, column: str, columns: pa.Schema) -> bool:
+        """True if the bare name gets another type when the topic's column does."""
+        text = sql_text.with_first_column(self._text, column)
+        changed = columns.set(columns.get_field_index(column), OTHER_TYPES.field(column))
+        try:
+            return self._types_of(text, changed)[0] != self._types_of(text, columns)[0]
+        except duckdb.Error:
+            return False
+        finally:
+            self._database.register(self.topic, empty_table(columns))
+
+    def _types_of(self, text: str, columns: pa.Schema) -> list[str]:
+        self._database.register(self.topic, empty_table(columns))
+        return list(map(str, self._database.sql(text).types))
+
+    def _file_with(self, column: str) -> str | None:
+        views = (view for view in self._views if column in map(str.lower, view.names))
+        return next((view.file for view in views), None)
+
+    def _advice_for(self, column: str, *, places: str) -> str:
+        """Return how a query can keep a column of the topic that its result has lost."""
+        if file := self._file_with(column):
+            return f"{file} has a column {column} too, so join it with the topic itself"
+        return f"select {column} in {places}"
+
+    def _skips(self, columns: pa.Schema) -> Skips:
+        nodes = self._tables.nodes
+        if syntax.uses_unnamed_columns(nodes) or self._differs(columns, columns.append(NEW_FIELD)):
+            return Skips(outer=False, inner=False)
+        deeper = pa.schema(
+            each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
+            for each in columns
+        )
+        uses_objects = not syntax.whole_operands(nodes).isdisjoint(_names_of_objects(columns))
+        return Skips(outer=True, inner=not (uses_objects or self._differs(columns, deeper)))
+
+    def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
+        """True if the result would have other types if the topic had the wider columns."""
+        text = self._text
+        try:
+            return columns != wider and self._types_of(text, columns) != self._types_of(text, wider)
+        except duckdb.Error:
+            return True
+
+    def _select_timestamp(self, columns: pa.Schema) -> None:
+        """Add the records' timestamps to the result.
+
+        With the time of writing, a query that follows would put a whole backlog into one window.
+        """
+        self._database.register(self.topic, empty_table(columns))
+        for column in self._spellings_of(TIMESTAMP, columns):
+            text = sql_text.with_first_column(self._text, column)
+            with suppress(duckdb.Error):
+                kinds = self._database.sql(text).types
+                # A subquery may have given this name to a text or a number.
+                if len(kinds) > len(self.schema) and str(kinds[0]).startswith("TIMESTAMP"):
+                    self._text = text
+                    self.schema = self.schema.insert(0, columns.field(TIMESTAMP))
+                    return
+        advice = self._advice_for(TIMESTAMP, places="each subquery")
+        self._warn(
+            "the rows get the time at which they are written; "
+            f"{advice} to keep the time of their records"
+        )
+
+    def _check_names(self) -> None:
+        names = self.schema.names
+        has_windows = self._options.window_ms is not None
+        if has_windows and WINDOW_START in map(str.lower, names):
+            raise InvalidArgument(
+                f"each row gets a column {WINDOW_START}; leave out or rename yours"
+            )
+        for name in self._options.key:
+            if name not in names:
+                raise InvalidArgument(
+                    f"the result has no column {name!r} for --key; it has: {', '.join(names)}"
+                )
+        if self._options.target is not None:
+            self._check_record_columns()
+
+    def _check_record_columns(self) -> None:
+        """Refuse columns that the user has asked for, and that the target would not get."""
+        written = () if self._options.window_ms else WRITTEN_COLUMNS
+        has_star = syntax.has_star(self._tables.nodes)
+        asked = syntax.selected_names(self._tables.nodes) | (set(self._options.key) - {KEY})
+        in_subqueries = syntax.names_in_any_select(self._tables.nodes)
+        for field in self.schema:
+            name = field.name
+            keeps_order = name == OFFSET and bool(self._order_by)
+            if keeps_order and "union" in self._names:
+                continue  # A union needs this column to keep the order.
+            if name in OF_RECORD and name not in written:
+                problem = (
+                    f"the target has a column {name} of its own; rename yours, as with "
+                    f"`{name} as source{name}`"
+                )
+                if name in asked or not has_star:
+                    raise InvalidArgument(problem)
+                if name in in_subqueries and not keeps_order:  # Perhaps only the subquery needs it.
+                    self._warn(f"{problem}, or the rows lack it")
+            # A cast fails for one record only, which is then set aside.
+            if name == TIMESTAMP and name in written and pa.types.is_string(field.type):
+                raise InvalidArgument(f"the column {name} is text; cast it with ::timestamptz")
+
+    def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
+        """Return the rows for these records, without the records at which the query fails."""
+        # Always try all records first. A divisor that was 0 in the last step may be more by now.
+        with suppress(*RECORD_ERRORS):
+            return Result(self._rows_of(records), {})
+        # An aggregate can fail for a good record alone, so suspect the earlier ones last.
+        failures = earlier.failures | dict(self._failing(records[earlier.record_count :]))
+        with suppress(*RECORD_ERRORS):
+            return Result(self._rows_of(_without(records, failures)), failures)
+        failures |= self._failing(_without(records, failures))
+        try:
+            return Result(self._rows_of(_without(records, failures)), failures)
+        except RECORD_ERRORS as error:
+            raise PossibleLoss(
+                f"the query fails, and no single record is the cause: {_reason_of(error)}"
+            ) from None
+
+    def _failing(self, records: pa.Table) -> Iterator[tuple[tuple[int, int], str]]:
+        """Yield each record at which the query fails alone. It bisects: an error names no row."""
+        self._on_wait()
+        try:
+            self._rows_of(records)
+        except RECORD_ERRORS as error:
+            half = len(records) // 2
+            if half:
+                yield from self._failing(records[:half])
+                yield from self._failing(records[half:])
+            else:
+                place = records[PARTITION][0].as_py(), records[OFFSET][0].as_py()
+                yield place, f"the query fails: {_reason_of(error)}"
+
+    def _rows_of(self, records: pa.Table) -> pa.Table:
+        if not len(records):  # A total would have a row.
+            return empty_table(self.schema)
+        try:
+            self._database.register(self.topic, records)
+            result = self._database.sql(self._text + self._order_by)
+            rows = with_bignums_as_text(result).to_arrow_table()
+        except RECORD_ERRORS:
+            raise
+        except duckdb.OutOfMemoryException:
+            raise PossibleLoss(
+                "the query needs more memory; raise --memory, or choose a shorter window"
+            ) from None
+        except duckdb.Error as error:
+            raise ClientError(f"the query fails: {_reason_of(error)}") from None
+        return rows.rename_columns(self.schema.names).cast(self.schema)
+
+
+def _without(records: pa.Table, failures: Reasons) -> pa.Table:
+    partitions = records[PARTITION].to_numpy()
+    offsets = records[OFFSET].to_numpy()
+    is_kept = np.ones(len(records), bool)
+    for row in np.flatnonzero(np.isin(offsets, [offset for _, offset in failures])):
+        is_kept[row] = (int(partitions[row]), int(offsets[row])) not in failures
+    return records.filter(is_kept)
+
+
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """`Schema.empty_table` fails if a struct or a list has JSON."""
+    return pa.Table.from_batches([], schema)
+
+
+def _names_of_objects(columns: pa.Schema) -> set[str]:
+    """Return the fields at any depth that are objects or have some, in lower case."""
+    return {
+        name.lower()
+        for place, _ in simple_types(pa.struct(columns))
+        for index, name in enumerate(place)
+        if place[0] not in OF_RECORD and any(step != ITEM for step in place[index + 1 :])
+    }
+
+
+def _with_new_field(kind: Type) -> Type:
+    """Return the type with a further field in each of its objects."""
+    parts = {step: _with_new_field(part) for step, part in parts_of(kind).items()}
+    if pa.types.is_struct(kind):
+        return pa.struct([*parts.items(), NEW_FIELD])
+    return with_type_at(kind, (ITEM,), parts[ITEM]) if parts else kind
+
+
+@contextmanager
+def _own_errors() -> Iterator[None]:
+    try:
+        yield
+    except duckdb.Error as error:
+        reason = _reason_of(error)
+        if NO_COLUMN.match(reason):
+            reason += "\nIf no record has this field yet, declare it with --types."
+        raise InvalidArgument(reason) from None
+
+
+def _reason_of(error: Any) -> str:
+    return str(error).partition("\n\nLINE ")[0]

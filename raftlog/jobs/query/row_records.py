@@ -1,0 +1,82 @@
+"""Turns the rows of a query into the records of its target."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.records.schemas.codec import header_of
+from raftlog.records.text.lines import Headers, Record
+from raftlog.tables.columns import OF_RECORD, TIMESTAMP, TIMESTAMP_TYPE, WHOLE_VALUE
+from raftlog.tables.formats.types import VALUE
+from raftlog.tables.typed_records import types_header, with_header_types
+from raftlog.tables.writing import Rows
+
+from .options import WINDOW_START
+from .output import WRITTEN_COLUMNS
+
+# These headers of the source describe its own encoding.
+ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
+EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
+
+
+class RowRecords:
+    """`is_text` and `untyped` are those of the `Source`. The methods raise ClientError."""
+
+    def __init__(
+        self,
+        key: Sequence[str],
+        *,
+        is_text: bool,
+        untyped: Collection[str],
+        warn: Callable[[str], None],
+    ) -> None:
+        self._key = key
+        self._is_text = is_text
+        self._untyped = untyped
+        self._warn = warn
+        self.headers: Headers = []  # Each record needs these, too. The first rows set them.
+
+    def of_step(self, rows: pa.Table) -> list[Record]:
+        """Return the records for the rows of a query without windows."""
+        if TIMESTAMP in rows.schema.names and rows[TIMESTAMP].type == TIMESTAMP_TYPE:
+            is_early = pc.less(rows[TIMESTAMP], EARLIEST_TIME)
+            times = pc.if_else(is_early, EARLIEST_TIME, rows[TIMESTAMP])
+            rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
+        return list(self._records_of(rows, self._key, WRITTEN_COLUMNS))
+
+    def of_window(self, rows: pa.Table) -> list[Record]:
+        """Return the records for the rows of one window. Their keys begin with its start."""
+        return list(self._records_of(rows, (WINDOW_START, *self._key), ()))
+
+    def _records_of(
+        self, rows: pa.Table, key: Sequence[str], own: Collection[str]
+    ) -> Iterator[Record]:
+        """Yield the records for rows.
+
+        `own` names the columns such as `_key` that become parts of a record. The others that every
+        topic has are left out.
+        """
+        if not len(rows):
+            return
+        names = [name for name in rows.schema.names if name not in OF_RECORD]
+        is_whole = (
+            self._is_text and names == [VALUE] and rows[VALUE].type in (pa.string(), pa.binary())
+        )
+        rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
+        if not is_whole:
+            rows = with_header_types(rows)
+            self.headers = self.headers or [types_header(rows.schema, self._untyped)]
+        else:
+            field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
+            rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
+        key_column = key[0] if len(key) == 1 else key or None
+        for record in Rows(rows.to_reader(), key_column, warn=self._warn).records():
+            if record.headers:
+                kept = [each for each in record.headers if not each[0].startswith(ENCODING_HEADERS)]
+                yield record._replace(headers=kept)
+            else:
+                yield record

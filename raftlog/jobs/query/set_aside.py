@@ -1,0 +1,108 @@
+"""The topic of the records that the result lacks. While it has any, the job is not healthy.
+
+Each has the key, value and headers of the original, and its reason in the header REASON_HEADER.
+The topic outlives a deleted target, so RUN_HEADER tells which records the present one lacks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Final
+
+from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
+from raftlog.jobs.runtime.work import Difference
+from raftlog.records.reading.reader import Events
+from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
+from raftlog.tables.client import TableClient
+from raftlog.tables.origin import last_headers
+from raftlog.tables.scan import Scanner
+from raftlog.text.display import counted
+from raftlog.text.shell import shell_command
+
+from .options import errors_topic_of
+from .output import BadRecord
+
+REASON_HEADER: Final = "raftlog.error"
+RUN_HEADER: Final = "raftlog.run"
+
+
+class SetAside:
+    """Counts those records. All methods raise ClientError."""
+
+    def __init__(self, client: TableClient, target: str, events: Events) -> None:
+        self.topic = errors_topic_of(target)
+        self.exists = False
+        self._client = client
+        self._target = target
+        self._events = events
+        self._run = b""
+        self._count = 0
+        self._last_reason = ""
+        self._counted: object = None  # The topic's id and first offsets at the last count.
+
+    @property
+    def differences(self) -> list[Difference]:
+        if not self._count:
+            return []
+        reason = (
+            f"it lacks {counted(self._count, 'record')}, which {self.topic} has. The last one is "
+            f"{self._last_reason}. `{shell_command('raftlog', 'topics', 'delete', self.topic)}` "
+            "ends this state"
+        )
+        return [Difference(self._target, reason)]
+
+    def begin(self, run: str) -> None:
+        """Count the records of this run of the query."""
+        self._run = run.encode()
+        self._counted = None
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Count again if the user or retention has deleted records."""
+        try:
+            topic = self._client.find(self.topic)
+        except (NotFound, NotAuthorized):
+            self.exists = False
+            self._count = 0
+            return
+        self.exists = True
+        state = topic.id, [each.start for each in topic.offsets.values()]
+        if state == self._counted:
+            return
+        count = 0
+        with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
+            for raw, _ in scanner.chunks(topic.offsets):
+                runs = last_headers(raw, RUN_HEADER)
+                for run, reason in zip(runs, last_headers(raw, REASON_HEADER), strict=True):
+                    if reason is None:  # The advice to delete the topic would lose them.
+                        raise InvalidArgument(
+                            f"{self.topic} has records of another program, but the query would set "
+                            "its bad records aside there; choose another target"
+                        )
+                    if run == self._run:
+                        count += 1
+                        self._last_reason = reason.decode(errors="replace")
+        self._count = count
+        self._counted = state
+
+    def note_commit(self, bad: Sequence[BadRecord]) -> None:
+        self._count += len(bad)
+        self._last_reason = bad[-1].reason
+
+    def records_of(self, bad: Sequence[BadRecord]) -> list[Record]:
+        return [
+            Record(
+                key,
+                value,
+                [
+                    *headers,
+                    (REASON_HEADER, reason.encode(errors="replace")),
+                    (RUN_HEADER, self._run),
+                ],
+                ANY_PARTITION,
+                NOW,
+                b"",
+            )
+            for key, value, headers, reason in bad
+        ]

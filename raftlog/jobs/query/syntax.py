@@ -1,0 +1,131 @@
+"""PURE: what the syntax tree of a query tells. The nodes are those of `json_serialize_sql`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.records.schemas.declared_types import Place
+from raftlog.tables.sql_uses import Node, function_of, names_within, operands_of, select_lists
+
+Nodes: TypeAlias = Sequence[Node]
+
+# These functions do not look at all fields of an object.
+IGNORING_FIELDS: Final = frozenset({"unnest", "struct_extract", "len", "length", "array_length"})
+CLOCK_FUNCTIONS: Final = frozenset(
+    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
+    | {"current_localtime", "current_localtimestamp"}
+)
+# These need no parentheses, so the parser takes them for columns.
+CLOCK_KEYWORDS: Final = frozenset(
+    {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
+)
+
+
+def has_star(nodes: Nodes) -> bool:
+    return any(node.get("class") == "STAR" for node in nodes)
+
+
+def may_expand(nodes: Nodes, field: Place) -> bool:
+    """True if a nested field may become a column, as with `unnest(user)` and `user.*`."""
+    expanded = set()
+    for node in nodes:
+        if function_of(node) in ("unnest", "unlist"):
+            expanded |= {*names_within(operands_of(node)), _receiver_of(node)}
+        elif node.get("class") == "STAR":
+            expanded.add(node.get("relation_name", "").lower())
+    # An alias may stand for any object.
+    aliases = {node["alias"].lower() for node in nodes if "class" in node and node.get("alias")}
+    return not expanded.isdisjoint([*aliases, *map(str.lower, field[:-1])])
+
+
+def selected_names(nodes: Nodes) -> set[str]:
+    """Return the columns of the result that the outermost SELECT names, without those of a star.
+
+    Each part of a union counts as outermost.
+    """
+    (statement,) = nodes[-1]["statements"]  # The root is the last node.
+    return _names_in(select_lists(statement["node"]))
+
+
+def names_in_any_select(nodes: Nodes) -> set[str]:
+    """Return the columns that the query or a subquery selects by name."""
+    return _names_in(node.get("select_list", ()) for node in nodes)
+
+
+def _names_in(lists: Iterable[Nodes]) -> set[str]:
+    return {
+        each["alias"] or each.get("column_names", [""])[-1]
+        for selected in lists
+        for each in selected
+    }
+
+
+def aliases_of(nodes: Nodes, table: str) -> list[str]:
+    """Return the names that the query has for a table."""
+    return [
+        node["alias"] or node["table_name"]
+        for node in nodes
+        if node.get("type") == "BASE_TABLE" and node["table_name"].lower() == table.lower()
+    ]
+
+
+def uses_unnamed_columns(nodes: Nodes) -> bool:
+    """True if the query takes columns without a star or a name, as `to_json(clicks)` does."""
+    tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]
+    aliases = {(table["alias"] or table["table_name"]).lower() for table in tables}
+    if any(table.get("column_name_alias") for table in tables):  # from clicks c(a, b)
+        return True
+    return any(
+        node.get("class") == "POSITIONAL_REFERENCE"
+        or node.get("ref_type") == "NATURAL"
+        or node.get("type") == "PIVOT"  # It groups by all other columns.
+        or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in aliases)
+        or _receiver_of(node) in aliases
+        for node in nodes
+    )
+
+
+def refuse_clock(nodes: Nodes) -> None:
+    """Raise InvalidArgument if the query uses the current time."""
+    for node in nodes:
+        if name := _clock_in(node):
+            raise InvalidArgument(
+                f"the query uses {name}, so its answer would depend on when a step runs; "
+                "use the records' _timestamp"
+            )
+
+
+def _clock_in(node: Mapping[str, Any]) -> str | None:
+    if node.get("class") == "COLUMN_REF":
+        name = str(node["column_names"][0]).lower()
+        return name if name in CLOCK_KEYWORDS else None
+    name = str(node.get("function_name")).lower()
+    if name == "age" and len(node["arguments"]) + bool(_receiver_of(node)) == 1:
+        return "age with one argument"  # It counts up to today.
+    return name if name in CLOCK_FUNCTIONS | CLOCK_KEYWORDS else None
+
+
+def _receiver_of(node: Mapping[str, Any]) -> str | None:
+    """Return `user` for `user.to_json()`. The parser takes such a first argument for a schema."""
+    name = str(node.get("schema", "")).lower() if "function_name" in node else ""
+    return None if name in ("", "main") else name
+
+
+def whole_operands(nodes: Nodes) -> set[str]:
+    """Return the columns and fields whose whole value the query computes with, in lower case.
+
+    `to_json(user)` does so, and `user.id` does so only with `id`.
+    """
+    operands = []
+    receivers = set()
+    for node in nodes:
+        if node.get("class") in ("CAST", "COMPARISON"):
+            operands += [node.get(side) or {} for side in ("child", "left", "right")]
+        elif node.get("function_name", "").lower() not in IGNORING_FIELDS:
+            operands += [each["expression"] for each in node.get("arguments") or ()]
+            if receiver := _receiver_of(node):
+                receivers.add(receiver)
+    columns = {each["column_names"][-1].lower() for each in operands if "column_names" in each}
+    return columns | receivers

@@ -1,0 +1,208 @@
+"""Writes the rows of a query into a topic, in one transaction with the offsets of each step."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Final
+
+import pyarrow as pa
+
+from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, Unreachable
+from raftlog.records.reading.reader import Events
+from raftlog.records.text.lines import Record
+from raftlog.tables.client import TableClient
+from raftlog.tables.scan import Scanner, Topic
+
+from . import set_aside, target_topic
+from .continuation import accept_lost_rows, accept_rows_ahead, position_to_continue
+from .options import Options, group_of
+from .output import BadRecord, Firsts, Output
+from .position import Position, of_other_sources, position_in
+from .row_records import RowRecords
+from .step_header import STEP_HEADER, Tail, tail_of, windows_after
+from .target_topic import SIZE_LIMIT, TIME_TYPE
+from .transactions import Transactions
+from .window_index import WindowIndex
+from .window_rows import WindowRows
+
+REFRESH_S: Final = 2.0  # The job notices this soon that its bad records were deleted.
+
+
+class TakenOver(ClientError):
+    """Another instance of the query has fenced this one."""
+
+
+class Target(Output):
+    def __init__(
+        self, client: TableClient, options: Options, events: Events, say: Callable[[str], None]
+    ) -> None:
+        assert options.target is not None
+        self._name = options.target
+        self._group = group_of(options.target)
+        self._client = client
+        self._options = options
+        self._events = events
+        self._say = say
+        self._writer = secrets.token_hex(8)
+        self._has_claimed = False
+        self._set_aside = set_aside.SetAside(client, options.target, events)
+        self._refresh_s = 0.0
+        self._opened = ExitStack()
+
+    def close(self) -> None:
+        self._opened.close()
+
+    # --- starting ---
+
+    def start(self, source: Topic, fingerprint: str) -> Position | None:
+        self.close()
+        self._check_source(source.name)
+        # This is before fencing, so that a mistaken command does not disturb the running one.
+        stored = position_in(commits_of(self._client.brokers, self._group), source.name)
+        if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
+            raise TakenOver(
+                f"another instance has taken over writing {self._name}, so this one ends. "
+                "Nothing is lost"
+            )
+        return position_to_continue(self._options, stored, fingerprint, self._tail().step)
+
+    def _check_source(self, name: str) -> None:
+        self._source_configs = self._client.topic_configs(name)
+        if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
+            raise InvalidArgument(
+                f"{name} is compacted, so a window could not be computed again from it. "
+                "If it has events, copy them into another topic with a query without --window, "
+                "and read that. If it has the rows of windows, add them up with an ordinary "
+                "query and --latest"
+            )
+
+    def prepare(
+        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+    ) -> Position:
+        self._source = source.name
+        self._row_records = RowRecords(
+            self._options.key, is_text=is_text, untyped=untyped, warn=self._events.warn
+        )
+        self._records: list[Record] = []
+        configs = self._ensure_target(source)
+        self._transactions = Transactions(
+            self._client.session(),
+            self._group,
+            self._name,
+            batch_bytes_max=int(configs[SIZE_LIMIT]),
+            on_wait=self._events.polling,
+        )
+        self._opened.callback(self._transactions.close)
+
+        # Until it was fenced, the last instance may have committed more.
+        self._topic = self._settled()
+        commits = stable_commits_of(self._client.brokers, self._group)
+        stored = position_in(commits, source.name)
+        last_step, is_intact = self._tail()
+        continued = position_to_continue(
+            self._options, stored, position.facts.fingerprint, last_step
+        )
+        if continued is not None and continued.facts.types != position.facts.types:
+            raise Unreachable(f"another instance has just begun to write {self._name}")
+        if continued is None and stored is not None and stored.facts.step and last_step is None:
+            self._say(f"{self._name} is new, so the query reads {source.name} from its start")
+        # An earlier query of another topic must not continue from its offsets into these rows.
+        if foreign := of_other_sources(commits, source.name):
+            with suppress(NotAuthorized):
+                delete_offsets(self._client.brokers, self._group, foreign)
+        position = (continued or position).with_facts(writer=self._writer)
+        self._step = max(position.facts.step, last_step or 0)
+
+        scanner = Scanner(self._client.session(), self._topic, self._events)
+        self._opened.callback(scanner.close)
+        if size_ms := self._options.window_ms:
+            self._windows = WindowRows(WindowIndex(self._client, scanner, size_ms))
+        self.windows_ahead = ()
+        if continued is not None and self._step > continued.facts.step:
+            self._say(accept_rows_ahead(self._options))
+            if size_ms:
+                step = continued.facts.step
+                self.windows_ahead = windows_after(step, scanner, self._topic, size_ms)
+        elif continued is not None and (last_step or 0) < self._step and is_intact:
+            self._say(accept_lost_rows(self._options))
+            # The next start must not find this loss again. But step 0 would mean that the query
+            # has never written a row.
+            self._step = last_step or self._step
+        self._set_aside.begin(position.facts.run)
+        self.differences = self._set_aside.differences
+        return position
+
+    def _tail(self) -> Tail:
+        return tail_of(self._client, self._name, self._events)
+
+    def _ensure_target(self, source: Topic) -> Mapping[str, str]:
+        """Create the target if it is missing, and return its configs."""
+        has_windows = self._options.window_ms is not None
+        if self._name not in self._client.topic_names():
+            configs = target_topic.configs_for(self._source_configs, has_windows=has_windows)
+            target_topic.create(self._client, self._name, len(source.offsets), configs, self._say)
+            target_topic.allow_any_timestamp(self._client, self._name)
+        found = self._client.topic_configs(self._name)
+        if has_windows and found.get(TIME_TYPE) == "LogAppendTime":
+            raise InvalidArgument(
+                f"{self._name} has {TIME_TYPE}=LogAppendTime, but rows need their window's time"
+            )
+        return found
+
+    def _settled(self) -> Topic:
+        return target_topic.settled(self._client, self._name, self._events)
+
+    # --- writing ---
+
+    def add(self, rows: pa.Table) -> None:
+        self._records += self._row_records.of_step(rows)
+
+    def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
+        self._check_source(self._source)  # Its configs may have changed since the start.
+        return self._windows.recall(self._settled(), starts_ms)
+
+    def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
+        records = self._row_records.of_window(rows)
+        self._records += self._windows.changes(start_ms, records, firsts)
+        return self._windows.size_bytes(start_ms)
+
+    def forget(self, start_ms: int) -> None:
+        self._windows.forget(start_ms)
+
+    def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
+        records = self._records
+        self._records = []
+        if bad:
+            self._set_aside.refresh()
+        if bad and not self._set_aside.exists:
+            size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
+            configs = {SIZE_LIMIT: str(size_limit)}
+            target_topic.create(self._client, self._set_aside.topic, 1, configs, self._say)
+            self._set_aside.refresh()
+
+        if records:
+            self._step += 1
+        headers = [*self._row_records.headers, (STEP_HEADER, b"%d" % self._step)]
+        self._transactions.send(self._name, records, headers)
+        self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
+        # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
+        found = self._client.find(self._name) if records else self._topic
+        if found.id != self._topic.id:
+            raise Unreachable(f"{self._name} was deleted")
+        if len(found.offsets) != len(self._topic.offsets):  # The next start finds each key again.
+            raise Unreachable(f"{self._name} has new partitions")
+        self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
+        self._has_claimed = True
+        if bad:
+            self._set_aside.note_commit(bad)
+        self.differences = self._set_aside.differences
+
+    def refresh(self) -> None:
+        if self.differences and time.monotonic() >= self._refresh_s:
+            self._refresh_s = time.monotonic() + REFRESH_S
+            self._set_aside.refresh()
+            self.differences = self._set_aside.differences

@@ -1,0 +1,214 @@
+"""Computes each window that has new records again, from all its records.
+
+Those of recent windows are in memory, and the others are read again. A window that retention has
+cut is never computed again, because a smaller total would replace the right one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.tables.client import TableClient
+from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP_TYPE
+from raftlog.tables.scan import Offsets, Scanner, Topic
+from raftlog.text.display import iso_time, size_text
+
+from .options import WINDOW_START, Options
+from .output import Firsts, Output, Reasons
+from .query import Earlier, Query, empty_table
+from .retention import deleted_until_ms
+from .source import Source
+from .window_index import WindowIndex, by_window
+
+CACHE_BYTES: Final = 32 * 2**20  # The windows that were used last stay up to this size.
+CACHED_MIN: Final = 2  # Around its end, a window and the next one both get records.
+WINDOW_BYTES_MIN: Final = 8192  # The Python objects of a window.
+READ_OFFSETS_MAX: Final = 500_000  # The limit for windows that are read again together.
+PARTS_MAX: Final = 32  # DuckDB is slow with many small parts.
+
+
+@dataclass
+class _Window:
+    parts: list[pa.Table] = field(default_factory=list)
+    firsts: dict[int, int] = field(default_factory=dict)
+    failures: Reasons = field(default_factory=dict)  # The records that the last run left out.
+    size_bytes: int = WINDOW_BYTES_MIN
+    output_bytes: int = 0
+
+
+class Windows:
+    """A step calls `add` for its records, and then `compute`. All methods raise ClientError."""
+
+    def __init__(
+        self,
+        client: TableClient,
+        scanner: Scanner,
+        source: Source,
+        query: Query,
+        output: Output,
+        options: Options,
+        *,
+        warn: Callable[[str], None],
+        on_wait: Callable[[], None],
+    ) -> None:
+        assert options.window_ms is not None
+        self._size_ms = options.window_ms
+        self._bytes_max = options.memory_bytes
+        self._client = client
+        self._scanner = scanner
+        self._source = source
+        self._query = query
+        self._output = output
+        self._warn = warn
+        self._on_wait = on_wait
+        self._index = WindowIndex(client, scanner, options.window_ms)
+        self._cached: dict[int, _Window] = {}  # By their starts. The last one was used last.
+        self._cached_bytes = 0
+        self._new: defaultdict[int, list[pa.Table]] = defaultdict(list)
+        self._new |= {start_ms: [] for start_ms in output.windows_ahead}
+        self._starts: Sequence[int] = ()  # The first offsets for which `_oldest_ms` holds.
+        self._oldest_ms = -1
+
+    def add(self, records: pa.Table, times_ms: np.ndarray) -> Reasons:
+        """Take decoded records. Return those that belong to no window."""
+        reasons: Reasons = {}
+        for start_ms, rows in by_window(times_ms, self._size_ms):
+            if start_ms < 0:
+                reasons |= _all_of([records.take(rows)], "it has no timestamp, so it has no window")
+            else:
+                self._new[start_ms].append(records.take(rows))
+        return reasons
+
+    def compute(self, topic: Topic, step: Offsets, batches: Sequence[pa.RecordBatch]) -> Reasons:
+        """Give the output the rows of each window with new records, and return the bad records.
+
+        The step has read `batches` at its offsets.
+        """
+        reasons: Reasons = {}
+        for start_ms in sorted(self._new.keys() & self._cached.keys()):
+            reasons |= self._compute(start_ms, self._uncache(start_ms))
+        self._evict()
+        if self._new:
+            before = {n: range(topic.offsets[n].start, each.start) for n, each in step.items()}
+            reasons |= self._compute_others(topic, topic._replace(offsets=before))
+        self._index.add(batches, step)
+        return reasons
+
+    def _compute_others(self, topic: Topic, before: Topic) -> Reasons:
+        """Compute the windows that are not in memory. `before` has the offsets of earlier steps."""
+        reasons: Reasons = {}
+        self._index.cover(before, min(self._new))
+        for starts_ms in self._groups(sorted(self._new)):
+            known = self._output.recall(starts_ms)
+            windows = {}
+            for start_ms in starts_ms:
+                firsts = known.get(start_ms, {})
+                if _is_cut(firsts, topic):
+                    problem = f"retention has deleted records of its window {iso_time(start_ms)}"
+                    reasons |= _all_of(self._new.pop(start_ms), f"{problem}, whose rows stay")
+                    self._output.forget(start_ms)
+                else:
+                    windows[start_ms] = _Window(firsts=dict(firsts))
+            self._warn_of_oldest(topic, windows.keys() - known.keys())
+            for start_ms, raw in self._index.records(windows):
+                records, _, _ = self._source.decode(raw)
+                self._extend(start_ms, windows[start_ms], records)
+            for start_ms in list(windows):
+                reasons |= self._compute(start_ms, windows.pop(start_ms))
+                self._evict()
+        return reasons
+
+    def _groups(self, starts_ms: Sequence[int]) -> Iterator[list[int]]:
+        """Yield the windows that are read together, which saves requests."""
+        group: list[int] = []
+        count = 0
+        for start_ms in starts_ms:
+            if group and count + self._index.offset_count(start_ms) > READ_OFFSETS_MAX:
+                yield group
+                group = []
+                count = 0
+            group.append(start_ms)
+            count += self._index.offset_count(start_ms)
+        yield group
+
+    def _warn_of_oldest(self, topic: Topic, starts_ms: Collection[int]) -> None:
+        """Warn of old windows without rows. Nothing tells whether retention has cut them."""
+        starts = [each.start for each in topic.offsets.values()]
+        if not starts_ms or not any(starts):
+            return
+        if starts != self._starts:
+            self._oldest_ms = deleted_until_ms(self._client, self._scanner, topic)
+            self._starts = starts
+        if doubtful := [start_ms for start_ms in starts_ms if start_ms < self._oldest_ms]:
+            self._warn(
+                f"retention has deleted records of {topic.name} up to about "
+                f"{iso_time(self._oldest_ms)}, so the window {iso_time(max(doubtful))} and earlier "
+                "ones may be incomplete"
+            )
+
+    def _extend(self, start_ms: int, window: _Window, records: pa.Table) -> None:
+        window.parts.append(records)
+        window.size_bytes += records.nbytes
+        if window.size_bytes > self._bytes_max + WINDOW_BYTES_MIN:
+            raise PossibleLoss(
+                f"the records of the window {iso_time(start_ms)} need more than "
+                f"{size_text(self._bytes_max)} of memory. Raise --memory to continue. Or compute "
+                "shorter windows, and add those up with an ordinary query and --latest"
+            )
+        numbers, rows = np.unique(records[PARTITION].to_numpy(), return_index=True)
+        firsts = dict(zip(numbers.tolist(), records[OFFSET].take(rows).to_pylist(), strict=True))
+        window.firsts = earliest(window.firsts, firsts)
+
+    def _compute(self, start_ms: int, window: _Window) -> Reasons:
+        self._on_wait()
+        earlier = Earlier(sum(map(len, window.parts)), window.failures)
+        for records in self._new.pop(start_ms):
+            self._extend(start_ms, window, records)
+        records = pa.concat_tables(window.parts or [empty_table(self._source.schema)])
+        if records.column(0).num_chunks > PARTS_MAX:
+            records = records.combine_chunks()
+        window.parts = [records]
+        rows, window.failures = self._query.run(records, earlier)
+
+        start = pa.scalar(start_ms * 1000, TIMESTAMP_TYPE)
+        rows = rows.add_column(0, WINDOW_START, pa.repeat(start, len(rows)))
+        window.output_bytes = self._output.replace(start_ms, rows, window.firsts)
+        self._cached[start_ms] = window
+        self._cached_bytes += window.size_bytes + window.output_bytes
+        return window.failures
+
+    def _uncache(self, start_ms: int) -> _Window:
+        window = self._cached.pop(start_ms)
+        self._cached_bytes -= window.size_bytes + window.output_bytes
+        return window
+
+    def _evict(self) -> None:
+        while self._cached_bytes > CACHE_BYTES and len(self._cached) > CACHED_MIN:
+            start_ms = next(iter(self._cached))
+            self._uncache(start_ms)
+            self._output.forget(start_ms)
+
+
+def earliest(one: Firsts, other: Firsts) -> dict[int, int]:
+    return {**one, **{n: min(offset, one.get(n, offset)) for n, offset in other.items()}}
+
+
+def _is_cut(firsts: Mapping[int, int], topic: Topic) -> bool:
+    return any(
+        first < topic.offsets.get(number, range(0)).start for number, first in firsts.items()
+    )
+
+
+def _all_of(parts: Sequence[pa.Table], reason: str) -> Reasons:
+    return {
+        place: reason
+        for part in parts
+        for place in zip(part[PARTITION].to_pylist(), part[OFFSET].to_pylist(), strict=True)
+    }

@@ -1,0 +1,16 @@
+"""The runtime of long-running tools: captures, mirrors, sinks and queries.
+
+Start with work.py, then runner.py.
+
+work.py        the interface between a tool and the runtime
+job_file.py    reads jobs.toml
+redaction.py   removes the secrets of a job from text
+processes.py   runs a process for each job of a file
+runner.py      runs one job in its process: retries its work, and reports
+standby.py     chooses the active one among the instances of a job
+health.py      decides the state of a job from what its work reports
+status.py      writes and reads the status of jobs in the cluster
+metrics.py     serves that status to Prometheus
+rights.py      finds the rights that a job lacks
+removal.py     removes a job from the cluster
+"""

@@ -1,0 +1,101 @@
+"""Tells others how far a sink has come: its job in reports, and Kafka's tools in a group."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from raftlog.client.errors import ClientError
+from raftlog.ids import SINK_MARK
+from raftlog.jobs.runtime.work import Difference, OnReport, WorkReport
+from raftlog.tables.client import TableClient
+from raftlog.tables.scan import Offsets, Topic
+
+from . import INTERVAL_S_DEFAULT
+from .store import State
+
+REPORT_INTERVAL_S: Final = 0.25
+
+
+class Progress:
+    """What a sink reports to its job. The sink sets the public attributes."""
+
+    def __init__(self) -> None:
+        self.on_report: OnReport = lambda _report: None
+        self.copied_count = 0
+        self.error: str | None = None  # The error that is being retried.
+        self.is_idle = False  # True between a successful step and the next step.
+        self.read_s: float | None = None  # All that the topic had then is buffered or committed.
+        self.delivered_s: float | None = None  # All that the topic had then is committed.
+        self._due_s = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._due_s
+
+    def note_commit(self, record_count: int) -> None:
+        self.copied_count += record_count
+        self.delivered_s = self.read_s or self.delivered_s
+
+    def lag_records(self, state: State | None, retained: Offsets) -> int | None:
+        """Return the number of retained offsets that a table lacks, or None if that is unknown."""
+        if self.error is not None:
+            return None
+        if state is None:
+            return 0 if self.is_idle else None
+        lag = sum(
+            len(range(max(kept.start, state.offsets.get(partition, 0)), kept.stop))
+            for partition, kept in retained.items()
+        )
+        # A table that is ahead of a truncated topic also lacks nothing. The step finds that out.
+        return lag if lag or self.is_idle or self.read_s is not None else None
+
+    def report(
+        self, lag_records: int | None, warnings: Iterable[str], differences: Iterable[Difference]
+    ) -> None:
+        now_s = time.monotonic()
+        self._due_s = now_s + REPORT_INTERVAL_S
+        self.on_report(
+            WorkReport(
+                copied_count=self.copied_count,
+                lag_records=lag_records,
+                lag_s=None if self.delivered_s is None else now_s - self.delivered_s,
+                is_idle=self.is_idle,
+                error=self.error,
+                warnings=tuple(warnings),
+                differences=tuple(differences),
+            )
+        )
+
+
+class LagGroup:
+    """A consumer group with a copy of the table's offsets, so that tools can show the sink's lag.
+
+    The sink never reads them from there.
+    """
+
+    def __init__(self, client: TableClient, name: str, warn: Callable[[str], None]) -> None:
+        self._client = client
+        self._name = name
+        self._warn = warn
+        self._has_failed = False
+        # The state whose offsets were sent to the group at `_published_s`.
+        self._published: State | None = None
+        self._published_s = 0.0
+
+    def publish(self, topic: Topic, state: State | None) -> None:
+        """Send the offsets of a new state. Repeat old ones at times, so that they do not expire."""
+        if state is None:
+            return
+        if state is self._published and time.monotonic() < self._published_s + INTERVAL_S_DEFAULT:
+            return
+        self._published = state
+        self._published_s = time.monotonic()
+        try:
+            self._client.commit_offsets(self._name, topic, state.offsets, mark=SINK_MARK)
+            self._has_failed = False
+        except ClientError as error:
+            if not self._has_failed:
+                self._warn(f"the group {self._name} does not show the lag: {error}")
+            self._has_failed = True

@@ -1,0 +1,112 @@
+"""Waits until copies have all that their sources have committed now."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.jobs.capture.pgoutput import Lsn
+from raftlog.jobs.runtime.removal import is_running
+from raftlog.jobs.runtime.status import JobStatus, read_status
+from raftlog.tables.client import TableClient
+from raftlog.text.display import duration_text
+
+from .comparison import Comparison
+
+POLL_S: Final = 0.5
+# How long a job may leave a table where it is. A healthy sink may have a long interval, and a
+# healthy capture may be copying other tables.
+STALLED_S_MAX: Final = 150.0
+HEALTHY_STALLED_S_MAX: Final = 2 * 3600.0
+
+
+class _Wait:
+    """The wait for one table: first for its capture, and then for its sink."""
+
+    def __init__(self, client: TableClient, table: Comparison, lsn: Lsn, sink: str) -> None:
+        self.table = table
+        self._client = client
+        self._lsn = lsn
+        self._sink = sink
+        self._end_offsets: dict[int, int] | None = None
+        self._position: object = None
+        self._moved_s = time.monotonic()
+
+    @property
+    def stalled_s(self) -> float:
+        return time.monotonic() - self._moved_s
+
+    def stalled_s_max(self, job: JobStatus) -> float:
+        names = (self.table.result.source, self.table.result.copy)
+        differs = any(difference.table in names for difference in job.differences)
+        is_healthy = job.state in ("running", "differs") and not differs
+        return HEALTHY_STALLED_S_MAX if is_healthy else STALLED_S_MAX
+
+    def awaited_job(self) -> str | None:
+        """Return the name of the job that is behind, or None if the copy has caught up."""
+        source = self.table.source
+        if self._end_offsets is None:
+            is_delivered = source.delivered_lsn >= self._lsn
+            has_all_rows = source.has_all_rows(self.table.topic)
+            if not (is_delivered and has_all_rows):
+                self._note_position(self._topic_ends() if is_delivered else source.delivered_lsn)
+                return source.name
+            self._end_offsets = self._topic_ends()
+        offsets = None
+        with suppress(ClientError):  # The next round reports an error that lasts.
+            offsets = self.table.copy_offsets()
+        self._note_position(offsets)
+        if offsets is None:
+            return self._sink
+        ends = self._end_offsets.items()
+        return self._sink if any(offsets.get(number, 0) < end for number, end in ends) else None
+
+    def _topic_ends(self) -> dict[int, int]:
+        offsets = self._client.find(self.table.topic).offsets
+        return {number: kept.stop for number, kept in offsets.items() if kept}
+
+    def _note_position(self, position: object) -> None:
+        if position != self._position:
+            self._position = position
+            self._moved_s = time.monotonic()
+
+
+def catch_up(
+    brokers: Brokers,
+    client: TableClient,
+    tables: Sequence[Comparison],
+    *,
+    sink: str,
+    on_wait: Callable[[str], None],
+) -> dict[str, str]:
+    """Return, by topic, why a copy has not caught up. Raises ClientError.
+
+    `sink` is the name of a job. `on_wait` gets the name of a job that is behind.
+    """
+    lsns = {source: source.wal_end() for source in {table.source for table in tables}}
+    waits = [_Wait(client, table, lsns[table.source], sink) for table in tables]
+    reasons = {}
+    jobs = (sink, *(source.name for source in lsns))
+    while waits:
+        # A job that has finished its work and ended meanwhile must not count as behind.
+        running = {job: read_status(brokers, job) for job in jobs if is_running(brokers, job)}
+        for source in lsns:
+            source.refresh()
+        awaited = {wait: job for wait in waits if (job := wait.awaited_job()) is not None}
+        waits = []
+        for wait, job in awaited.items():
+            if job not in running:
+                reasons[wait.table.topic] = f"the job {job} is not running"
+            elif wait.stalled_s > wait.stalled_s_max(running[job]):
+                stalled = duration_text(wait.stalled_s)
+                reasons[wait.table.topic] = f"the job {job} has not advanced it for {stalled}"
+            else:
+                waits.append(wait)
+        if waits:
+            on_wait(awaited[waits[0]])
+            time.sleep(POLL_S)
+    return reasons

@@ -1,0 +1,7 @@
+"""What a capture of PostgreSQL writes, as far as its readers must know it. This needs no psycopg.
+
+definitions.py        PURE: the definition of each table, which travels in a side topic
+definition_reader.py  reads the definitions, for sinks and queries
+values.py             PURE: converts the text of values
+placeholders.py       PURE: recognizes the placeholder for a large value
+"""
