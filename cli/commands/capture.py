@@ -14,15 +14,14 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.extras import require
 from raftlog.jobs.capture.options import (
-from raftlog.records.captured.values import Format
     NOT_IN_TOPICS,
     CaptureOptions,
-    Format,
     is_pattern,
     qualified,
 )
 from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import OnReport, Task
+from raftlog.records.captured.values import Format
 from raftlog.text.display import counted
 
 from ..command import CommandSession, command
