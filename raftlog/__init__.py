@@ -19,6 +19,7 @@ The tools. Each can be used from Python. The commands that call them are in cli/
     jobs/         captures, mirrors, sinks and continuous queries, and their runtime
     tables/       topics as Arrow tables: `read`, `write`, SQL and files
     restore/      builds a new cluster from an archive
+    pipeline/     what a cluster stores about its jobs; the owners of topics and groups
     local/        prepares and runs nodes on this machine; up/ is `raftlog up`
     datadir/      reads and repairs a node's files: dump, migration, quorum recovery
     records/      produces and consumes records; `work`; codecs for Avro, Protobuf and JSON Schema

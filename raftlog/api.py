@@ -34,7 +34,7 @@ from raftlog.records.dead_letters.admin import DeadLetterAdmin
 if TYPE_CHECKING:
     from raftlog.doctor.findings import Diagnosis
     from raftlog.doctor.group_progress import GroupProgress
-    from raftlog.jobs.runtime.status import JobStatus
+    from raftlog.pipeline.status import JobStatus
 
 
 class Admin(
@@ -85,7 +85,7 @@ class Admin(
         The result has only the jobs whose topics the user may describe. A job whose report can't be
         read is `dead`, and its `last_error` says why.
         """
-        from raftlog.jobs.runtime.status import list_jobs
+        from raftlog.pipeline.status import list_jobs
 
         return list_jobs(self._brokers)
 

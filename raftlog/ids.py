@@ -56,6 +56,9 @@ FIXED_PARTITIONS: Final = {
 
 # Each job reports into the topic that has this prefix and the job's name.
 JOB_TOPIC_PREFIX: Final = "_jobs."
+# The topics that keep the losses that were accepted for jobs.
+GAPS_TOPIC_PREFIX: Final = "_gaps."
+MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
 
 # The metadata of the offsets that sinks and mirrors commit. It distinguishes them from the offsets
 # of consumers.

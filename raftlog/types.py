@@ -39,8 +39,8 @@ from raftlog.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
-from raftlog.jobs.runtime.status import JobState, JobStatus
 from raftlog.jobs.runtime.work import Destination, Difference
+from raftlog.pipeline.status import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
 from raftlog.records.record import ConsumedRecord, Content, Record

@@ -26,7 +26,7 @@ from raftlog.protocol.scrub_report import ScrubReport
 from .findings import Fix
 
 if TYPE_CHECKING:
-    from raftlog.jobs.runtime.status import JobStatus
+    from raftlog.pipeline.status import JobStatus
 
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 

@@ -90,7 +90,7 @@ from .reading import (
 )
 
 if TYPE_CHECKING:
-    from raftlog.jobs.runtime.status import JobStatus
+    from raftlog.pipeline.status import JobStatus
 
 # The share of the timeout to wait for a broker that hangs. Later requests skip that broker.
 PROBE_SHARE: Final = 0.4
@@ -495,7 +495,7 @@ def jobs_of(look: Look) -> list[JobStatus]:
     # Most clusters have no jobs, and need neither the import nor the requests.
     if not any(topic.name.startswith(JOB_TOPIC_PREFIX) for topic in look.metadata.topics):
         return []
-    from raftlog.jobs.runtime.status import list_jobs
+    from raftlog.pipeline.status import list_jobs
 
     jobs = list_jobs(look.brokers)
     # A job whose report can't be read may be well. Perhaps the user only lacks the right.

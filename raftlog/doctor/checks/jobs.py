@@ -14,7 +14,7 @@ from ..facts import Facts
 from ..findings import Finding, Fix, Level
 
 if TYPE_CHECKING:
-    from raftlog.jobs.runtime.status import JobState, JobStatus
+    from raftlog.pipeline.status import JobState, JobStatus
 
 RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.

@@ -17,8 +17,8 @@ from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.removal import delete_topic, has_job, refuse_if_running
 from raftlog.jobs.runtime.rights import may_use_topic
-from raftlog.jobs.runtime.status import job_topic, read_status
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.status import job_topic, read_status
 from raftlog.protocol.batches import Compression, Record
 from raftlog.records.captured.definitions import definitions_topic, encode_definition, key_of
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from raftlog.pipeline.status import JobState
 from raftlog.text.display import duration_text
 
-from .status import JobState
-from .work import WorkReport
+from .work import Link, WorkReport
 
 STUCK_AFTER_S: Final = 120.0
 # The lag counts as unknown if the last report is older than this.
@@ -25,6 +25,7 @@ class Health:
     def __init__(self, *, now_s: float) -> None:
         # The last known figure. It stays after the work has ended, because the slot does.
         self.retained_wal_bytes: int | None = None
+        self.links: tuple[Link, ...] = ()
         self._report = WorkReport()
         self._reported_s = now_s
         self._progress_s = now_s
@@ -42,6 +43,7 @@ class Health:
             self._is_failing = True
         if report.retained_wal_bytes is not None:
             self.retained_wal_bytes = report.retained_wal_bytes
+        self.links = report.links or self.links
         self._report = report
         self._reported_s = now_s
 

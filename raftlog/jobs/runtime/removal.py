@@ -10,8 +10,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
-
-from .status import LIVE_STATES, job_topic, read_status
+from raftlog.pipeline.status import LIVE_STATES, job_topic, read_status
 
 
 def has_job(brokers: Brokers, name: str) -> bool:

@@ -10,8 +10,8 @@ from raftlog.client.errors import AlreadyExists, NotAuthorized
 from raftlog.client.lookups import metadata_request
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
-
-from .status import TOPIC_CONFIGS, job_topic
+from raftlog.pipeline.own_topics import TOPIC_CONFIGS
+from raftlog.pipeline.status import job_topic
 
 # The bits of the operations in a response's authorized operations.
 BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4, "DELETE": 1 << 6}

@@ -19,12 +19,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
-
-from .health import Health
-from .job_file import Job
-from .redaction import Redaction
-from .standby import SESSION_S, Election
-from .status import (
+from raftlog.pipeline.status import (
     LIVE_STATES,
     REPORT_INTERVAL_S,
     UNKNOWN,
@@ -34,6 +29,11 @@ from .status import (
     has_job_topic,
     read_status,
 )
+
+from .health import Health
+from .job_file import Job
+from .redaction import Redaction
+from .standby import SESSION_S, Election
 from .work import Destination, Difference, OnReport, PossibleLoss, Task, WorkReport
 
 POLL_S: Final = 0.2
@@ -286,6 +286,7 @@ class _Reporter:
             retained_wal_bytes=worker.health.retained_wal_bytes,
             differences=self._public_differences(report.differences),
             destination=self._destination,
+            links=worker.health.links,
         )
 
     def _public_differences(self, differences: Sequence[Difference]) -> tuple[Difference, ...]:

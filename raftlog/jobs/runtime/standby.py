@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
-
-from .status import ensure_job_topic, job_topic
+from raftlog.pipeline.status import ensure_job_topic, job_topic
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, TopicPartition

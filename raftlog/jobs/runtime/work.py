@@ -9,21 +9,13 @@ from typing import Protocol, TypeAlias
 
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
+from raftlog.pipeline.links import Destination as Destination
+from raftlog.pipeline.links import Difference as Difference
+from raftlog.pipeline.links import Link as Link
 
 
 class PossibleLoss(ClientError):
     """Continuing could lose or repeat records. The message has the reason, and what to do."""
-
-
-@dataclass(frozen=True)
-class Difference:
-    """A table that differs from its source even when its job has caught up, and the reason."""
-
-    table: str
-    reason: str
-
-    def __str__(self) -> str:
-        return f"{self.table} differs from its source: {self.reason}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +36,7 @@ class WorkReport:
     warnings: tuple[str, ...] = ()
     # Each report has all that hold now. The work finds them again after a restart.
     differences: tuple[Difference, ...] = ()
+    links: tuple[Link, ...] = ()  # Also those of parts that have stopped.
 
 
 OnReport: TypeAlias = Callable[[WorkReport], object]
@@ -57,17 +50,6 @@ class Work(Protocol):
 
         Raises PossibleLoss, and ClientError for any failure that should be retried.
         """
-
-
-@dataclass(frozen=True, kw_only=True)
-class Destination:
-    """What a sink copies, and where to. In the status of a job, `place` has no password."""
-
-    topics: str  # A topic, or a pattern.
-    format: str  # delta, iceberg or postgres.
-    place: str  # The value of --delta, --iceberg or --postgres.
-    catalog: str | None = None
-    table: str | None = None
 
 
 @dataclass(frozen=True)

@@ -16,9 +16,9 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.codes import Code
 from raftlog.jobs.runtime.removal import has_job
-from raftlog.jobs.runtime.status import UNKNOWN, read_status
 from raftlog.jobs.runtime.work import Destination
 from raftlog.jobs.sink.destinations import Tables, matching
+from raftlog.pipeline.status import UNKNOWN, read_status
 from raftlog.tables.client import TableClient
 from raftlog.text.display import counted
 

@@ -23,9 +23,9 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
 from raftlog.doctor.findings import Level
-from raftlog.jobs.runtime import status
 from raftlog.jobs.runtime.metrics import JobMetricsServer
 from raftlog.local.monitoring.prometheus import ALERTS
+from raftlog.pipeline import status
 from raftlog.registry.web import listen
 from raftlog.testing import Cluster
 from raftlog.types import Difference, JobStatus

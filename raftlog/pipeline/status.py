@@ -19,16 +19,14 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Literal, TypeAlias, get_args
 
 from raftlog.admin.queries.records import PartitionClient
-from raftlog.admin.queries.topics import create_topics
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import AlreadyExists, ClientError
-from raftlog.client.wire import check
-from raftlog.codes import Code
+from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
-from raftlog.protocol.batches import Compression, Record, iterate_records
+from raftlog.protocol.batches import Compression, Record
 
-from .work import Destination, Difference
+from .links import Destination, Difference, Link
+from .own_topics import ensure_topic, has_topic, records_in
 
 JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
 
@@ -40,13 +38,7 @@ DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the top
 FINAL_STATES: Final = ("stopped", "ended")
 LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
-BATCH_BYTES_MAX: Final = 1 << 20
 UNKNOWN: Final = "unknown"
-TOPIC_CONFIGS: Final = {
-    "cleanup.policy": "compact",
-    "message.timestamp.type": "LogAppendTime",
-    "segment.ms": str(24 * 3600 * 1000),  # Only closed segments are compacted.
-}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,6 +69,7 @@ class JobStatus:
     destination: Destination | None = None  # Only a sink has one.
     # The groups on the target of a mirror are as they were on its source this long ago.
     moment_age_s: float | None = None
+    links: tuple[Link, ...] = ()  # What it reads and writes.
 
 
 def job_topic(name: str) -> str:
@@ -86,21 +79,12 @@ def job_topic(name: str) -> str:
 
 def has_job_topic(brokers: Brokers, name: str) -> bool:
     """True if the job's topic exists. Unlike `removal.has_job`, an error gives False."""
-    with suppress(ClientError):
-        return bool(brokers.leaders([job_topic(name)]))
-    return False
+    return has_topic(brokers, job_topic(name))
 
 
 def ensure_job_topic(brokers: Brokers, name: str) -> None:
     """Create the topic of a job unless it exists. Raises ClientError."""
-    topic = job_topic(name)
-    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
-    if found.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
-        check(found.error_code, about=f"topic {topic}")
-        return
-    error = create_topics(brokers, [topic], partitions=1, configs=TOPIC_CONFIGS)[topic]
-    if error is not None and not isinstance(error, AlreadyExists):
-        check(error.code, str(error), about=f"topic {topic}")
+    ensure_topic(brokers, job_topic(name))
 
 
 class StatusWriter:
@@ -203,6 +187,17 @@ def decode(name: str, record: Record) -> JobStatus | None:
         retained_wal_bytes=None if wal_bytes is None else int(wal_bytes),
         differences=_differences(fields.get("differences")),
         destination=_destination(fields.get("destination")),
+        links=_links(fields.get("links")),
+    )
+
+
+def _links(value: Any) -> tuple[Link, ...]:
+    return tuple(
+        Link(source, target, _text(each.get("group")))
+        for each in (value if isinstance(value, list) else ())
+        if isinstance(each, dict)
+        and (source := _text(each.get("source")))
+        and (target := _text(each.get("target")))
     )
 
 
@@ -227,12 +222,9 @@ def _differences(value: Any) -> tuple[Difference, ...]:
 def _last_report(brokers: Brokers, name: str) -> JobStatus | None:
     partition = PartitionClient(brokers, TopicPartition(job_topic(name), 0))
     last = None
-    for header, batch in partition.batches(partition.offsets()[-LAST_RECORDS_MAX:]):
-        if header.is_control:
-            continue
-        for record in iterate_records(batch, size_bytes_max=BATCH_BYTES_MAX):
-            if record.key == KEY:
-                last = decode(name, record) or last
+    for record in records_in(partition.batches(partition.offsets()[-LAST_RECORDS_MAX:])):
+        if record.key == KEY:
+            last = decode(name, record) or last
     return last
 
 

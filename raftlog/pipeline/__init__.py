@@ -1,0 +1,7 @@
+"""What a cluster stores about its jobs. Any client can read it, whether the jobs run or not.
+
+links.py        what a job reads and writes
+status.py       writes and reads the last report of a job
+gaps.py         the losses that the user has accepted
+own_topics.py   the compacted topics that hold reports and gaps
+"""

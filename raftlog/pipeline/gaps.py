@@ -1,0 +1,91 @@
+"""Stores the losses that the user has accepted, so that they stay reported.
+
+The gaps of a sink or a query are in the topic `_gaps.GROUP`, and those of all mirrors in
+`_gaps.mirror`. The key of a record is the JSON array of its `Link`, and the value is the JSON of
+`Gap`. A rebuild writes a tombstone. The user clears the gaps by deleting their topic.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import astuple
+from typing import Final
+
+import msgspec
+
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.client.brokers import Brokers, is_retriable
+from raftlog.client.errors import Refused
+from raftlog.ids import GAPS_TOPIC_PREFIX, MIRROR_GAPS_TOPIC, TopicPartition
+from raftlog.protocol.batches import Compression, Record
+from raftlog.text.display import iso_time
+from raftlog.text.passwords import without_passwords
+
+from .links import Difference, Link
+from .own_topics import ensure_topic, has_topic, records_in
+
+VERSION: Final = 1
+NAME_CHARS_MAX: Final = 200
+PROBLEM_CHARS_MAX: Final = 2000
+
+
+class Gap(msgspec.Struct, frozen=True, kw_only=True):
+    """The last loss that was accepted for a link."""
+
+    version: int = VERSION
+    link: Link
+    problem: str
+    accepted_ms: int
+
+    @property
+    def difference(self) -> Difference:
+        reason = f"a loss was accepted at {iso_time(self.accepted_ms)}: {self.problem}"
+        return Difference(self.link.target, reason)
+
+
+def gaps_topic(link: Link) -> str:
+    if link.group is None:
+        return MIRROR_GAPS_TOPIC
+    return GAPS_TOPIC_PREFIX + re.sub(r"[^A-Za-z0-9-]", "_", link.group)[:NAME_CHARS_MAX]
+
+
+def note_gap(brokers: Brokers, link: Link, problem: str, *, warn: Callable[[str], object]) -> None:
+    """Store a loss before the job commits past it. Raises ClientError, but warns at a refusal."""
+    problem = without_passwords(problem)[:PROBLEM_CHARS_MAX]
+    gap = Gap(link=link, problem=problem, accepted_ms=int(time.time() * 1000))
+    try:
+        ensure_topic(brokers, gaps_topic(link))
+        _write(brokers, link, msgspec.json.encode(gap))
+    except Refused as error:
+        if is_retriable(error):
+            raise
+        warn(
+            "`raftlog doctor` will not report this loss, because that needs CREATE and WRITE on "
+            f"the topic {gaps_topic(link)}: {error}"
+        )
+
+
+def clear_gap(brokers: Brokers, link: Link) -> None:
+    """End the report of a gap, because its target is built anew. Raises ClientError."""
+    with suppress(Refused):  # The gap then stays until the user clears it.
+        if has_topic(brokers, gaps_topic(link)):
+            _write(brokers, link, None)
+
+
+def read_gaps(brokers: Brokers, topic: str) -> list[Gap]:
+    """Return the gaps in one topic. Other records are skipped. Raises ClientError."""
+    partition = PartitionClient(brokers, TopicPartition(topic, 0))
+    values = {each.key: each.value for each in records_in(partition.batches(partition.offsets()))}
+    gaps = []
+    for value in filter(None, values.values()):
+        with suppress(ValueError, msgspec.DecodeError, RecursionError):
+            gaps.append(msgspec.json.decode(value, type=Gap))
+    return gaps
+
+
+def _write(brokers: Brokers, link: Link, value: bytes | None) -> None:
+    record = Record(0, int(time.time() * 1000), msgspec.json.encode(astuple(link)), value)
+    PartitionClient(brokers, TopicPartition(gaps_topic(link), 0)).write([record], Compression.NONE)

@@ -1,0 +1,40 @@
+"""PURE: what a job reads and writes, and where the two differ."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Link:
+    """One source of a job, and the target that the job writes from it.
+
+    A capture reads a table, and a mirror a topic of another cluster. A sink writes a table. All
+    others are topics of the job's cluster. `group` has the position of a sink or a query.
+    """
+
+    source: str
+    target: str
+    group: str | None = None
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A table that differs from its source even when its job has caught up, and the reason."""
+
+    table: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.table} differs from its source: {self.reason}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Destination:
+    """What a sink copies, and where to. In the status of a job, `place` has no password."""
+
+    topics: str  # A topic, or a pattern.
+    format: str  # delta, iceberg or postgres.
+    place: str  # The value of --delta, --iceberg or --postgres.
+    catalog: str | None = None
+    table: str | None = None
