@@ -36,6 +36,10 @@ class Interrupted(ClientError):
     """The user pressed Ctrl-C, and there is still something to report."""
 
 
+class Transient(ClientError):
+    """An error that may end by itself, so that long-running work tries again."""
+
+
 class Unreachable(ClientError):
     """No server of the cluster answered in time."""
 

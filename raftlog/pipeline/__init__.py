@@ -1,5 +1,7 @@
 """What a cluster stores about its jobs. Any client can read it, whether the jobs run or not.
 
+positions.py    decides whether a reader's position still holds, and how near retention is
+sources.py      asks the cluster for the facts that this decision needs
 links.py        what a job reads and writes
 status.py       writes and reads the last report of a job
 gaps.py         the losses that the user has accepted

@@ -1,8 +1,10 @@
 """The runtime of long-running tools: captures, mirrors, sinks and queries.
 
-Start with work.py, then runner.py.
+Start with work.py, then runner.py. The rule for positions is in pipeline/positions.py.
 
-work.py        the interface between a tool and the runtime
+work.py        the interface between a tool and the runtime, and its errors
+retries.py     decides when work is tried again, and has the loop that does it
+writer.py      writes into topics in transactions, and fences earlier writers
 job_file.py    reads jobs.toml
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file

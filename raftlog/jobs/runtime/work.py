@@ -7,15 +7,38 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Transient
 from raftlog.client.session import Session
 from raftlog.pipeline.links import Destination as Destination
 from raftlog.pipeline.links import Difference as Difference
 from raftlog.pipeline.links import Link as Link
+from raftlog.pipeline.positions import Loss
 
 
 class PossibleLoss(ClientError):
     """Continuing could lose or repeat records. The message has the reason, and what to do."""
+
+
+class PossiblyStale(Transient):
+    """An error that a broker with stale metadata may have caused. If it lasts, it is real."""
+
+
+class PossiblyTruncated(PossiblyStale, PossibleLoss):
+    """The source seems to be behind a position. That is a loss unless the broker is stale."""
+
+
+class Fenced(ClientError):
+    """Another instance has taken over the work, so this one ends."""
+
+
+class Stopped(Exception):
+    """The caller has asked the work to stop."""
+
+
+def stop_at(loss: Loss, advice: str) -> PossibleLoss:
+    """Return the error that stops a job. It is first retried if the broker may be stale."""
+    kind = PossiblyTruncated if loss.may_be_stale else PossibleLoss
+    return kind(f"{loss.problem}. {advice}")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -25,6 +25,7 @@ from raftlog.client.errors import (
     ClientError,
     InvalidArgument,
     SubjectForbidden,
+    Transient,
     Unreachable,
     file_error,
 )
@@ -56,7 +57,7 @@ class Missing(ClientError):
     """The registry does not have the schema."""
 
 
-class Failing(ClientError):
+class Failing(Transient):
     """The registry has an internal error (HTTP 5xx), which may be temporary."""
 
 

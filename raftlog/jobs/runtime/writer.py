@@ -1,0 +1,176 @@
+"""Writes into topics in transactions, so that a job commits its position with its output.
+
+A broker answers "fenced" also after a transaction has timed out, as in each long outage. So that
+error is transient. Only the stored position tells the next attempt that a rival has taken over.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final
+
+from raftlog.admin.queries.groups import Commit
+from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.client.session import Session
+from raftlog.codes import Code
+from raftlog.ids import TopicName, TopicPartition
+from raftlog.records.delivery_problems import error_of_kind, why_refused
+from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
+from raftlog.records.sending.transaction_calls import STEP_S, finish, kafka_error_of
+
+if TYPE_CHECKING:
+    from confluent_kafka import KafkaError, Message
+
+# After a job is killed, the consumers of its topics wait this long, unless it starts again.
+TRANSACTION_S_MAX: Final = 60
+ABORT_S_MAX: Final = 1.0
+BATCH_BYTES_MAX: Final = 1_000_000
+BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
+# Another attempt would get these errors again.
+LASTING_CODES: Final = (
+    Code.MESSAGE_TOO_LARGE,
+    Code.INVALID_TIMESTAMP,
+    Code.INVALID_RECORD,
+    Code.POLICY_VIOLATION,
+    Code.OFFSET_METADATA_TOO_LARGE,
+)
+
+
+class TransactionalWriter:
+    """One transactional producer. Creating it ends the transactions of all earlier ones.
+
+    The methods raise NotAuthorized, Refused with one of LASTING_CODES, and Unreachable. After any
+    error, create a new writer, and then read the stored position again.
+
+    Args:
+        topics: Those that it will write. An error of no particular topic names the first.
+        message_bytes_max: The smallest `max.message.bytes` of these topics.
+        settings: They override the usual ones of librdkafka.
+        advice: What to do about an error, by its code.
+        on_wait: It gets the seconds for which the cluster has not answered, and may raise.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        transactional_id: str,
+        topics: Sequence[TopicName],
+        *,
+        message_bytes_max: int = RECORD_BYTES_MAX,
+        settings: Mapping[str, object] = {},
+        advice: Mapping[int, str] = {},
+        on_wait: Callable[[float], object] = lambda _waited_s: None,
+    ) -> None:
+        self._session = session
+        self._id = transactional_id
+        self._topic = topics[0]
+        self._advice = advice
+        self._on_wait = on_wait
+        self._refusals: list[tuple[TopicName, KafkaError]] = []  # More exact than a commit's error.
+        # A record with its own callback must call this one, too. It does not refer to the writer,
+        # because a reference cycle would keep the producer's threads alive.
+        self.on_delivery = partial(_note_refusal, self._refusals)
+        usual = {
+            "transactional.id": transactional_id,
+            "transaction.timeout.ms": TRANSACTION_S_MAX * 1000,
+            "compression.type": "lz4",
+            "batch.size": max(min(message_bytes_max - BATCH_MARGIN_BYTES, BATCH_BYTES_MAX), 1),
+            "linger.ms": LINGER_MS,
+            "message.max.bytes": RECORD_BYTES_MAX,
+            "queue.buffering.max.kbytes": QUEUE_KIB_MAX,
+            "queue.buffering.max.messages": 0,
+            "allow.auto.create.topics": False,
+            "delivery.report.only.error": True,
+            "on_delivery": self.on_delivery,
+        }
+        self._producer = session.producer(**{**usual, **settings})
+        with self._aborting():
+            for topic in topics:
+                self.look_up(topic)
+            self._finish(self._producer.init_transactions)
+
+    def look_up(self, topic: TopicName) -> None:
+        """Fetch a topic's metadata. Otherwise librdkafka waits up to a second for each topic."""
+        has_topic(self._producer, topic, timeout_s=self._session.timeout_s)
+
+    @contextmanager
+    def transaction(self) -> Iterator[Callable[..., object]]:
+        """Yield librdkafka's `produce`. Commit at the end, or abort after any exception."""
+        with self._aborting():
+            self._producer.begin_transaction()
+            yield self._producer.produce
+            self._finish(self._producer.commit_transaction)
+
+    def flush(self) -> None:
+        """Wait until the records of the open transaction are written."""
+        started_s = time.monotonic()
+        # After a refusal, librdkafka may keep the later records until they time out.
+        while self._producer.flush(STEP_S) and not self._refusals:
+            self._on_wait(time.monotonic() - started_s)
+        if self._refusals:
+            raise self._explained(*self._refusals[0])
+
+    def send_offsets(self, commits: Mapping[TopicPartition, Commit]) -> None:
+        """Add offsets to the open transaction. Their group is named like the transactional id."""
+        import confluent_kafka
+
+        offsets = [
+            confluent_kafka.TopicPartition(*key, each.offset, each.metadata, each.leader_epoch)
+            for key, each in commits.items()
+        ]
+        self._finish(partial(self._producer.send_offsets_to_transaction, offsets, self._group))
+
+    @cached_property
+    def _group(self) -> Any:
+        """Only a consumer can make this description of a group. It never joins the group."""
+        with closing(self._session.consumer(**{"group.id": self._id})) as consumer:
+            return consumer.consumer_group_metadata()
+
+    def _finish(self, call: Callable[[float], object]) -> None:
+        finish(call, TRANSACTION_S_MAX, self._on_wait)
+
+    @contextmanager
+    def _aborting(self) -> Iterator[None]:
+        from confluent_kafka import KafkaException
+
+        try:
+            yield
+        except BaseException as error:
+            # If this fails, the next writer or the timeout ends the transaction.
+            with suppress(KafkaException, SystemError):
+                self._producer.abort_transaction(ABORT_S_MAX)
+            if isinstance(error, BufferError):
+                problem = f"the records for {self._topic} are too large"
+                raise Refused(Code.MESSAGE_TOO_LARGE, problem) from None
+            if (cause := kafka_error_of(error)) is None:
+                raise
+            is_refusal = self._refusals and not (cause.fatal() or _is_purge(self._refusals[0][1]))
+            topic, cause = self._refusals[0] if is_refusal else (self._topic, cause)
+            raise self._explained(topic, cause) from None
+
+    def _explained(self, topic: TopicName, error: KafkaError) -> ClientError:
+        reason = error.str().rstrip(".")
+        if error.code() in self._advice:
+            reason += f"; {self._advice[error.code()]}"
+        elif error.code() == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED:
+            reason += f"; it needs WRITE on the transactional id {self._id}"
+        else:
+            reason = why_refused(self._session, topic, error).reason.rstrip(".")
+        found = error_of_kind(error, f"can't write into {topic}: {reason}")
+        is_lasting = error.code() in LASTING_CODES or isinstance(found, NotAuthorized)
+        return found if is_lasting else Unreachable(str(found))
+
+
+def _is_purge(error: KafkaError) -> bool:
+    return error.code() in (error._PURGE_QUEUE, error._PURGE_INFLIGHT)
+
+
+def _note_refusal(
+    refusals: list[tuple[TopicName, KafkaError]], error: KafkaError | None, message: Message
+) -> None:
+    # A refusal purges the queue. Those records may be reported first, but they are not the cause.
+    if error is not None and (not refusals or _is_purge(refusals[0][1])):
+        refusals[:] = [(str(message.topic()), error)]

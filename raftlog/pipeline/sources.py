@@ -1,0 +1,104 @@
+"""Asks a cluster for the facts that `check` needs. All functions raise ClientError.
+
+The reader need not run. A fact stays unknown if the user lacks the right to it, or if its
+partition has no leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from raftlog.admin.queries.configs import TOPIC, Resource, describe_several
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
+from raftlog.admin.queries.offsets import EARLIEST, LATEST, EpochEnd, epoch_ends, known_offsets
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import MIRROR_CONFIGS, TopicName, TopicPartition
+from raftlog.records.fetching.unpacking import Batches
+from raftlog.records.identity import shared_ends
+
+from .positions import Position, Retention, Source, is_same_topic
+
+CONFIGS: Final = ("cleanup.policy", "retention.ms", "delete.retention.ms", *MIRROR_CONFIGS)
+LIMITS: Final = FetchLimits(32 * 1024, 4 * 1024 * 1024, wait_ms=200)
+
+
+def sources_of(
+    brokers: Brokers, positions: Mapping[TopicPartition, Position]
+) -> dict[TopicPartition, Source]:
+    """Return the source of each position whose partition answers.
+
+    The sources lack `tail` and `is_unread_compacted`, which only the reader itself can find.
+    """
+    ends = known_offsets(brokers, list(positions), LATEST)
+    starts = known_offsets(brokers, list(ends), EARLIEST)
+    if not starts:
+        return {}
+    names = sorted({key.topic for key in starts})
+    topics = brokers.retry(lambda: brokers.metadata(names)).topics
+    ids = {each.name: str(each.topic_id) for each in topics if getattr(each, "topic_id", None)}
+    configs = _configs_of(brokers, names)
+    epochs = {
+        key: each.epoch
+        for key, each in positions.items()
+        if key in starts and each.epoch is not None
+        if is_same_topic(each.topic_id, ids.get(key.topic))  # A mirror has its own epochs.
+    }
+    answers = epoch_ends(brokers, epochs) if epochs else {}
+    expiring = {
+        key: range(max(start, positions[key].offset), ends[key])
+        for key, start in starts.items()
+        if Retention.of(configs[key.topic]).records_ms is not None
+    }
+    times_ms = _first_times_ms(brokers, expiring)
+    return {
+        key: Source(
+            key,
+            range(start, ends[key]),
+            topic_id=ids.get(key.topic),
+            shared_end=shared_ends(configs[key.topic], {key.partition: ends[key]})
+            .get(positions[key].topic_id or "", {})
+            .get(key.partition),
+            epoch_end=end if isinstance(end := answers.get(key), EpochEnd) else None,
+            retention=Retention.of(configs[key.topic]),
+            unread_ms=times_ms.get(key),
+        )
+        for key, start in starts.items()
+    }
+
+
+def _configs_of(brokers: Brokers, names: list[TopicName]) -> dict[TopicName, dict[str, str]]:
+    resources = [Resource(TOPIC, name) for name in names]
+    found = describe_several(brokers, resources, CONFIGS, with_synonyms=False)
+    return {
+        resource.name: {
+            each.name: each.value
+            for each in (() if isinstance(configs, ClientError) else configs)
+            if each.value is not None
+        }
+        for resource, configs in found.items()
+    }
+
+
+def _first_times_ms(
+    brokers: Brokers, unread: Mapping[TopicPartition, range]
+) -> dict[TopicPartition, int | None]:
+    """Return the timestamps of the first committed records. Markers are no records."""
+    times_ms = {}
+    wanted = {key: each.start for key, each in unread.items() if each}
+    asked: dict[TopicPartition, int] = {}
+    while wanted and wanted != asked:
+        asked, wanted = wanted, {}
+        answers = fetch_partitions(brokers, asked, LIMITS, retry_s=0, is_committed=True)
+        for key, fetched in answers.items():
+            if isinstance(fetched, ClientError):
+                continue
+            batches = Batches(key, fetched.data, asked[key], aborted=fetched.aborted)
+            with suppress(ClientError):  # A damaged batch has no time.
+                if record := next(iter(batches.checked()), None):
+                    times_ms[key] = record.timestamp_ms
+                elif batches.offset < unread[key].stop:
+                    wanted[key] = batches.offset
+    return times_ms
