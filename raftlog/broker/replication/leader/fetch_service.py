@@ -67,6 +67,7 @@ READ_UNCOMMITTED: Final = Isolation.READ_UNCOMMITTED
 _ERRORS_WITH_LEADER: Final = frozenset(
     {ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch}
 )
+COLD_TARGETS_PER_SLICE: Final = 8  # Read in one turn of the event loop.
 _NOT_READ: Final = Fetched(OK)
 # A thread reads this much for a fetch of cold data, shared by its partitions. Near the end of what
 # is cached, Linux reads ahead at the cost of the thread that asks. If that happened in every fetch,
@@ -311,6 +312,7 @@ class FetchService:
         siblings: Mapping[int, Partition] = {}
         is_denied = False
         self._checks_left = CHECKED_AT_ONCE_MAX
+        has_reserved = False
         for index in indexes:
             target = targets[index]
             # Looked up once per topic: hashing its id costs as much as all the rest of a look-up.
@@ -330,7 +332,7 @@ class FetchService:
                     raise NotLeaderOrFollower(
                         f"{partition.name} was moved away and back while a fetch waited"
                     )
-                result = self._read(partition, limits, target, size_bytes, now_ms)
+                result = self._read(partition, limits, target, size_bytes, now_ms, has_reserved)
             except (ApiError, StorageError) as error:
                 result = self._failed(target, error)
             if result is None:
@@ -340,6 +342,7 @@ class FetchService:
                 # Reserve room for cold local data, or the other partitions could fill every
                 # response. `ArchiveFetches` makes room for archived records when they are ready.
                 if target.fetch_offset >= partition.log.log_start_offset:
+                    has_reserved = True
                     size_bytes += max(
                         min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0
                     )
@@ -368,11 +371,14 @@ class FetchService:
         target: FetchTarget,
         size_bytes: int,
         now_ms: int | None,
+        has_reserved: bool = False,
     ) -> Fetched | None:
         """Check one target, record a follower's progress in the first pass, and read.
 
         Return None if the target needs the slow path, `_read_cold`. This is one function because it
         runs for each partition of each fetch.
+
+        `has_reserved` is True if `size_bytes` includes room for cold targets.
         """
         leading = partition.leading
         # Fast path: most fetches reach the leader, and `_require` would add 0.15 µs.
@@ -403,6 +409,12 @@ class FetchService:
             return partition.fetched(b"")
 
         size_bytes_max = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
+        if (
+            has_reserved
+            and size_bytes_max < target.size_bytes_max
+            and target.fetch_offset < partition.readable_end(limits)
+        ):
+            return None  # The room that is really left is known after the cold targets are read.
         if limits.takes_ranges and target.fetch_offset < partition.high_watermark:
             file_range = _read_zero_copy(partition, limits, target, size_bytes_max)
             if file_range is None:
@@ -497,7 +509,10 @@ class FetchService:
         first_index = next(
             (index for index, result in enumerate(results) if len(result.records)), len(results)
         )
-        for index in cold:
+        is_full = False
+        for number, index in enumerate(cold, 1):
+            if number % COLD_TARGETS_PER_SLICE == 0:
+                await asyncio.sleep(0)  # A read from the page cache does not yield.
             target = fetch.targets[index]
             partition = fetch.partitions[index]
             assert partition is not None
@@ -506,7 +521,7 @@ class FetchService:
             log = partition.log
             size_bytes_max = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
             is_local = target.fetch_offset >= log.log_start_offset
-            if is_local and size_bytes_max <= 0 and size_bytes > 0:
+            if is_local and (is_full or size_bytes_max <= 0) and size_bytes > 0:
                 continue
             try:
                 self._require(partition, limits, target)
@@ -523,6 +538,8 @@ class FetchService:
                     if len(results[index].records):
                         size_bytes += len(results[index].records)
                         first_index = min(first_index, index)
+                    elif size_bytes_max < min(target.size_bytes_max, size_bytes):
+                        is_full = True  # Do not search the disk for a batch that fits the rest.
                     continue
             except (ApiError, StorageError) as error:
                 # Do not store the error in another variable. It would form a reference cycle with
