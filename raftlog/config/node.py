@@ -640,7 +640,12 @@ class Settings(ArchiveSettings):
         minimum=1,
     )
     replica_high_watermark_checkpoint_interval_ms: Long = setting(
-        5000, "The time between two writes of the high-watermark checkpoint.", minimum=1
+        5000,
+        (
+            "The time between two writes of the high-watermark checkpoint. Unless you set it, a "
+            "write waits up to a minute while no log has a new segment."
+        ),
+        minimum=1,
     )
 
     # Transactions

@@ -107,6 +107,7 @@ class CoordinatorPartition(Generic[AnyShard]):
         self.unapplied_deltas: list[MetadataDelta] = []  # The shard is still working on these.
         self._tenant = tenant
         self._do_work = work
+        self._replicas = appends
         self._standby = standby
         self._slices = slices
         self._clock = clock
@@ -253,7 +254,10 @@ class CoordinatorPartition(Generic[AnyShard]):
     def _decide_and_write(self, turn: _Turn, decision: Decide[AnyShard, Any]) -> None:
         """Decide, and write the records. The turn ends when they are committed or have failed."""
         try:
-            turn.outcome = decision(self.shard, self._context(turn.ticket))
+            context = self._context(turn.ticket)
+            if turn.is_pipelined and self._turns.is_alone(turn.key):
+                context = context._replace(is_current=not self._replicas.is_cut_off)
+            turn.outcome = decision(self.shard, context)
             if turn.outcome.records:
                 pairs = [self._tenant.encode(record) for record in turn.outcome.records]
                 self._log.append(pairs, turn, turn.transaction)

@@ -73,6 +73,10 @@ class KeyTurns:
                 ) from None
             raise
 
+    def is_alone(self, key: str) -> bool:
+        """True if exactly one turn of the key is running."""
+        return key in self._queues and self._queues[key].taken_count == 1
+
     def leave(self, key: str) -> None:
         """End a turn, and let the next one begin. Does nothing after `close`."""
         queue = self._queues.get(key)

@@ -103,6 +103,7 @@ if TYPE_CHECKING:
 
 # A coordinator must know whether its records were committed. Its clients stop waiting sooner.
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
+CHECKPOINT_DELAY_MS_MAX: Final = 60_000
 PARTITIONS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop.
 
 logger = logging.getLogger(__name__)
@@ -139,6 +140,7 @@ class ReplicaManager:
         # Called when a log directory goes offline and the node continues with the others.
         self.on_directory_failure: Callable[[], None] = lambda: None
         self._disk_failed = False
+        self._checkpoint_due_ms = 0
         # A write can outlive its connection, while a thread opens its batch or the fast path holds
         # it. It must not reach a log that is closing, whose refusal would count as a disk failure.
         self._is_stopped = False
@@ -255,7 +257,7 @@ class ReplicaManager:
         settings = self._settings
         self._every(
             settings.replica_high_watermark_checkpoint_interval_ms,
-            self.checkpoint_high_watermarks,
+            self._checkpoint_if_due,
             "saving high watermarks",
         )
         self._every(
@@ -869,6 +871,23 @@ class ReplicaManager:
         if lost:
             # Update the fetchers in the next turn, because one of them may be the caller.
             asyncio.get_running_loop().call_soon(lambda: self._leaders.apply(self.image))
+
+    async def _checkpoint_if_due(self) -> None:
+        """Write the high watermarks, but spare the disk while they stay in their segments.
+
+        Offline commands delete only the segments below the checkpoint.
+        """
+        if (
+            "replica.high.watermark.checkpoint.interval.ms" in self._settings.given
+            or self._clock.monotonic_ms() >= self._checkpoint_due_ms
+            or any(
+                directory.high_watermarks.get(name, -1) < log.segments.active.base_offset
+                for directory in self._logs.online
+                for name, log in directory.logs.items()
+            )
+        ):
+            self._checkpoint_due_ms = self._clock.monotonic_ms() + CHECKPOINT_DELAY_MS_MAX
+            await self.checkpoint_high_watermarks()
 
     async def checkpoint_high_watermarks(self) -> None:
         await self._logs.checkpoint_high_watermarks(

@@ -66,7 +66,8 @@ class TurnContext(NamedTuple):
     """The inputs of a decision other than the shard.
 
     `new_id` returns a random UUID. `ticket` identifies the request that is being decided.
-    `leader_epoch` is the epoch of the shard's partition.
+    `leader_epoch` is the epoch of the shard's partition. `is_current` is True for a pipelined
+    decision if no write of its key is under way, and the broker is not cut off from the cluster.
     """
 
     now: Instant
@@ -75,6 +76,7 @@ class TurnContext(NamedTuple):
     new_id: Callable[[], str]
     ticket: Ticket = None
     leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
+    is_current: bool = False
 
 
 class Later(enum.Enum):

@@ -73,6 +73,7 @@ class OffsetHandlers:
             ApiKey.OFFSET_COMMIT,
             (2, 10),
             needs=(READ_GROUP, Items(Operation.READ, ResourceType.TOPIC, "topics")),
+            differs="A member's commit that changes nothing is written only every five minutes.",
         )
     )
     async def offset_commit(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:

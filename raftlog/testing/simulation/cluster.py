@@ -38,6 +38,7 @@ SIMULATED_SETTINGS: Final[Mapping[str, str]] = {
     "auto.create.topics.enable": "false",
     "leader.imbalance.check.interval.seconds": "10",
     "log.flush.offset.checkpoint.interval.ms": "5000",
+    "replica.high.watermark.checkpoint.interval.ms": "5000",
     "replica.selector.class": RACK_AWARE_SELECTOR,
     # Deletes segments below the log start. Retention by time never applies: it takes years.
     "log.retention.check.interval.ms": "4000",

@@ -66,6 +66,7 @@ class MemoryReplicas:
     def __init__(self) -> None:
         self.logs: dict[TopicPartition, list[bytes]] = {}
         self.is_held = False
+        self.is_cut_off = False
         self.held: list[Callable[[], None]] = []
         self.refusal: ApiError | None = None
         self.load_gate: asyncio.Event | None = None

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from raftlog.core.coordinators.groups.pending import PendingOffsets
 from raftlog.core.coordinators.groups.records import (
@@ -29,6 +30,10 @@ from raftlog.ids import Offset, ProducerId, TopicId
 MEMBER_EPOCHS_FROM: Final = 9
 # In OffsetCommit v2-4, this asks for the retention of the broker's setting.
 DEFAULT_RETENTION_MS: Final = -1
+# An unchanged offset is written again after this time, or after this share of its retention.
+# Its timestamp decides when it expires, and tells monitors that the group is alive.
+REFRESH_MS_MAX: Final = 300_000
+REFRESH_SHARE_MAX: Final = 0.001
 
 
 class TopicOffset(NamedTuple):
@@ -120,6 +125,20 @@ class Offsets:
     def places(self, group_id: str) -> set[tuple[str, int]]:
         """Return the topics and partitions of a group's offsets, pending ones included."""
         return self.of_group(group_id).keys() | self.pending.of_group(group_id)
+
+    def is_repeated(self, record: CoordinatorRecord, context: TurnContext) -> bool:
+        """True if a commit would change nothing but a timestamp that is still fresh."""
+        key, value = record
+        assert isinstance(key, OffsetKey)
+        place = (key.topic, key.partition)
+        stored = self.of_group(key.group_id).get(place)
+        if stored is None or place in self.pending.of_group(key.group_id):
+            return False
+        now_ms = context.now.wall_ms
+        retention_ms = context.settings.offsets_retention_minutes * 60_000
+        refresh_ms = min(REFRESH_MS_MAX, REFRESH_SHARE_MAX * retention_ms)
+        is_fresh = 0 <= now_ms - stored.commit_timestamp_ms < refresh_ms
+        return is_fresh and replace(stored, commit_timestamp_ms=now_ms) == value
 
     def apply(self, key: OffsetKey, value: OffsetValue | None, log_offset: Offset) -> None:
         """Apply a committed record, which is at `log_offset`."""

@@ -281,7 +281,8 @@ class GroupShard:
     ) -> Outcome[list[ErrorCode]]:
         """Handle OffsetCommit. The reply has an error code for each offset.
 
-        Commits of a group do not depend on each other, and may be written at the same time.
+        Commits of a group do not depend on each other, and may be written at the same time. An
+        idle member repeats its commit every few seconds. That needs no record.
 
         Raises GroupIdNotFound, IllegalGeneration, UnknownMemberId, FencedInstanceId,
         RebalanceInProgress, StaleMemberEpoch, UnsupportedVersion.
@@ -293,6 +294,13 @@ class GroupShard:
             error = GroupIdNotFound if request.version >= MEMBER_EPOCHS_FROM else IllegalGeneration
             raise error(f"Group {group_id} not found.")
         codes, records = request.records(group_id, context)
+        if (
+            context.is_current
+            and not request.names_no_member
+            and group_id not in self._deleted_topics
+            and all(self.offsets.is_repeated(record, context) for record in records)
+        ):
+            return Outcome(codes)
         return Outcome(codes, records)
 
     def commit_in_transaction(
