@@ -79,6 +79,9 @@ class SchemaRegistry:
     def __init__(self, settings: Mapping[str, Any], *, timeout_s: float) -> None:
         """`settings` have confluent-kafka's names. Raises ClientError if one is wrong."""
         self._url = settings["url"]
+        if list(settings) == ["url"] and "https:" not in str(self._url).lower():
+            # Loading the CA certificates takes 70 ms, and plain HTTP needs none.
+            settings = {**settings, "ssl.ca.location": False}
         try:
             self._client = SchemaRegistryClient({**settings, **RETRIES, "timeout": timeout_s})
         except (ValueError, OSError) as error:
