@@ -18,15 +18,23 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import NoOpRecord
 from raftlog.core.metadata.replay import Replay
 from raftlog.testing.simulation import virtual_time
+from raftlog.testing.simulation.schedule import Fault
 from raftlog.testing.simulation.shrink import checkers_of, shrink
 from tests.simulation.cluster import hangs, turns
+from tests.simulation.cluster.likely_seeds import is_caught
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.plans import Plan, plan
 from tests.simulation.cluster.planting import Mutant, around
-from tests.simulation.cluster.simulate import TRACE_LINES_MAX, Outcome, explain, run_plan, simulate
+from tests.simulation.cluster.simulate import (
+    TRACE_LINES_MAX,
+    Outcome,
+    ending_at_first_problem,
+    explain,
+    run_plan,
+    simulate,
+)
 
 MUTANTS_MIN = 20
-SHORT_S = 15.0
 SHORTER_S = 8.0
 SHORTEST_S = 4.0
 SEEDS_MAX = 6
@@ -56,13 +64,6 @@ LATER_CAUGHT = (
     "mirrored-batches-renumbered",
     "backoffs-do-not-grow",
 )
-# The seed that caught a bug last time, if it was not the first one. It is tried before the others.
-LIKELY_SEEDS = {
-    "acknowledge-before-high-watermark": 2,
-    "elect-from-outside-the-isr": 2,
-    "open-transaction-inherited": 3,
-    "backoffs-do-not-grow": 3,
-}
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -96,11 +97,9 @@ def test_a_planted_bug_takes_the_arguments_of_the_right_code(
     "name", [*SOON_CAUGHT, *(pytest.param(name, marks=pytest.mark.long) for name in LATER_CAUGHT)]
 )
 def test_a_planted_bug_is_caught(name: str) -> None:
-    seeds = sorted(range(1, SEEDS_MAX + 1), key=lambda seed: seed != LIKELY_SEEDS.get(name))
-    is_caught = any(
-        hunt(MUTANTS[name], first=seed, seeds_max=1, faults_until_s=SHORTER_S) for seed in seeds
+    assert is_caught(name, seeds_max=SEEDS_MAX, faults_until_s=SHORTER_S), (
+        f"not detected: {MUTANTS[name].breaks}"
     )
-    assert is_caught, f"not detected: {MUTANTS[name].breaks}"
 
 
 @pytest.mark.parametrize(
@@ -178,17 +177,13 @@ def test_an_endless_loop_is_a_problem() -> None:
 @pytest.mark.long
 def test_a_failing_run_is_reduced_to_the_faults_it_needs() -> None:
     """One fault is enough to show this planted bug, and the report is short enough to read."""
-    seeds = [
-        seed for seed in range(1, 2 * SEEDS_MAX) if len(plan(seed, until_s=SHORT_S).faults) > 2
-    ]
-    with MUTANTS["acknowledge-before-high-watermark"].planted():
-        failing = next(
-            outcome
-            for seed in seeds
-            if (outcome := simulate(seed, faults_until_s=SHORT_S)).problems
-        )
+    harmless = [Fault(at_s, "isolate", 0.01, (1,), 0.5) for at_s in (2.0, 2.5)]
+    faults = (Fault(1.5, "isolate", 5.0, (1,), 0.5), *harmless)
+    drawn = Plan(seed=1, until_s=7.0, faults=faults, nodes=3, voters=3, drifts=(0.0,) * 3)
+    with MUTANTS["acknowledge-before-high-watermark"].planted(), ending_at_first_problem():
+        failing = run_plan(drawn)
         shrunk = shrink(failing, run_plan, tries_max=SHRINKING_TRIES_MAX)
-    assert len(shrunk.outcome.plan.faults) <= 2 < len(failing.plan.faults)
+    assert shrunk.outcome.plan.faults == faults[:1]
     assert checkers_of(shrunk.outcome) & checkers_of(failing)
     said = explain(shrunk).splitlines()
     assert said[0].startswith(

@@ -18,7 +18,8 @@ from tests.simulation.cluster.damage.harms import BLOCK_BYTES, FLIP, UNREADABLE,
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
 from tests.simulation.cluster.damage.watch import COPIED, DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
-from tests.simulation.cluster.mutants import MUTANTS, hunt
+from tests.simulation.cluster.likely_seeds import is_caught
+from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.simulate import simulate
 from tests.unit.storage.storage_helpers import NAME, T0, batch, new_log
 
@@ -33,7 +34,7 @@ PLANTED = [
 SLOWLY_CAUGHT = ("follower-takes-unverified-gaps",)  # Its run takes minutes.
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.soak)])
 def test_damage_is_healed_among_other_faults(seed: int) -> None:
     outcome = simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
     assert not outcome.problems, (
@@ -118,4 +119,4 @@ def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(
     ],
 )
 def test_a_planted_bug_of_the_repair_is_caught(name: str) -> None:
-    assert hunt(MUTANTS[name], seeds_max=2), f"not detected: {MUTANTS[name].breaks}"
+    assert is_caught(name, seeds_max=2), f"not detected: {MUTANTS[name].breaks}"

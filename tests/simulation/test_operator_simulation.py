@@ -27,7 +27,7 @@ print(simulate(3, faults_until_s={SHORT_S}).trace_hash)
 """
 
 
-@pytest.mark.parametrize("first", [1, pytest.param(1 + RUNS, marks=pytest.mark.long)])
+@pytest.mark.parametrize("first", [1, pytest.param(1 + RUNS, marks=pytest.mark.soak)])
 def test_no_acknowledged_record_is_lost(first: int) -> None:
     for seed in range(first, first + RUNS):
         windows = seed == first + RUNS - 1

@@ -15,7 +15,8 @@ from tests.simulation.cluster.archive.run import simulate
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.archive.watch import TierWatch
 from tests.simulation.cluster.damage.harms import CUT, Harm
-from tests.simulation.cluster.mutants import MUTANTS, hunt
+from tests.simulation.cluster.likely_seeds import is_caught
+from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.operating import run as operating
 
 pytestmark = pytest.mark.usefixtures("quiet")
@@ -26,7 +27,7 @@ SEEDS_MAX = 12
 RARELY_MET = ("missing-object-taken-for-deleted", "unfinished-uploads-stay")
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.soak)])
 def test_both_tiers_survive_random_faults(seed: int) -> None:
     outcome = simulate(seed, faults_until_s=FAULTS_UNTIL_S)
     assert not outcome.problems, (
@@ -39,7 +40,7 @@ def test_both_tiers_survive_random_faults(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.soak)])
 def test_both_tiers_survive_an_operator(seed: int) -> None:
     outcome = operating.simulate(seed, faults_until_s=FAULTS_UNTIL_S, is_tiered=True)
     assert not outcome.problems, (
@@ -65,6 +66,6 @@ async def test_the_checker_sees_commits_that_only_a_damaged_leader_knows(scene: 
     [name for name, planted in MUTANTS.items() if planted.needs_archive and name not in RARELY_MET],
 )
 def test_a_planted_bug_of_tiered_storage_is_caught(name: str) -> None:
-    assert hunt(MUTANTS[name], seeds_max=SEEDS_MAX, faults_until_s=FAULTS_UNTIL_S), (
+    assert is_caught(name, seeds_max=SEEDS_MAX, faults_until_s=FAULTS_UNTIL_S), (
         f"not detected: {MUTANTS[name].breaks}"
     )

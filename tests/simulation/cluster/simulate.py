@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
+from unittest import mock
 
 from raftlog.chaos.checking.histories import Verdict, check
 from raftlog.errors import ApiError, CorruptMessage
@@ -149,6 +150,10 @@ def explain(shrunk: Shrunk) -> str:
     return "\n".join([*lines, *trace[-TRACE_LINES_MAX:]])
 
 
+def ending_at_first_problem() -> contextlib.AbstractContextManager[object]:
+    return mock.patch.object(Run, "ends_at_first_problem", True)
+
+
 @contextlib.contextmanager
 def _collecting_rarely() -> Iterator[None]:
     """Collect garbage less often, and once at the end.
@@ -169,6 +174,8 @@ class Run:
 
     # The nodes get these besides the settings of the plan.
     settings: tuple[tuple[str, str], ...] = ()
+    # True in the hunt for a planted bug. A broken cluster would else run until its time limit.
+    ends_at_first_problem = False
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -221,19 +228,16 @@ class Run:
                 timeouts.watching(self._cluster.failures.append),
                 around(RequestContext, "__init__", permissions.as_guest),
             ):
-                async with asyncio.timeout(self._plan.until_s + 3 * RECOVERY_S_MAX):
-                    await self._run_cluster(watch)
+                async with asyncio.timeout(self._plan.until_s + 3 * RECOVERY_S_MAX) as limit:
+                    with self._ending_early(limit, watch):
+                        await self._run_cluster(watch)
         except TimeoutError:
-            problems.append(f"no recovery: not finished at {loop.time():.1f} s")
+            if not self._can_end(watch):
+                problems.append(f"no recovery: not finished at {loop.time():.1f} s")
         except CorruptMessage as error:
             problems.append(f"corrupt record: at {loop.time():.3f} s {error}")
         verdict = check(self._recorder.operations)
-        problems += (
-            watch.problems
-            + self._recorder.problems
-            + self._cluster.failures
-            + self._permissions.problems
-        )
+        problems += self._problems(watch)
         problems += [f"{anomaly.kind}: {anomaly.message}" for anomaly in verdict.anomalies]
         from_followers = sum(consumer.read_from_followers for consumer in self._rack_aware)
         return Outcome(
@@ -245,6 +249,32 @@ class Run:
             self._nemesis.kinds,
             from_followers,
         )
+
+    def _problems(self, watch: Watch) -> list[str]:
+        return (
+            watch.problems
+            + self._recorder.problems
+            + self._cluster.failures
+            + self._permissions.problems
+        )
+
+    def _can_end(self, watch: Watch) -> bool:
+        return self.ends_at_first_problem and any(
+            not problem.startswith(logged.CHECKER) for problem in self._problems(watch)
+        )
+
+    @contextlib.contextmanager
+    def _ending_early(self, limit: asyncio.Timeout, watch: Watch) -> Iterator[None]:
+        async def end() -> None:
+            while not self._can_end(watch):  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
+            limit.reschedule(0)
+
+        ending = asyncio.create_task(end())
+        try:
+            yield
+        finally:
+            ending.cancel()
 
     def _trace(self) -> tuple[str, ...]:
         operations = [

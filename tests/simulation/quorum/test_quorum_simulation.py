@@ -17,7 +17,7 @@ from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import hunt
 
 RUNS = 10  # Per test.
-FIRST_SEEDS = [0, pytest.param(RUNS, marks=pytest.mark.long)]
+FIRST_SEEDS = [0, pytest.param(RUNS, marks=pytest.mark.soak)]
 
 
 @pytest.mark.parametrize("first", FIRST_SEEDS)
@@ -28,7 +28,7 @@ def test_histories(first: int) -> None:
     assert acknowledged > 20 * RUNS, "too few records were acknowledged to test anything"
 
 
-@pytest.mark.parametrize("first", [1000, pytest.param(1010, marks=pytest.mark.long)])
+@pytest.mark.parametrize("first", [1000, pytest.param(1010, marks=pytest.mark.soak)])
 def test_histories_of_five_voters(first: int) -> None:
     for seed in range(first, first + RUNS):
         run_history(seed, voters=5)
