@@ -59,19 +59,11 @@ install_system_packages() {
   export PYTHON="${PYTHON:-/usr/bin/python3}"
 }
 
-# start_downloads [--large]: install the other programs that tests need, in the background.
-start_downloads() {
-  {
-    prepare_streams_environment
-    PYTHONPATH=scripts python -P -m checks.other_programs "$VIRTUAL_ENV/programs" "$@"
-  } </dev/null >"$work/downloads" 2>&1 &
-  downloads=$!
-}
-
-finish_downloads() {
+# download_programs [--large]: install the other programs that tests need.
+download_programs() {
   local status=0
-  wait "$downloads" || status=$?
-  cat "$work/downloads"
+  prepare_streams_environment
+  PYTHONPATH=scripts python -P -m checks.other_programs "$VIRTUAL_ENV/programs" "$@" || status=$?
   use_other_programs
   return "$status"
 }

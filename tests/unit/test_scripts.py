@@ -32,7 +32,7 @@ def test_the_release_check_continues_on_an_unchanged_tree(tmp_path):
         ".gitignore": "build",
         "scripts/environment.sh": "prepare_environment() { :; }; new_seed() { echo $$; }",
         "scripts/checks/stages.sh": 'source "$SCRIPTS/checks/stages.sh"\n'
-        "install_system_packages() { :; }; start_downloads() { :; }; finish_downloads() { :; }",
+        "install_system_packages() { :; }; download_programs() { :; }",
         "scripts/part": 'echo "$@" >>build/calls\n'
         "[[ $1 != wine || -e build/wine ]] || echo NOT TESTED: Windows\n"
         "[[ $1 != year || -e build/year ]]",
