@@ -355,8 +355,11 @@ class Files(Protocol):
     async def replace_later(self, path: str, content: bytes) -> None:
         """As `replace`, off the event loop."""
 
+    def space(self, path: str) -> Space:
+        """Return the space of the file system of a directory."""
+
     async def space_later(self, path: str) -> Space:
-        """Return the space of the file system of a directory, off the event loop."""
+        """As `space`, off the event loop."""
 
     def waits(self) -> Sequence[DiskWait]:
         """Return the operations that are under way off the event loop, also those of open files."""

@@ -337,6 +337,13 @@ class Settings(ArchiveSettings):
     log_dir: str | None = setting(
         None, "The directory of this node's logs, if log.dirs is not set."
     )
+    log_dir_min_free_bytes: Long = setting(
+        67108864,
+        "A broker refuses producers while the disk of a log directory has less free space than "
+        "this, and less than a tenth of its size. 0 turns that off.",
+        CLUSTER_WIDE,
+        minimum=0,
+    )
     log_dirs: tuple[str, ...] = setting(
         ("raftlog-data",),
         "The directories of this node's logs, comma-separated, each on a disk of its own. "

@@ -11,10 +11,12 @@ import math
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import IO
+from typing import IO, Final
 
 from raftlog.system.processes import Process, abort
 from raftlog.system.service_manager import READY
+
+LAST_REPORT_WAIT_S: Final = 1.0
 
 
 @dataclass(slots=True)
@@ -28,12 +30,21 @@ class Reports:
     watched_s: float = math.inf
     checked_s: float = -math.inf  # The last call of `end_if_silent`.
     resumed_s: float = -math.inf  # When this process last continued after a long pause.
+    _failure: str = ""
+    _reader: threading.Thread | None = None
 
     def follow(self, process: Process, clock: Callable[[], float]) -> None:
         """Read the standard output of a process in a thread, until the process has ended."""
-        threading.Thread(
+        self._reader = threading.Thread(
             target=self._read, args=(process.stdout, clock), name="reports", daemon=True
-        ).start()
+        )
+        self._reader.start()
+
+    def failure(self) -> str:
+        """Return why a process that has ended has failed, or "" if it has not said so."""
+        if self._reader is not None:
+            self._reader.join(LAST_REPORT_WAIT_S)
+        return self._failure
 
     def _read(self, pipe: IO[bytes], clock: Callable[[], float]) -> None:
         with pipe:
@@ -42,6 +53,7 @@ class Reports:
                 with contextlib.suppress(ValueError, AttributeError):
                     fields = json.loads(line)
                     self.state = fields.get("STATUS", self.state)
+                    self._failure = fields.get("FAILURE", self._failure)
                     self.has_started |= "READY" in fields
                     self.watched_s = clock() if "WATCHDOG" in fields else math.inf
 

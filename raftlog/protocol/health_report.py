@@ -52,6 +52,7 @@ class HealthReport(msgspec.Struct, frozen=True):
     uncleanable_count: int = 0
     release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
     queues: tuple[QueueReport, ...] = ()  # Only groups with something to report.
+    full_directories: tuple[str, ...] = ()  # Producers are refused there.
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]

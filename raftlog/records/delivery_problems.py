@@ -9,11 +9,12 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.admin.queries.configs import TOPIC, Resource, describe_configs
+from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, config_values, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG
+from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
 from raftlog.text.shell import shell_command
 
 if TYPE_CHECKING:
@@ -61,9 +62,20 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> Refusal:
         elif error.code() == KafkaError.POLICY_VIOLATION:
             if _config(brokers, topic, MIRROR_SOURCE_CONFIG):
                 cause = f"{topic} is a mirror topic until `raftlog mirror promote`"
-        elif is_timeout(error):
-            cause = why_silent(brokers, topic)
+        elif is_timeout(error) or error.code() == KafkaError.KAFKA_STORAGE_ERROR:
+            cause = why_silent(brokers, topic) or _why_no_room(brokers, topic)
     return Refusal(error.str() if cause is None else f"{error.str()}: {cause}")
+
+
+def _why_no_room(brokers: Brokers, topic: str) -> str | None:
+    """Name a leader of the topic whose disk is full, if this user may ask for that."""
+    with contextlib.suppress(ClientError, ValueError):
+        leaders = {each.leader_id for each in brokers.metadata([topic]).topics[0].partitions}
+        for node_id in sorted(leaders - {-1}):
+            found = config_values(brokers, Resource(BROKER, str(node_id)), [CONFIG_NAME])
+            if HealthReport.parse(found.get(CONFIG_NAME, "{}")).full_directories:
+                return f"the disk of broker {node_id} is nearly full (see `raftlog doctor`)"
+    return None
 
 
 def why_key_needed(session: Session, topic: str) -> Refusal | None:

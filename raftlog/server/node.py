@@ -253,7 +253,7 @@ class Node:
         self.logs = LogManager(self._environment, self.settings)
         await self.logs.open(self.cluster_id, self.settings.node_id)
         if self.clocks is not None:
-            self.clocks.start(self._online_directories)
+            self.clocks.start(self.online_directories)
         return self.logs
 
     async def _open_broker(self, logs: LogManager) -> None:
@@ -513,7 +513,7 @@ class Node:
         )
         return False
 
-    def _online_directories(self) -> list[str]:
+    def online_directories(self) -> list[str]:
         return [] if self.logs is None else [directory.path for directory in self.logs.online]
 
     def _leader_is(self, node_id: NodeId) -> None:

@@ -27,6 +27,7 @@ from raftlog.quorum.engine.no_cipher import leave_out_cipher
 from raftlog.server.log_file import STANDARD_ERROR, LogFile
 from raftlog.server.metrics.loop_watch import LoopWatch, TurnWatch
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
+from raftlog.storage.disk.spare_space import RESERVE
 from raftlog.system import descriptors
 from raftlog.system.garbage import long_lived_objects
 from raftlog.system.loops import new_fast_loop, on_stop_signals
@@ -59,6 +60,8 @@ SIGNAL_REPEAT_S: Final = 0.5
 # Time for threads to end after the node has stopped. A thread may still wait, for example for a DNS
 # lookup.
 ENDING_TIMEOUT_S: Final = 3.0
+
+RESERVE_INTERVAL_S: Final = 10.0  # How often the reserve of disk space is refilled.
 
 NO_SERVICE: Final = ServiceOptions()
 # Error messages have this in place of the file's name if the node has no file.
@@ -249,12 +252,12 @@ def run(
     except RaftlogError as error:
         is_permanent = isinstance(error, (ConfigError, WrongDirectory))
         status = EXIT_USAGE if service.notifies and is_permanent else EXIT_FAILED
-        return _print_error(str(error), status)
+        return _print_error(str(error), status, service)
     except KeyboardInterrupt:
         return EXIT_OK
     except Exception as error:
         logger.debug("traceback", exc_info=error)
-        return _print_error(f"{type(error).__name__}: {error}", EXIT_FAILED)
+        return _print_error(f"{type(error).__name__}: {error}", EXIT_FAILED, service)
 
 
 async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOptions) -> int:
@@ -296,11 +299,13 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
     if not await _start(managed, asked_to_stop):
         return EXIT_OK
 
+    reserving = asyncio.ensure_future(_hold_reserve(node))
     ready = asyncio.ensure_future(node.wait_until_ready())
     ready.add_done_callback(_freeze_startup_objects)
     ends: set[asyncio.Future[Any]] = {asked_to_stop, node.failed}
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
     ready.cancel()
+    reserving.cancel()
 
     managed.stopping()
     if asked_to_stop.done():
@@ -310,12 +315,20 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
         await node.stop()
     if node.failed.done():
         status = EXIT_USAGE if managed.options.notifies and node.is_refused else EXIT_FAILED
-        return _end_soon(_print_error(node.failed.result(), status))
+        return _end_soon(_print_error(node.failed.result(), status, managed.options))
     logger.info(
         "the longest hold of the event loop during the stop was %.1f ms", 1000 * turns.longest_s
     )
     logger.info("stopped")
     return _end_soon(EXIT_OK)
+
+
+async def _hold_reserve(node: Node) -> None:
+    settings = node.settings
+    of_metadata = [settings.metadata_directory] if settings.is_controller else []
+    while True:
+        await asyncio.to_thread(RESERVE.hold, {*node.online_directories(), *of_metadata})
+        await asyncio.sleep(RESERVE_INTERVAL_S)
 
 
 async def _start(managed: ManagedNode, asked_to_stop: asyncio.Future[signal.Signals]) -> bool:
@@ -457,6 +470,9 @@ def log_denials(path: Path) -> None:
     denials.propagate = False
 
 
-def _print_error(problem: str, status: int) -> int:
-    print(f"raftlog: {without_passwords(problem)}", file=sys.stderr)
+def _print_error(problem: str, status: int, service: ServiceOptions = NO_SERVICE) -> int:
+    problem = without_passwords(problem)
+    service.on_failure(problem)
+    with suppress(OSError):  # The log may be on a full disk.
+        print(f"raftlog: {problem}", file=sys.stderr)
     return status

@@ -1,7 +1,8 @@
-"""The process of a node that `raftlog start` or the service of `raftlog up` runs as its child.
+"""The process of a node that `raftlog start` or `raftlog up` runs as its child.
 
 The parent process acts as the service manager. The node writes its systemd notifications to
-standard output, as one JSON object per line. The command line of this module is internal.
+standard output, as one JSON object per line. If it fails, it also writes the reason there, because
+its log may be on a full disk. The command line of this module is internal.
 """
 
 from __future__ import annotations
@@ -12,14 +13,19 @@ import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 from raftlog import compiled
 from raftlog.system.signals import listen_for_stop
 from raftlog.system.terminal import prepare_output, take_output
 
+NO_SERVICE: Final = "--no-service"
 
-def node_command(config: Path, *, overrides: Mapping[str, str], log_path: Path | None) -> list[str]:
-    """Return the command line that runs a node."""
+
+def node_command(
+    config: Path, *, overrides: Mapping[str, str], log_path: Path | None, is_service: bool = True
+) -> list[str]:
+    """Return the command line that runs a node. Only a service reports its state."""
     return [
         sys.executable,
         "-P",
@@ -27,6 +33,7 @@ def node_command(config: Path, *, overrides: Mapping[str, str], log_path: Path |
         __name__,
         str(config),
         str(log_path or ""),
+        *([] if is_service else [NO_SERVICE]),
         *(f"{name}={value}" for name, value in overrides.items()),
     ]
 
@@ -44,12 +51,16 @@ def main(config: str, log_path: str, *pairs: str) -> int:
         with contextlib.suppress(OSError):  # The parent has ended, or is suspended.
             os.write(parent, json.dumps(fields).encode() + b"\n")
 
-    overrides = dict(pair.split("=", 1) for pair in pairs)
+    overrides = dict(pair.split("=", 1) for pair in pairs if pair != NO_SERVICE)
     return run.main(
         config,
         overrides=overrides,
         log_path=Path(log_path) if log_path else None,
-        service=ServiceOptions(notifies=True, notify=notify),
+        service=ServiceOptions(
+            notifies=NO_SERVICE not in pairs,
+            notify=notify,
+            on_failure=lambda reason: notify({"FAILURE": reason}),
+        ),
     )
 
 

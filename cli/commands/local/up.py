@@ -15,7 +15,7 @@ from raftlog.local.up.up_options import UpOptions
 from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command
-from ...exits import EXIT_FAILED, EXIT_OK
+from ...exits import EXIT_OK
 from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
 from ...terminal.background import go_to_background
 from ...terminal.output import print_text, print_warning
@@ -190,4 +190,5 @@ def up(
         else:
             view_class = View
         with view_class(cluster, release=release) as view:
-            return EXIT_OK if run_cluster(cluster, view, stop) else EXIT_FAILED
+            run_cluster(cluster, view, stop)
+    return EXIT_OK

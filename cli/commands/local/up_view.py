@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import os
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
@@ -36,6 +38,17 @@ class _Health(NamedTuple):
     controller: int | None
     under_replicated: int
     leaderless: int
+
+
+@contextlib.contextmanager
+def _printing() -> Iterator[None]:
+    """Flush what is printed. If the output is a file on a full disk, the cluster must continue."""
+    try:
+        yield
+        sys.stdout.flush()
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
 
 
 class View(Observer):
@@ -95,8 +108,8 @@ class View(Observer):
             sys.stdout.flush()
 
     def event(self, kind: str, text: str, *, node: int | None = None) -> None:
-        print_text(f"{time.strftime('%H:%M:%S')} {text}")
-        sys.stdout.flush()
+        with _printing():
+            print_text(f"{time.strftime('%H:%M:%S')} {text}")
 
     def show(self, view: ClusterView | None) -> None:
         if self._log is not None:
@@ -141,12 +154,14 @@ class JsonView(View):
         return next((node.pid for node in self.supervisor.nodes if node.node_id == node_id), None)
 
     def _line(self, kind: str, **fields: Any) -> None:
-        print_json({"event": kind, "time_ms": time.time_ns() // 1_000_000, **fields})
-        sys.stdout.flush()
+        with _printing():
+            print_json({"event": kind, "time_ms": time.time_ns() // 1_000_000, **fields})
 
 
 class LiveView(View):
     """Draws a table of the nodes, with the last events below."""
+
+    is_live = True
 
     def __init__(
         self, cluster: OpenCluster, *, release: Callable[[], LogFile] | None = None

@@ -8,17 +8,14 @@ from __future__ import annotations
 import contextlib
 import logging
 from dataclasses import dataclass
-from typing import Final
 
 from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.replication.leader.successor import ask_for_successor
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
-from raftlog.errors import ErrorCode, RaftlogError
+from raftlog.errors import RaftlogError
 from raftlog.ids import NodeId
-from raftlog.protocol.apis import ApiKey
-
-HAND_OVER_TIMEOUT_MS: Final = 3000
 
 logger = logging.getLogger(__name__)
 
@@ -47,7 +44,13 @@ class HandOver:
             with contextlib.suppress(RaftlogError):
                 if not await self._is_whole(node_id):
                     continue
-                if await self._ask_controller(node_id, leading.leader_epoch):
+                if await ask_for_successor(
+                    self.controller,
+                    self.hosted,
+                    self.partition,
+                    successor_id=node_id,
+                    leader_epoch=leading.leader_epoch,
+                ):
                     logger.warning(
                         "%s: broker %d takes over the leadership, because this replica is damaged",
                         self.partition.name,
@@ -69,17 +72,3 @@ class HandOver:
             node_id, self.partition, range(start_offset, start_offset + 1), is_check_only=True
         )
         return found.is_whole
-
-    async def _ask_controller(self, successor_id: NodeId, leader_epoch: int) -> bool:
-        request = {
-            "broker_id": self.hosted.node_id,
-            "broker_epoch": self.hosted.own_broker_epoch,
-            "topic_id": self.partition.topic_id,
-            "partition_index": self.partition.name.partition,
-            "leader_epoch": leader_epoch,
-            "successor_id": successor_id,
-        }
-        response = await self.controller.request(
-            ApiKey.RAFTLOG_HAND_OVER, request, timeout_ms=HAND_OVER_TIMEOUT_MS
-        )
-        return bool(response.error_code == ErrorCode.none)

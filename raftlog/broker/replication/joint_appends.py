@@ -250,8 +250,10 @@ class Gathered:
             return
         self.batches = []
         self.senders = []
+        size_bytes = self.size_bytes
         self.size_bytes = 0
         try:
+            joint.replicas.space.require_room(partition, size_bytes, joint.now_ms)
             appended = joint.replicas.append_gathered(
                 partition, batches, joint.now_ms, joint.now_wall_ms
             )

@@ -20,6 +20,7 @@ from raftlog.broker.replication.batch_validator import BatchValidator
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.broker.replication.disks.directory_assignments import DirectoryAssignments
 from raftlog.broker.replication.disks.directory_moves import DirectoryMoves
+from raftlog.broker.replication.disks.full_disk import FullDisks
 from raftlog.broker.replication.disks.hung_disk import Resignation
 from raftlog.broker.replication.follower.followed_leaders import FollowedLeaders
 from raftlog.broker.replication.leader.alter_partition import IsrChanges
@@ -221,6 +222,15 @@ class ReplicaManager:
             self._moved,
         )
         self._background = BackgroundTasks()
+        self.space = FullDisks(
+            logs,
+            self._hosted,
+            controller,
+            self._background,
+            settings=lambda: self._settings,
+            run_retention=self._free_space,
+        )
+        self._hosted.may_follow = self.space.may_follow
 
     def registered(self, broker_epoch: BrokerEpoch) -> None:
         """Use this broker epoch from now on."""
@@ -270,6 +280,7 @@ class ReplicaManager:
             self._delete_old_segments,
             "deleting old segments",
         )
+        self.space.look()
         self.aside.start()
         self.moves.start()
         self.cleaner.start()
@@ -426,11 +437,14 @@ class ReplicaManager:
         if self._is_stopped:
             raise NotLeaderOrFollower("this broker is stopping")
         hosted = self._hosted.find(partition)
+        now_ms = self._clock.monotonic_ms()
+        if not internal:
+            self.space.require_room(hosted, len(records), now_ms)
         try:
             appended = hosted.append_as_leader(
                 records,
                 acks=acks,
-                now_ms=self._clock.monotonic_ms(),
+                now_ms=now_ms,
                 now_wall_ms=self._clock.wall_ms(),
                 internal=internal,
                 brokers=self._hosted.image.brokers,
@@ -458,6 +472,7 @@ class ReplicaManager:
         if self._is_stopped:
             raise NotLeaderOrFollower("this broker is stopping")
         hosted = self._hosted.find(partition)
+        self.space.require_room(hosted, len(records), self._clock.monotonic_ms())
         try:
             appended = hosted.append_mirrored(
                 records, now_ms=self._clock.monotonic_ms(), brokers=self._hosted.image.brokers
@@ -585,6 +600,7 @@ class ReplicaManager:
             raise InvalidTopic(
                 f"records of the internal topic {partition.topic} can't be deleted by clients"
             )
+        self.space.look()  # On a full disk, retention then runs soon.
         return self._hosted.find(partition).delete_records(
             offset, timeout_ms=timeout_ms, brokers=self.image.brokers
         )
@@ -703,7 +719,12 @@ class ReplicaManager:
         """Return what keeps this broker from replicating, and which release it runs."""
         uncleanable = tuple(map(str, self.cleaner.uncleanable_names()))
         return HealthReport(
-            self.disks.hang, self._leaders.unreachable(), uncleanable, len(uncleanable), RELEASE
+            self.disks.hang,
+            self._leaders.unreachable(),
+            uncleanable,
+            len(uncleanable),
+            RELEASE,
+            full_directories=self.space.look(),
         )
 
     def is_offline(self, partition: TopicPartition) -> bool:
@@ -955,6 +976,12 @@ class ReplicaManager:
             and len(state.isr) == len(state.replicas)
             and not self._fetch_service.is_cut_off()
         )
+
+    async def _free_space(self) -> None:
+        if not self._disk_failed:
+            await self._delete_old_segments()
+            # If the node has to stop, `raftlog disk free` deletes only records below these.
+            await self.checkpoint_high_watermarks()
 
     async def _delete_old_segments(self) -> None:
         for partition in list(self._hosted):

@@ -1,4 +1,4 @@
-"""Elects another member of the ISR at the request of a leader whose log is damaged."""
+"""Elects another member of the ISR at the request of a leader with a damaged log or a full disk."""
 
 from __future__ import annotations
 

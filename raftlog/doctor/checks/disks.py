@@ -52,8 +52,9 @@ def check_space(facts: Facts) -> Iterator[Finding]:
         nodes = list(dict.fromkeys(directory.broker for directory in disk))
         what = f"the disk of {listed(nodes, 'broker')}"
         left_s = min((seconds for window_s, seconds in forecasts(disk, free)), default=None)
-        is_full = free < FULL_SHARE * total and free < FULL_BYTES
-        is_low = free < LOW_SHARE * total and free < LOW_BYTES
+        refuses = any(_refuses_producers(facts, directory) for directory in disk)
+        is_full = refuses or (free < FULL_SHARE * total and free < FULL_BYTES)
+        is_low = refuses or (free < LOW_SHARE * total and free < LOW_BYTES)
         is_urgent = is_full or (left_s is not None and left_s < URGENT_S)
         if not is_low and left_s is None:
             continue
@@ -70,11 +71,15 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             if left_s is None or is_full
             else f", and will be full in {duration_text(left_s)} at the present pace"
         )
+        if refuses:
+            when = ", so producers are refused"
         yield Finding(
             Level.PROBLEM if is_urgent else Level.WARNING,
             f"{what} has {size_text(free)} of {size_text(total)} free{when}",
             (
-                "A broker can't write when its disk is full, "
+                "Reads, deletions and retention continue. Writes continue when there is room."
+                if refuses
+                else "A broker can't write when its disk is full, "
                 "and other brokers must take over its partitions."
             ),
             (
@@ -89,6 +94,11 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             ),
             tuple(f"broker {node}" for node in nodes),
         )
+
+
+def _refuses_producers(facts: Facts, directory: Directory) -> bool:
+    report = (facts.health or {}).get(directory.broker)
+    return report is not None and directory.path in report.full_directories
 
 
 def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:

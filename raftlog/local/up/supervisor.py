@@ -21,29 +21,28 @@ from raftlog.system.processes import FORCED_STATUS, KILLED_STATUS, Process
 
 RESTART_PAUSE_S_FIRST: Final = 0.5
 RESTART_PAUSE_S_MAX: Final = 10.0
-CRASHES_IN_A_ROW_MAX: Final = 5
+DOUBLINGS_MAX: Final = 5
 HEALTHY_AFTER_S: Final = 20.0  # After this time, earlier crashes of a node no longer count.
 LOG_TAIL_BYTES: Final = 32 * 1024  # Enough for the stack of one thread.
 # After a fatal signal, faulthandler writes the stack of each thread, that of the main thread last.
 # Then it lists modules, which says nothing about the cause.
 STACK_TOP: Final = re.compile(r"\(most recent call first\):\s+(File .*\S)")
 STACKS_END: Final = "Extension modules:"
-# The exit statuses of a node that was asked to stop, for example by `kill`. It has the last two if
-# it was still loading.
-STOPPED: Final = (0, 128 + signal.SIGINT, -signal.SIGTERM)
+# The exit statuses of a node that was asked to stop, for example by `kill`. It has the last three
+# if it was still loading.
+STOPPED: Final = (0, 128 + signal.SIGINT, -signal.SIGINT, -signal.SIGTERM)
 
 
 class NodeState(Enum):
     RUNNING = "running"
     WAITING = "restarting"
-    GIVEN_UP = "given up"
     STOPPED = "stopped"
 
 
 class Event(NamedTuple):
     """Something that happened to a node."""
 
-    kind: str  # started, died, restarted, given-up, stopped, killed, hung
+    kind: str  # started, died, restarted, stopped, killed, hung
     node_id: int
     text: str
     is_from_outside: bool = False  # The node was stopped or killed, and did not fail by itself.
@@ -114,7 +113,6 @@ class Supervisor:
 
     nodes: list[NodeProcess]
     clock: Callable[[], float] = time.monotonic
-    gives_up: bool = True  # After CRASHES_IN_A_ROW_MAX crashes of a node.
     silence_s_max: float = math.inf  # A node that has not reported for this long is killed.
 
     def start(self) -> None:
@@ -144,13 +142,20 @@ class Supervisor:
                     )
                     happened.append(Event("hung", node.node_id, text))
             elif node.state is NodeState.WAITING and now_s >= node.restart_s:
-                self._start(node)
-                node.restarts += 1
-                happened.append(Event("restarted", node.node_id, f"node {node.node_id} restarted"))
+                happened.append(self._restart(node, now_s=now_s))
         return happened
 
+    def _restart(self, node: NodeProcess, *, now_s: float) -> Event:
+        try:
+            self._start(node)
+        except OSError as error:  # For example, there is no room for its log.
+            self._back_off(node, now_s=now_s)
+            return Event("died", node.node_id, f"node {node.node_id} could not start ({error})")
+        node.restarts += 1
+        return Event("restarted", node.node_id, f"node {node.node_id} restarted")
+
     def _died(self, node: NodeProcess, code: int, *, now_s: float) -> Event:
-        """Schedule the restart of a node with exponential backoff, or give the node up."""
+        """Schedule the restart of a node with exponential backoff."""
         # A stop by a signal does not count as a crash.
         if code in STOPPED:
             node.state = NodeState.WAITING
@@ -164,7 +169,6 @@ class Supervisor:
 
         if now_s - node.started_s >= HEALTHY_AFTER_S:
             node.crashes_in_a_row = 0
-        node.crashes_in_a_row += 1
         if code < 0:
             cause = f"killed by {_signal_name(-code)}"
         elif code == KILLED_STATUS:
@@ -173,19 +177,16 @@ class Supervisor:
             cause = f"exit status {code}"
         text = (
             f"node {node.node_id} ended ({cause}); last log line: "
-            f"{node.last_log_line() or '(none)'}"
+            f"{node.reports.failure() or node.last_log_line() or '(none)'}"
         )
-        if self.gives_up and node.crashes_in_a_row >= CRASHES_IN_A_ROW_MAX:
-            node.state = NodeState.GIVEN_UP
-            return Event(
-                "given-up",
-                node.node_id,
-                f"{text}; not restarted after {CRASHES_IN_A_ROW_MAX} crashes in a row",
-            )
-        node.state = NodeState.WAITING
-        doublings = min(node.crashes_in_a_row - 1, CRASHES_IN_A_ROW_MAX)
-        node.restart_s = now_s + min(RESTART_PAUSE_S_MAX, RESTART_PAUSE_S_FIRST * 2**doublings)
+        self._back_off(node, now_s=now_s)
         return Event("died", node.node_id, text, is_from_outside=code == KILLED_STATUS)
+
+    def _back_off(self, node: NodeProcess, *, now_s: float) -> None:
+        node.crashes_in_a_row += 1
+        node.state = NodeState.WAITING
+        doublings = min(node.crashes_in_a_row - 1, DOUBLINGS_MAX)
+        node.restart_s = now_s + min(RESTART_PAUSE_S_MAX, RESTART_PAUSE_S_FIRST * 2**doublings)
 
     def stop(self, *, impatient: Callable[[], bool] = lambda: False) -> list[Event]:
         """Stop all nodes.

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import faulthandler
+import queue
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -38,7 +39,9 @@ from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
 from .up_watch import ClusterView, Watch
 
-TICK_S: Final = 0.05
+TICK_S: Final = 0.05  # While the cluster or a node starts.
+IDLE_TICK_S: Final = 0.5
+TICKS_PER_WATCHDOG: Final = 8
 STOP_AGAIN_S: Final = 0.5
 SLOW_START_S: Final = 20.0
 REPORT_INTERVAL_S: Final = 0.25
@@ -70,6 +73,8 @@ class Ready:
 class Observer:
     """Receives what happens in `run_cluster`. This base class ignores it."""
 
+    is_live = False  # It shows the state all the time, and so needs it often and with rates.
+
     def ready(self, ready: Ready) -> None:
         """The cluster has become ready."""
 
@@ -79,7 +84,7 @@ class Observer:
     def show(self, view: ClusterView | None) -> None:
         """Take the state of the cluster, which is None while no broker answers.
 
-        It is called many times a second.
+        It is called at least twice a second.
         """
 
 
@@ -88,9 +93,17 @@ class Stop:
     """Ends `run_cluster`. A signal handler or another thread may call `request`."""
 
     requests_s: list[float] = field(default_factory=list)
+    # Unlike an Event, this queue is safe in a signal handler.
+    _wakeups: queue.SimpleQueue[None] = field(default_factory=queue.SimpleQueue)
 
     def request(self) -> None:
         self.requests_s.append(time.monotonic())
+        self._wakeups.put(None)
+
+    def sleep(self, seconds: float) -> None:
+        """Wait for this time, or until the next request."""
+        with contextlib.suppress(queue.Empty):
+            self._wakeups.get(timeout=seconds)
 
     def is_impatient(self) -> bool:
         """True if the stop was requested again, which means that the nodes should be killed.
@@ -123,12 +136,7 @@ def open_cluster(
         nodes = [
             _node_process(options, number, address) for number, address in files.addresses.items()
         ]
-        supervisor = Supervisor(
-            nodes,
-            # A service runs unattended, so it restarts its nodes without a limit.
-            gives_up=not service_manager.is_listening(),
-            silence_s_max=service_manager.watchdog_timeout_s(),
-        )
+        supervisor = Supervisor(nodes, silence_s_max=service_manager.watchdog_timeout_s())
         yield OpenCluster(options, files, supervisor, opened_s)
 
 
@@ -139,19 +147,15 @@ def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> 
     # the node reads them from its file.
     stored = {} if options.archive is None else of_store(options.settings)
     settings = {name: value for name, value in options.settings.items() if name not in stored}
-    overrides = [part for name, value in settings.items() for part in ("--set", f"{name}={value}")]
     host, port = address
-    arguments = ["start", "-c", str(config), "--log-file", str(log), *overrides]
-    node = NodeProcess(number, f"{host}:{port}", arguments, log)
-    if service_manager.is_listening():
-        node.reporting_command = node_command(config, overrides=settings, log_path=log)
-    return node
+    command = node_command(
+        config, overrides=settings, log_path=log, is_service=service_manager.is_listening()
+    )
+    return NodeProcess(number, f"{host}:{port}", (), log, reporting_command=command)
 
 
-def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
-    """Run the nodes, and restart those that crash.
-
-    Return True after `stop.request()`, or False when all nodes were given up.
+def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> None:
+    """Run the nodes until `stop.request()`, and restart those that crash, without a limit.
 
     Raises ClientError if a node fails before the cluster is ready, because a restart would not
     help. No node is left running.
@@ -160,7 +164,9 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     files = cluster.files
     supervisor = cluster.supervisor
     watch = Watch(
-        files.addresses, config=None if files.protection is None else files.protection.admin_config
+        files.addresses,
+        config=None if files.protection is None else files.protection.admin_config,
+        is_live=observer.is_live,
     )
     has_new_nodes = not files.is_new and options.nodes is not None
     side_services = SideServices(
@@ -176,7 +182,7 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
             faulthandler.enable()  # The journal then shows where this process hung.
         supervisor.start()
         watch.start()
-        was_asked = _supervise(cluster, watch, side_services, observer, stop)
+        _supervise(cluster, watch, side_services, observer, stop)
         observer.event("stopping", "stopping")
     finally:
         service_manager.notify_stopping()
@@ -190,13 +196,13 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     if (warning := last_uploads.warning()) is not None:
         observer.event("archive", warning)
     observer.event("stopped", "stopped")
-    return was_asked
 
 
 def _supervise(
     cluster: OpenCluster, watch: Watch, side_services: SideServices, observer: Observer, stop: Stop
-) -> bool:
-    """Poll the nodes until a stop is requested (True), or all nodes are given up (False)."""
+) -> None:
+    """Poll the nodes until a stop is requested."""
+    idle_s = min(IDLE_TICK_S, cluster.supervisor.silence_s_max / TICKS_PER_WATCHDOG)
     is_ready = False
     is_slow = False
     is_kept = False  # True once the next start can't clean this cluster up as a failed first start.
@@ -204,8 +210,9 @@ def _supervise(
     report_s = 0.0  # When the next report to a service manager is due.
     while not stop.requests_s:
         for event in cluster.supervisor.tick():
+            watch.look_now()
             observer.event(event.kind, event.text, node=event.node_id)
-            if event.kind in ("died", "given-up") and not is_ready and not event.is_from_outside:
+            if event.kind == "died" and not is_ready and not event.is_from_outside:
                 raise ClientError(event.text)
         seconds = time.monotonic() - cluster.opened_s
         view = watch.view
@@ -248,10 +255,7 @@ def _supervise(
         for kind, text in side_services.tick():
             observer.event(kind, text)
         observer.show(watch.view)
-        if all(node.state is NodeState.GIVEN_UP for node in cluster.supervisor.nodes):
-            return False
-        time.sleep(TICK_S)
-    return True
+        stop.sleep(idle_s if is_ready and is_complete else TICK_S)
 
 
 def _is_durable(cluster: OpenCluster, watch: Watch, observer: Observer) -> bool:

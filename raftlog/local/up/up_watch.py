@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 REQUEST_TIMEOUT_S: Final = 2.0
 STARTING_PAUSE_S: Final = 0.05
 PAUSE_S: Final = 1.0
+IDLE_PAUSE_S: Final = 5.0  # For a healthy cluster that nobody looks at.
 # With more partitions, the message rate is not shown, because it needs all end offsets.
 COUNTED_PARTITIONS_MAX: Final = 200
 
@@ -54,7 +55,11 @@ class Watch:
     """Keeps `view` up to date until `close`. It is None while no broker answers."""
 
     def __init__(
-        self, addresses: Mapping[int, tuple[str, int]], *, config: Path | None = None
+        self,
+        addresses: Mapping[int, tuple[str, int]],
+        *,
+        config: Path | None = None,
+        is_live: bool = False,
     ) -> None:
         """`config` has the client properties for a cluster that needs a login."""
         self.view: ClusterView | None = None
@@ -62,6 +67,8 @@ class Watch:
         self.is_durable: bool | None = None
         self.addresses = addresses
         self.config = config
+        self._is_live = is_live
+        self._due = threading.Event()
         self._archive = ArchiveWatch()
         self._answered: set[int] = set()
         # The time of the last poll, and the sum of all end offsets at that time.
@@ -74,6 +81,10 @@ class Watch:
 
     def close(self) -> None:
         self._stop.set()
+        self._due.set()
+
+    def look_now(self) -> None:
+        self._due.set()
 
     def _run(self) -> None:
         from raftlog.client.brokers import Brokers
@@ -98,13 +109,19 @@ class Watch:
                             was_complete = True
                             self.is_durable = are_durable(brokers, self.addresses)
                         view = replace(view, archive_warning=self._archive.warning(brokers))
-                        view = self._with_rate(view, brokers, metadata)
+                        if self._is_live:
+                            view = self._with_rate(view, brokers, metadata)
                     self.view = view
-                    self._stop.wait(
-                        PAUSE_S if self.view.brokers >= set(self.addresses) else STARTING_PAUSE_S
-                    )
+                    self._due.wait(self._pause_s(view))
+                    self._due.clear()
             self.view = None
             servers.rotate(-1)  # The first one may accept connections without answering.
+
+    def _pause_s(self, view: ClusterView) -> float:
+        if not view.brokers >= set(self.addresses):
+            return STARTING_PAUSE_S
+        is_healthy = view.controller is not None and not (view.under_replicated or view.leaderless)
+        return IDLE_PAUSE_S if is_healthy and not self._is_live else PAUSE_S
 
     def _has_answered(self, node_id: int) -> bool:
         if node_id in self.addresses and node_id not in self._answered:

@@ -34,6 +34,7 @@ class ServiceOptions:
     new_cluster_at_ms: int | None = None
     notifies: bool = False  # A service manager that has started this process is told its state.
     notify: Callable[[Mapping[str, str]], None] = service_manager.notify  # Sends that state.
+    on_failure: Callable[[str], None] = lambda _reason: None  # Told why the node ends.
     # Tells whether a signal has arrived before the node had its own handlers.
     was_stopped: Callable[[], bool] = lambda: False
 

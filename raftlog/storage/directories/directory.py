@@ -141,6 +141,7 @@ class LogDirectory(DirectoryCheckpoints):
         # Called when a log needs a repair.
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None
         self.ignores_case = False
+        self.is_full = False  # Producers are refused, and deleted segments are removed at once.
         # Called before a future log is dropped. The callback may set that log aside instead.
         self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None
         self.deferred_renames = DeferredRenames(
@@ -880,7 +881,7 @@ class LogDirectory(DirectoryCheckpoints):
     def _is_removal_due(self) -> bool:
         if not self._to_remove:
             return False
-        return self._to_remove[0].due_ms <= self._environment.clock.expiry_ms()
+        return self.is_full or self._to_remove[0].due_ms <= self._environment.clock.expiry_ms()
 
     async def _try_remove(self, segment: Segment) -> bool:
         """Remove a segment's files.

@@ -39,6 +39,7 @@ from raftlog.storage.disk.file_ranges import (
 )
 from raftlog.storage.disk.file_systems import OsFileSystem
 from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
+from raftlog.storage.disk.spare_space import RESERVE
 from raftlog.storage.disk.sync_threads import sync_threads
 from raftlog.system import file_systems, page_cache
 from raftlog.system.files import (
@@ -76,7 +77,7 @@ def _warn_once(reason: str) -> None:
 
 
 def _open_patiently(path: str, flags: int) -> int:
-    return SPARE.call(lambda: patiently(open_file, path, flags))
+    return SPARE.call(lambda: RESERVE.call(path, lambda: patiently(open_file, path, flags)))
 
 
 def _failure(verb: str, path: str, error: OSError) -> StorageError:
@@ -140,16 +141,18 @@ class OsFile:
         try:
             written = pwritev(self._fd, buffers, offset)
         except OSError as error:
-            raise _failure("write", self._path, error) from error
+            if not RESERVE.makes_room(self._path, error):
+                raise _failure("write", self._path, error) from error
+            written = 0
         expected = sum(map(len, buffers))
         if written != expected:
             self._write_rest(offset + written, b"".join(buffers)[written:])
 
     def _write_rest(self, offset: int, rest: bytes) -> None:
-        """Finish a short write. On a full disk, this raises the error."""
+        """Finish a short write. On a full disk, this uses the reserve or raises the error."""
         while rest:
             try:
-                written = pwritev(self._fd, (rest,), offset)
+                written = RESERVE.call(self._path, pwritev, self._fd, (rest,), offset)
             except OSError as error:
                 raise _failure("write", self._path, error) from error
             if written == 0:
@@ -372,7 +375,7 @@ class OsFiles:
     def make_directory(self, path: str) -> None:
         try:
             try:
-                os.mkdir(native_path(path))
+                RESERVE.call(path, os.mkdir, native_path(path))
             except FileExistsError:
                 pass
             except FileNotFoundError:
@@ -383,13 +386,13 @@ class OsFiles:
 
     def rename(self, source: str, target: str) -> None:
         try:
-            patiently(os.replace, native_path(source), native_path(target))
+            RESERVE.call(target, patiently, os.replace, native_path(source), native_path(target))
         except OSError as error:
             raise _failure("rename", source, error) from error
 
     def try_rename(self, source: str, target: str) -> bool:
         try:
-            os.replace(native_path(source), native_path(target))
+            RESERVE.call(target, os.replace, native_path(source), native_path(target))
         except OSError as error:
             if is_busy(error):
                 return False
@@ -456,13 +459,17 @@ class OsFiles:
 
     def replace(self, path: str, content: bytes) -> None:
         temporary = f"{path}.{threading.get_ident()}.tmp"  # Each thread has its own.
-        try:
+
+        def write() -> None:
             with open(temporary, "wb", opener=_open_patiently) as file:
                 file.write(content)
                 file.flush()
                 # Sync before the rename, so that a crash leaves the old content or the new one.
                 sync_file(file.fileno())
             patiently(os.replace, native_path(temporary), native_path(path))
+
+        try:
+            RESERVE.call(path, write)
         except OSError as error:
             with contextlib.suppress(OSError):
                 os.unlink(native_path(temporary))

@@ -408,6 +408,9 @@ class MemoryFiles:
         self.replace(path, content)
 
     async def space_later(self, path: str) -> Space:
+        return self.space(path)
+
+    def space(self, path: str) -> Space:
         used_bytes = sum(len(inode.content) for inode in self._names.values())
         return Space(SPACE_BYTES, max(SPACE_BYTES - used_bytes, 0))
 

@@ -202,7 +202,7 @@ def test_keys_are_stored_but_neither_passed_nor_printed(up: Up, unchecked: None)
     given = {"archive.s3.endpoint": "http://127.0.0.1:1", KEYS[0]: "hidden-id", KEYS[1]: "hidden"}
     cluster = up(archive="s3://bucket/shop", nodes=1, settings=given)
     assert [values(name) for name in given] == [[value] for value in given.values()]
-    assert "hidden" not in f"{cluster.files.notes} {cluster.supervisor.nodes[0].arguments}"
+    assert "hidden" not in f"{cluster.files.notes} {cluster.supervisor.nodes[0].reporting_command}"
     options = [word for name, value in given.items() for word in ("--set", f"{name}={value}")]
     voters = "1@127.0.0.1:1,2@127.0.0.1:2"
     printed = run_here(

@@ -14,7 +14,7 @@ from raftlog.client.errors import ClientError
 from raftlog.local.up import supervisor as module
 from raftlog.local.up.running import locked
 from raftlog.local.up.supervisor import (
-    CRASHES_IN_A_ROW_MAX,
+    DOUBLINGS_MAX,
     HEALTHY_AFTER_S,
     RESTART_PAUSE_S_FIRST,
     NodeProcess,
@@ -86,29 +86,40 @@ def test_a_crash_is_reported_and_the_node_restarted_after_a_pause(tmp_path: Path
     wait(node)
 
 
-def test_restarts_have_longer_pauses_and_a_limit(tmp_path: Path) -> None:
+def test_restarts_have_longer_pauses_and_never_end(tmp_path: Path) -> None:
     supervisor, node, now = make(tmp_path, "raise SystemExit(1)")
     pauses = []
-    while True:
+    for _ in range(7):
         wait(node)
         (event,) = supervisor.tick()
-        if event.kind == "given-up":
-            break
+        assert event.kind == "died"
         pauses.append(node.restart_s - now[0])
         now[0] = node.restart_s
         supervisor.tick()
-    assert node.state is NodeState.GIVEN_UP
-    assert len(pauses) == CRASHES_IN_A_ROW_MAX - 1
-    assert pauses == sorted(pauses)
-    assert pauses[0] == RESTART_PAUSE_S_FIRST
+    assert pauses == [0.5, 1, 2, 4, 8, 10, 10]
+    wait(node)
+
+
+def test_a_restart_that_fails_is_repeated(tmp_path: Path) -> None:
+    supervisor, node, now = make(tmp_path, "raise SystemExit(1)")
+    wait(node)
+    supervisor.tick()
+    node.log_path = tmp_path / "missing/node.log"
+    now[0] = node.restart_s
+    assert "could not start" in supervisor.tick()[0].text
+    node.log_path.parent.mkdir()
+    now[0] = node.restart_s
+    assert supervisor.tick()[0].kind == "restarted"
+    wait(node)
 
 
 def test_earlier_crashes_do_not_count_after_a_long_run(tmp_path: Path) -> None:
     supervisor, node, now = make(tmp_path, "raise SystemExit(1)")
-    for _ in range(CRASHES_IN_A_ROW_MAX + 2):
+    for _ in range(DOUBLINGS_MAX + 2):
         wait(node)
         now[0] += HEALTHY_AFTER_S
         assert [event.kind for event in supervisor.tick()] == ["died"]
+        assert node.restart_s == now[0] + RESTART_PAUSE_S_FIRST
         now[0] = node.restart_s
         supervisor.tick()
     wait(node)
@@ -116,7 +127,7 @@ def test_earlier_crashes_do_not_count_after_a_long_run(tmp_path: Path) -> None:
 
 def test_a_clean_exit_is_no_crash(tmp_path: Path) -> None:
     supervisor, node, now = make(tmp_path, "pass")
-    for _ in range(CRASHES_IN_A_ROW_MAX + 2):
+    for _ in range(DOUBLINGS_MAX + 2):
         wait(node)
         (event,) = supervisor.tick()
         assert (event.kind, event.text, event.is_from_outside) == (

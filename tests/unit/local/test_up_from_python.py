@@ -46,7 +46,7 @@ def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(
     assert not is_running(cluster.supervisor.nodes[0].process)
     with open_cluster(options) as cluster:
         assert not cluster.files.is_new  # It was ready, so its files stay.
-        assert run_cluster(cluster, Stopping(), stop)
+        run_cluster(cluster, Stopping(), stop)
     assert seen[0].bootstrap_servers == f"127.0.0.1:{port}"
     assert seen[0].process is not None
     assert kinds == ["stopping", "stopped"]

@@ -7,4 +7,5 @@ lost_segments.py           marks segments that are missing at startup as damage 
 directory_moves.py         moves replicas between the log directories of this broker
 directory_assignments.py   tells the controller which directory holds each replica
 hung_disk.py               gives up leadership while a disk hangs
+full_disk.py               refuses producers before a disk is full
 """

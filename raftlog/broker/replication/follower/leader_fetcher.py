@@ -46,7 +46,7 @@ from raftlog.ids import EPOCH_MAX, LeaderEpoch, NodeId, TopicId
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.fetch import FetchResponse, parse_fetch_response
+from raftlog.protocol.fetch import FetchedPartition, FetchResponse, parse_fetch_response
 from raftlog.protocol.replica_fetch import FETCH_VERSION, encode_replica_fetch
 
 CONNECT_TIMEOUT_MS: Final = 5000
@@ -59,6 +59,7 @@ THROTTLED_BYTES: Final = 2**19
 # After its pause, a partition waits this long to be included in a regular fetch. An extra fetch
 # costs both brokers CPU time.
 GRACE_S: Final = 0.03
+FULL_DISK_PAUSE_MS: Final = 2000
 
 _SESSION_ERRORS: Final = frozenset(
     {
@@ -550,11 +551,22 @@ class LeaderFetcher:
                         self._throttle.record(
                             len(fetched.records), now_ms=self._environment.clock.monotonic_ms()
                         )
-                    self._responses.take(session.peer, followed, fetched)
+                    self._take(session.peer, followed, fetched)
                     if not followed.partition.log.is_settled:
                         self._unsettled[followed] = None
                     if self._session is None and len(fetched.records):
                         self._move_to_end(topic, fetched.partition, followed)
+
+    def _take(
+        self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition
+    ) -> None:
+        size_bytes = len(fetched.records)
+        if not size_bytes or self._hosted.may_follow(followed.partition, size_bytes):
+            self._responses.take(peer, followed, fetched)
+        else:
+            # The disk is full. The leader's log start still counts, because it may free space.
+            self._responses.take(peer, followed, fetched._replace(records=b""))
+            self._pause_partition(followed, FULL_DISK_PAUSE_MS)
 
     def _move_to_end(self, topic_id: TopicId, index: int, followed: FollowedPartition) -> None:
         """Name the partition last in the next full fetch, so that it can't fill every response."""

@@ -8,4 +8,5 @@ in_sync_fetches.py   the fast path for the fetches of a follower that is in sync
 archive_fetches.py   the part of a fetch that reads from the archive
 alter_partition.py   asks the controller to change ISRs
 disk_syncs.py        the fsyncs that acknowledgements wait for
+successor.py         asks the controller to let another replica lead
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.partition import Partition
@@ -45,6 +45,8 @@ class HostedPartitions:
         self.archive: ArchiveInterface | None = None  # None without an archive.
         self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see hung_disk.py.
         self.may_fetch.set()
+        # Tells whether a follower has room for records of this size: see full_disk.py.
+        self.may_follow: Callable[[Partition, int], bool] = lambda _partition, _size_bytes: True
         self._by_id: dict[TopicId, dict[int, Partition]] = {}
 
     def __iter__(self) -> Iterator[Partition]:

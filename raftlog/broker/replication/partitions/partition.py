@@ -121,6 +121,7 @@ class Partition:
         "following",
         "gathered",
         "gathered_end_offset",
+        "has_lacked_room",
         "has_successor",
         "intake",
         "is_being_added",
@@ -161,6 +162,7 @@ class Partition:
         # Brokers read this topic as consumers and act on it, so its batches are always checked.
         self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC
         self.min_insync_replicas = 1
+        self.has_lacked_room = False  # It has refused a producer because its disk was full.
         # Counters of the traffic from producers and to consumers, since this object was created.
         self.records_in = self.bytes_in = self.bytes_out = 0
         self.is_throttled_leader = False
@@ -430,6 +432,8 @@ class Partition:
             raise self._too_few_replicas(leading)
         origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
         is_new_leader = now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
+        # A producer's first batch may have been refused just before the disk had room again.
+        may_lack_batches = is_new_leader or self.has_lacked_room
         self.log.keeps_last_append = bool(self._follower_waits)
         appended = self.log.append_as_leader(
             records,
@@ -437,7 +441,7 @@ class Partition:
             now_ms=now_wall_ms,
             origin=origin,
             verification=verification,
-            unknown_producers=leading.unknown_producers if is_new_leader else None,
+            unknown_producers=leading.unknown_producers if may_lack_batches else None,
         )
         if not appended.duplicate:
             self._after_append(leading, appended, now_ms, brokers)

@@ -1,0 +1,199 @@
+"""Refuses producers before a disk is full, and takes their records again when there is room.
+
+A log directory counts as full when less than its margin is free. The margin is left to all that
+must continue: the metadata log, checkpoints, the offsets of groups, and the ends of transactions.
+If another program takes it, `storage/disk/spare_space.py` helps. While a directory is full:
+
+- Its leaders answer producers with a retriable error, and offer the lead to another machine.
+- Its followers take the records that were under way, and then pause. They still delete records.
+- Retention runs often, and the files of deleted segments are removed without a delay.
+
+Appends cause the measurements, so an idle broker makes none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from raftlog.background import BackgroundTasks, lasting
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.replication.leader.successor import ask_for_successor
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.config.node import Settings
+from raftlog.errors import KafkaStorageError, RaftlogError, StorageError
+from raftlog.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX, NodeId, TopicPartition
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.manager import LogManager
+from raftlog.text.addresses import is_one_machine
+from raftlog.text.display import size_text
+
+MARGINS_PER_DISK: Final = 10  # A small disk has a smaller margin.
+RESUME_FACTOR: Final = 1.25  # Writes continue when this many margins are free.
+LOOK_INTERVAL_MS: Final = 1000
+LOOKS_PER_MARGIN: Final = 16  # Replicas on the same disk write the same bytes again.
+LOOK_BYTES_MAX: Final = 4 * 1024 * 1024
+FOLLOWER_SHARE: Final = 1 / 8  # Of the margin.
+RETENTION_INTERVAL_MS: Final = 2000
+OFFER_INTERVAL_MS: Final = 60_000  # The other disks may be full, too.
+# Only whole segments can be deleted. So a segment ends early if it is large for the space left.
+SEGMENTS_PER_FREE_SPACE: Final = 16
+SEGMENT_BYTES_MIN: Final = 1024 * 1024
+
+logger = logging.getLogger(__name__)
+
+
+class FullDisks:
+    """Decides which appends have room. It sets `LogDirectory.is_full`."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        hosted: HostedPartitions,
+        controller: ControllerRequests,
+        background: BackgroundTasks,
+        *,
+        settings: Callable[[], Settings],
+        run_retention: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._logs = logs
+        self._clock = logs.environment.clock
+        self._hosted = hosted
+        self._controller = controller
+        self._background = background
+        self._settings = settings
+        self._run_retention = run_retention
+        # The next measurement is due at this time, or after appends of this size.
+        self._look_ms = 0
+        self._look_bytes = 0
+        self._free_bytes: dict[LogDirectory, int] = {}
+        # What followers may still append to each full directory.
+        self._allowed_bytes: Counter[LogDirectory] = Counter()
+        self._next_offers_ms: dict[TopicPartition, int] = {}
+        self._is_freeing = False
+
+    def require_room(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
+        """Raise KafkaStorageError if a leader has no room for a producer's records."""
+        if self._full_directory(partition, size_bytes, now_ms) is None or partition.leading is None:
+            return
+        partition.has_lacked_room = True
+        if now_ms >= self._next_offers_ms.get(partition.name, now_ms):
+            self._next_offers_ms[partition.name] = now_ms + OFFER_INTERVAL_MS
+            self._background.spawn(self._offer_lead(partition))
+        raise KafkaStorageError(
+            f"the disk of broker {self._hosted.node_id} is nearly full, "
+            "so it takes no records until there is room; run `raftlog doctor`"
+        )
+
+    def may_follow(self, partition: Partition, size_bytes: int) -> bool:
+        """Return whether a follower has room for the leader's records."""
+        directory = self._full_directory(partition, size_bytes, self._clock.monotonic_ms())
+        if directory is None:
+            return True
+        is_allowed = self._allowed_bytes[directory] > 0
+        self._allowed_bytes[directory] -= size_bytes
+        return is_allowed
+
+    def _full_directory(
+        self, partition: Partition, size_bytes: int, now_ms: int
+    ) -> LogDirectory | None:
+        """Count an append. Return its directory if that is too full for it."""
+        self._look_bytes -= size_bytes
+        if self._look_bytes < 0 or now_ms >= self._look_ms:
+            self.look()
+            self._roll_if_large(partition)
+        if not self._is_freeing:
+            return None
+        # Readers, jobs and uploads to the archive must be able to record their progress.
+        topic = partition.name.topic
+        if topic in BROKERS_TOPICS or topic.startswith(JOB_TOPIC_PREFIX):
+            return None
+        directory = self._logs.directory_of(partition.name)
+        return directory if directory is not None and directory.is_full else None
+
+    def look(self) -> tuple[str, ...]:
+        """Measure the free space now. Return the paths of the full directories."""
+        self._look_ms = self._clock.monotonic_ms() + LOOK_INTERVAL_MS
+        self._look_bytes = LOOK_BYTES_MAX
+        for directory in self._logs.online:
+            with contextlib.suppress(StorageError):  # The next write reports a broken disk.
+                self._measure(directory)
+        full = tuple(os.path.abspath(each.path) for each in self._logs.online if each.is_full)
+        if full and not self._is_freeing:
+            self._is_freeing = True
+            self._background.spawn(lasting(self._free_space, "freeing a full disk"))
+        return full
+
+    def _measure(self, directory: LogDirectory) -> None:
+        total_bytes, free_bytes = self._logs.environment.files.space(directory.path)
+        margin_bytes = min(self._settings().log_dir_min_free_bytes, total_bytes // MARGINS_PER_DISK)
+        resume_bytes = int(RESUME_FACTOR * margin_bytes)
+        if margin_bytes:
+            self._look_bytes = min(self._look_bytes, margin_bytes // LOOKS_PER_MARGIN)
+            self._free_bytes[directory] = free_bytes
+        else:
+            self._free_bytes.pop(directory, None)
+
+        if directory.is_full and free_bytes >= resume_bytes:
+            directory.is_full = False
+            logger.info("log directory %s has room, and takes records again", directory.path)
+        elif not directory.is_full and free_bytes < margin_bytes:
+            directory.is_full = True
+            self._allowed_bytes[directory] = int(FOLLOWER_SHARE * margin_bytes)
+            logger.warning(
+                "log directory %s has only %s free: producers are refused until it has %s; "
+                "see `raftlog docs full-disk`",
+                directory.path,
+                size_text(free_bytes),
+                size_text(resume_bytes),
+            )
+
+    def _roll_if_large(self, partition: Partition) -> None:
+        directory = self._logs.directory_of(partition.name)
+        if directory is None or directory.is_full or directory not in self._free_bytes:
+            return
+        limit_bytes = max(self._free_bytes[directory] // SEGMENTS_PER_FREE_SPACE, SEGMENT_BYTES_MIN)
+        if partition.log.segments.active.size_bytes > limit_bytes:
+            with contextlib.suppress(KafkaStorageError):  # The old segment stays active.
+                partition.log.roll()
+
+    async def _free_space(self) -> None:
+        while self.look():
+            await self._clock.sleep_ms(RETENTION_INTERVAL_MS)
+            await self._run_retention()
+        self._is_freeing = False
+        self._next_offers_ms.clear()
+
+    async def _offer_lead(self, partition: Partition) -> None:
+        """Pass the lead to the next in-sync replica on another machine, if there is one."""
+        leading = partition.leading
+        if leading is None:
+            return
+        own_id = self._hosted.node_id
+        others = [
+            node_id
+            for node_id in leading.isr
+            if not is_one_machine([self._host_of(own_id), self._host_of(node_id)])
+        ]
+        if others:
+            # Go round, so that two full brokers do not leave out a third one that has room.
+            successor_id = min(others, key=lambda node_id: (node_id < own_id, node_id))
+            with contextlib.suppress(RaftlogError):  # An older controller does not know this.
+                await ask_for_successor(
+                    self._controller,
+                    self._hosted,
+                    partition,
+                    successor_id=successor_id,
+                    leader_epoch=leading.leader_epoch,
+                )
+
+    def _host_of(self, node_id: NodeId) -> str:
+        broker = self._hosted.image.brokers.get(node_id)
+        listener = self._settings().inter_broker_listener_name
+        endpoint = None if broker is None else broker.endpoints.get(listener)
+        return "" if endpoint is None else endpoint.host
