@@ -23,7 +23,7 @@ from tests.waiting import eventually
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "CHANGE_INTERVAL_S", 0)
-    monkeypatch.setattr(runner, "RETRY_MS_FIRST", 20)
+    monkeypatch.setattr("raftlog.jobs.runtime.retries.PAUSE_MS_FIRST", 20)
     monkeypatch.setattr(runner, "POLL_S", 0.05)
 
 

@@ -9,17 +9,16 @@ changes after it. These rules keep it true:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Final
 
-from raftlog.backoff import Backoff
-from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
-from raftlog.jobs.runtime.work import OnReport, PossibleLoss
+from raftlog.jobs.runtime.retries import Retries, pause
+from raftlog.jobs.runtime.work import OnReport, Stopped
 
 from .attempt import Attempt
 from .connections import database_errors
@@ -27,13 +26,10 @@ from .database import Database
 from .encodings import Encodings, JsonEncodings
 from .losses import Loss
 from .options import CaptureOptions
-from .progress import Progress, Stopped
-from .start import Starter, TakenOver
+from .progress import Progress
+from .start import Starter
 
-RETRY_MS_FIRST: Final = 200
-RETRY_MS_MAX: Final = 5000
-OUTAGE_S_MAX: Final = 30.0  # With `until_end`, it gives up after failing for this long.
-POLL_S: Final = 0.1
+LOSS_PAUSE_S: Final = 0.2  # The next start may find the same loss again.
 
 
 class Capture:
@@ -55,52 +51,47 @@ class Capture:
 
         Raises PossibleLoss, and ClientError if it can't start.
         """
-        progress = Progress(is_stopped, report, self._say)
+        progress = self._progress = Progress(is_stopped, report, self._say)
+        self._starter = Starter(self._options, progress)
+        # The slot retains WAL whether the capture runs or not, so it keeps trying.
+        self._retries = Retries(until_end=self._options.until_end, is_persistent=True)
         try:
-            self._keep_running(progress)
+            return self._retries.run(self._attempt, is_stopped, on_retry=self._note_failure)
         except Stopped:
             progress.report()
             return False
-        return True
 
-    def _keep_running(self, progress: Progress) -> None:
-        starter = Starter(self._options, progress)
-        backoff = Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
-        while True:
-            try:
-                self._attempt(starter, progress)
-                return
-            except Loss as loss:
-                if not self._options.accepts_loss:
-                    raise
-                self._say(f"accepting a loss: {loss.problem}")
-                starter.accepted.append(loss)
-            except ClientError as error:
-                if progress.failure is None:
-                    backoff.reset()
-                progress.failure = str(error)
-                progress.is_keeping_up = False
-                if not (progress.has_begun and self._may_retry(error, progress)):
-                    raise
-                progress.report()
-            _pause(progress, backoff.next_pause_ms() / 1000)
+    def _note_failure(self, error: ClientError) -> None:
+        if not self._progress.has_begun:  # The command may be mistyped.
+            raise error
+        self._progress.failure = str(error)
+        self._progress.is_keeping_up = False
+        self._progress.report()
 
-    def _may_retry(self, error: ClientError, progress: Progress) -> bool:
-        if isinstance(error, PossibleLoss | InvalidArgument | TakenOver):
-            return False
-        if self._options.until_end:
-            return is_retriable(error) and time.monotonic() - progress.moved_s < OUTAGE_S_MAX
-        # The slot retains WAL whether the capture runs or not, so it keeps trying.
-        return True
-
-    def _attempt(self, starter: Starter, progress: Progress) -> None:
+    def _attempt(self) -> bool | None:
+        """Return True at the end, or None to start again after an accepted loss."""
         options = self._options
-        with database_errors(), ExitStack() as stack:
-            brokers = stack.enter_context(Brokers(self._session))
-            database = stack.enter_context(closing(Database(options)))
-            encodings = stack.enter_context(closing(self._encodings()))
-            attempt = Attempt(options, brokers, database, encodings, starter, progress)
-            stack.enter_context(closing(attempt)).run()
+        progress = self._progress
+        copied_count = progress.copied_count
+        try:
+            with database_errors(), ExitStack() as stack:
+                brokers = stack.enter_context(Brokers(self._session))
+                database = stack.enter_context(closing(Database(options)))
+                encodings = stack.enter_context(closing(self._encodings()))
+                attempt = Attempt(options, brokers, database, encodings, self._starter, progress)
+                stack.enter_context(closing(attempt)).run()
+        except Loss as loss:
+            if not options.accepts_loss:
+                raise
+            self._say(f"accepting a loss: {loss.problem}")
+            self._starter.accepted.append(loss)
+            pause(LOSS_PAUSE_S, progress.is_stopped)
+            return None
+        finally:
+            # With `until_end`, only records count. Otherwise it might never give up.
+            if progress.copied_count > copied_count or not (progress.failure or options.until_end):
+                self._retries.note_progress()
+        return True
 
     def _encodings(self) -> Encodings:
         if self._options.format == "json":
@@ -108,10 +99,3 @@ class Capture:
         with needed_for("--format avro", extra="registry"):
             from .avro_encoding import AvroEncodings
         return AvroEncodings(self._session, self._options.registry, self._options.prefix)
-
-
-def _pause(progress: Progress, duration_s: float) -> None:
-    deadline_s = time.monotonic() + duration_s
-    while time.monotonic() < deadline_s:
-        progress.check_stop()
-        time.sleep(POLL_S)

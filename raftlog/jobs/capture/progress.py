@@ -6,14 +6,10 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftlog.jobs.runtime.work import Difference, OnReport, WorkReport
+from raftlog.jobs.runtime.work import Difference, OnReport, Stopped, WorkReport
 
 REPORT_INTERVAL_S: Final = 2.0
 PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.
-
-
-class Stopped(Exception):
-    """The caller has asked the capture to stop."""
 
 
 class Progress:
@@ -27,7 +23,6 @@ class Progress:
         # True once a start has passed its checks. A mistyped command must leave no job status.
         self.has_begun = False
         self.copied_count = 0
-        self.moved_s = time.monotonic()  # When it last delivered a record.
         self.retained_wal_bytes: int | None = None
         self.is_copying = False  # True while a table needs a snapshot.
         self.delivered_s: float | None = None  # All commits before this time are delivered.
@@ -46,7 +41,6 @@ class Progress:
     def note_commit(self, record_count: int) -> None:
         self.copied_count += record_count
         if record_count:
-            self.moved_s = time.monotonic()
             self.failure = None
 
     def note_wait(self, what: str, waited_s: float) -> None:

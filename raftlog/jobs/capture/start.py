@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.jobs.runtime.work import Fenced
 from raftlog.records.captured.definition_reader import DefinitionReader
 
 from .checks import check_options, idle_exclusions, problems_of, will_follow_migrations
@@ -35,10 +36,6 @@ from .writer import Writer
 # A broker with stale metadata can make a topic look short or missing for a moment.
 SECOND_LOOK_AFTER_S: Final = 2.0
 REFUSAL_CHARS_MAX: Final = 800
-
-
-class TakenOver(ClientError):
-    """Another process continues this capture."""
 
 
 class Starter:
@@ -121,7 +118,7 @@ class Starter:
         check_options(self._options, state)
         claimed = self._claimed
         if claimed and state.identity and state.identity.generation > claimed.generation:
-            raise TakenOver(
+            raise Fenced(
                 f"another process has taken over the capture {self._options.name}, "
                 "so this one ends. Nothing is lost"
             )

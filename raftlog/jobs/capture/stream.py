@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import psycopg
 
 from raftlog.client.errors import Unreachable
+from raftlog.jobs.runtime.work import Stopped
 
 from .connections import Connection, reason_of
 from .continuity import check_slot
@@ -24,7 +25,7 @@ from .decoder import Decoder, start_lsn_of
 from .large_values import LargeValues
 from .losses import Loss
 from .pgoutput import Lsn, encode_status, lsn_text
-from .progress import Progress, Stopped
+from .progress import Progress
 from .tables import FollowedTables
 from .writer import Writer
 

@@ -13,7 +13,7 @@ the position and the target's rows. So memory holds nothing that the two topics 
 Start with steps.py.
 
 options.py       what the user has asked for
-steps.py         reads new records, computes their rows, and commits; retries after errors
+steps.py         reads new records, computes their rows, and commits
 query.py         runs the query over some records
 syntax.py        PURE: finds the clocks, file functions and unnamed columns of a query
 plans.py         PURE: refuses a query whose answer would depend on the size of a step
@@ -30,6 +30,6 @@ step_header.py   finds the steps that have written the rows of the target
 window_rows.py   finds the rows of a window that differ from those in the target
 set_aside.py     the topic of the records that the result lacks
 position.py      PURE: the offsets of the group, and their metadata
-transactions.py  commits records with offsets, and fences other instances
+losses.py        checks the position against the source, and stops at a loss or accepts it
 checks.py        finds what would keep a query from working, for `raftlog jobs check`
 """

@@ -14,6 +14,7 @@ import msgspec
 from raftlog.admin.queries.groups import Commit
 from raftlog.ids import NO_LEADER_EPOCH, SQL_MARK, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline import positions
 
 PREFIX: Final = f"{SQL_MARK} 1 "
 
@@ -36,6 +37,16 @@ class Position(NamedTuple):
 
     def with_facts(self, **changes: object) -> Position:
         return self._replace(facts=msgspec.structs.replace(self.facts, **changes))
+
+    def of_partition(self, number: int) -> positions.Position:
+        return positions.Position(
+            self.offsets.get(number, 0), self.facts.source_id, self.epochs.get(number)
+        )
+
+    def moved(self, number: int, offset: int) -> Position:
+        """Return the position after a loss, without what it knew about the records before it."""
+        epochs = {each: epoch for each, epoch in self.epochs.items() if each != number}
+        return Position(self.facts, {**self.offsets, number: offset}, epochs)
 
     def commits(self, source: str) -> dict[TopicPartition, Commit]:
         first = PREFIX + msgspec.json.encode(self.facts).decode()

@@ -8,24 +8,29 @@ from __future__ import annotations
 import math
 import secrets
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
-from raftlog.ids import NO_UUID
-from raftlog.jobs.runtime.work import Difference, OnReport, PossibleLoss, WorkReport
-from raftlog.jobs.sink.retries import Failures, PossiblyStale, PossiblyTruncated
+from raftlog.client.errors import InvalidArgument, NotAuthorized
+from raftlog.jobs.runtime.retries import Retries, pause
+from raftlog.jobs.runtime.work import (
+    Difference,
+    OnReport,
+    PossiblyStale,
+    Stopped,
+    WorkReport,
+)
 from raftlog.records.reading.reader import Events
-from raftlog.records.schemas.registry import Failing
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Scanner, Topic, count_of
-from raftlog.text.display import counted, offsets_text
+from raftlog.text.display import counted
 
+from .losses import Losses
 from .options import Options, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
@@ -38,14 +43,9 @@ STEP_BYTES_MAX: Final = 24 * 2**20  # It counts the records before they are deco
 STEP_ROWS_MAX: Final = 50_000  # Each row of the result is a few Python objects until the commit.
 STEP_S_MAX: Final = 2.0  # A step reads no further records after this long.
 PAUSE_S: Final = 0.4  # Between two steps of a query that has caught up.
-POLL_S: Final = 0.1
 IDLE_COMMIT_S: Final = 60.0  # The offsets of a group without members expire without commits.
 REPORT_S: Final = 0.25
 WARNING_S: Final = 60.0  # Bad records are printed at most this often.
-
-
-class Stopped(Exception):
-    """The caller has asked the query to stop."""
 
 
 class Widened(Exception):
@@ -85,12 +85,12 @@ class ContinuousQuery:
         self._source: Source | None = None
         self._wider_types: str | None = None  # They have new fields, and are not committed yet.
         self._may_widen = self._options.target is not None
-        self._has_begun = False
+        self._losses = Losses(client, options, signals.warn)
         self._goal: Offsets | None = None  # With `until_end`, it stops at the end of these.
         self._read_count = 0
         self._lag: int | None = None
         self._done_s: float | None = None  # All that the source had then is committed.
-        self._error: str | None = None
+        self._retries = Retries(until_end=options.until_end)
         self._report_s = 0.0
         self._warning_s = 0.0
 
@@ -113,7 +113,7 @@ class ContinuousQuery:
         query = self._query = Query(self._options, topics, warn=signals.warn, on_wait=on_poll)
         try:
             with closing(query), closing(self._output):
-                self._run_with_retries()
+                self._retries.run(self._attempt, on_poll, warn=signals.warn)
         except Stopped:
             return False
         except NotAuthorized as error:
@@ -124,26 +124,13 @@ class ContinuousQuery:
         report(self._report())
         return True
 
-    def _run_with_retries(self) -> None:
-        failures = Failures(waits_for_outages=not self._options.until_end)
-        while True:
-            try:
-                with ExitStack() as stack:
-                    if self._start(stack):
-                        self._follow(failures)
-                    return
-            except Widened:
-                continue
-            except NotAuthorized:
-                raise
-            except (Unreachable, Refused, Failing, PossiblyStale) as error:
-                if failures.is_empty:
-                    self._signals.warn(f"{error}; trying again")
-                self._error = str(error)
-                self._lag = None
-                if not failures.may_retry(error):
-                    raise
-                self._pause(PAUSE_S)
+    def _attempt(self) -> bool | None:
+        """Return True at the end of the source, or None to start again with wider types."""
+        with suppress(Widened), ExitStack() as stack:
+            if self._start(stack):
+                self._follow()
+            return True
+        return None
 
     def _report(self) -> WorkReport:
         differences = list(self._output.differences)
@@ -155,17 +142,11 @@ class ContinuousQuery:
             differences.append(Difference(self._options.target, reason))
         return WorkReport(
             copied_count=self._read_count,
-            lag_records=self._lag,
+            lag_records=None if self._retries.error else self._lag,
             lag_s=None if self._done_s is None else time.monotonic() - self._done_s,
-            error=self._error,
+            error=self._retries.error,
             differences=tuple(differences),
         )
-
-    def _pause(self, duration_s: float) -> None:
-        end_s = time.monotonic() + duration_s
-        while (left_s := end_s - time.monotonic()) > 0:
-            self._signals.polling()
-            time.sleep(min(left_s, POLL_S))
 
     # --- starting ---
 
@@ -190,7 +171,7 @@ class ContinuousQuery:
             topic, position, is_text=source.is_text, untyped=source.untyped
         )
         position = position.with_facts(types=self._wider_types or position.facts.types)
-        self._position = self._in_same_log(position, client.find(query.topic))
+        self._position = self._losses.at_start(position, client.find(query.topic))
         self._windows = None
         if options.window_ms is not None:
             self._windows = Windows(
@@ -240,12 +221,13 @@ class ContinuousQuery:
                 starts = {number: each.start for number, each in self._wanted(topic).items()}
                 return Position(facts, starts)
             self._lag = 0
+            self._retries.note_progress()
             warn(f"{topic.name} has no records that tell its columns yet; --types declares them")
             if options.until_end:
                 return None
             seen = topic
             while (topic := self._client.find(topic.name)) == seen:
-                self._pause(PAUSE_S)
+                pause(PAUSE_S, self._signals.polling)
 
     def _wanted(self, topic: Topic) -> Offsets:
         """Return the offsets that a first start reads. A start time is that of its whole window."""
@@ -255,51 +237,9 @@ class ContinuousQuery:
         # Records that came meanwhile, or are not committed yet, may put a start after the end.
         return {n: range(min(each.start, each.stop), each.stop) for n, each in found.items()}
 
-    def _in_same_log(self, position: Position, topic: Topic) -> Position:
-        """Return the position in this topic, which may be the copy of a mirror or a restore."""
-        stored_id = position.facts.source_id
-        if stored_id not in (str(topic.id), str(NO_UUID)):
-            shared = self._client.moves_of(topic.name).get(stored_id)
-            if shared is None:
-                raise PossibleLoss(
-                    f"{topic.name} was deleted and created again, so the rows come from other "
-                    "records. Choose another target, or delete it"
-                )
-            position = self._cut_back(position._replace(epochs={}), shared)
-        # After an unclean election, other records may have the offsets that were read (KIP-320).
-        position = self._cut_back(position, self._epoch_ends(position.epochs))
-        # Later, a partition that ends too early is more likely the answer of a stale broker.
-        if self._options.accepts_loss and not self._has_begun:
-            ends = {number: each.stop for number, each in topic.offsets.items()}
-            position = self._cut_back(position, ends)
-        return position.with_facts(source_id=str(topic.id))
-
-    def _epoch_ends(self, epochs: Mapping[int, int]) -> dict[int, int]:
-        found = self._client.epoch_ends(self._query.topic, epochs)
-        return {number: end.offset for number, end in found.items() if end.offset >= 0}
-
-    def _cut_back(self, position: Position, ends: Mapping[int, int]) -> Position:
-        """Go back to these offsets, after which the source has lost records."""
-        lost = {
-            number: end for number, end in ends.items() if end < position.offsets.get(number, 0)
-        }
-        for number, end in lost.items():
-            offsets = offsets_text(end, position.offsets[number])
-            self._note_loss(
-                f"{self._query.topic}-{number} has lost the offsets {offsets}, whose records "
-                "are in the result"
-            )
-        epochs = {number: epoch for number, epoch in position.epochs.items() if number not in lost}
-        return position._replace(offsets={**position.offsets, **lost}, epochs=epochs)
-
-    def _note_loss(self, problem: str) -> None:
-        if not self._options.accepts_loss:
-            raise PossibleLoss(f"{problem}. Choose another target, or continue with --accept-loss")
-        self._signals.warn(f"{problem}; continuing after this loss")
-
     # --- steps ---
 
-    def _follow(self, failures: Failures) -> None:
+    def _follow(self) -> None:
         topic = self._client.find(self._query.topic)
         self._goal = self._goal or topic.offsets
         # The first commit tells a fenced instance that it was replaced. It takes no records, so
@@ -315,40 +255,27 @@ class ContinuousQuery:
                 self._step(topic, _next_step(unread))
                 commit_s = began_s + IDLE_COMMIT_S
             self._output.refresh()
-            self._has_begun = True
-            self._error = None
-            failures.clear()
+            self._losses.has_begun = True
+            self._retries.note_progress()
             self._lag = count_of(self._unread(topic))
             if not self._lag:
                 self._done_s = began_s
                 if self._options.until_end:
                     return
                 # The larger a window, the longer it takes. This leaves half of a core to others.
-                self._pause(max(PAUSE_S, min(time.monotonic() - began_s, STEP_S_MAX)))
+                took_s = time.monotonic() - began_s
+                pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
             self._signals.polling()
 
     def _unread(self, topic: Topic) -> Offsets:
         """Return the offsets that are not in the result yet. Raises PossibleLoss."""
-        if str(topic.id) != self._position.facts.source_id:
-            raise PossiblyStale(f"{topic.name} is another topic now")
-        unread = {}
-        for number, kept in topic.offsets.items():
-            offset = self._position.offsets.get(number, 0)
-            if offset > kept.stop:
-                raise PossiblyTruncated(
-                    f"{topic.name}-{number} ends at offset {kept.stop}, before records that are in "
-                    "the result. Choose another target, or continue with --accept-loss"
-                )
-            if offset < kept.start:
-                offsets = offsets_text(offset, kept.start)
-                self._note_loss(
-                    f"{topic.name}-{number}: the offsets {offsets} were deleted before the query "
-                    "read them, probably by retention"
-                )
-            assert self._goal is not None
-            end = self._goal.get(number, range(0)).stop if self._options.until_end else kept.stop
-            unread[number] = range(max(offset, kept.start), min(end, kept.stop))
-        return unread
+        assert self._goal is not None
+        self._position = self._losses.before_step(self._position, topic)
+        goal = self._goal if self._options.until_end else topic.offsets
+        return {
+            n: range(self._position.offsets.get(n, 0), min(goal.get(n, range(0)).stop, kept.stop))
+            for n, kept in topic.offsets.items()
+        }
 
     def _step(self, topic: Topic, wanted: Offsets) -> None:
         """Read from the start of these offsets until the step is full, compute, and commit."""
@@ -374,7 +301,7 @@ class ContinuousQuery:
                 is_full = size_bytes >= STEP_BYTES_MAX or row_count >= STEP_ROWS_MAX
                 if is_full or time.monotonic() >= end_s:
                     break
-        self._check_new_epochs(epochs)
+        self._losses.check_new_epochs(self._position, topic, epochs)
         if self._windows is not None:
             reasons |= self._windows.compute(topic, read, batches)
 
@@ -407,13 +334,6 @@ class ContinuousQuery:
         reasons |= failures
         self._output.add(rows)
         return len(rows)
-
-    def _check_new_epochs(self, epochs: Mapping[int, int]) -> None:
-        """A new leader may lack records that are in the result. The next start deals with that."""
-        old = self._position
-        changed = {number: epoch for number, epoch in old.epochs.items() if epochs[number] != epoch}
-        if any(end < old.offsets[number] for number, end in self._epoch_ends(changed).items()):
-            raise PossiblyTruncated(f"{self._query.topic} has lost records that are in the result")
 
 
 def _next_step(unread: Offsets) -> Offsets:

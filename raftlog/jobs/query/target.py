@@ -11,9 +11,13 @@ from typing import Final
 import pyarrow as pa
 
 from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
-from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, Unreachable
+from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
+from raftlog.codes import Code
+from raftlog.jobs.runtime.work import Fenced, PossibleLoss
+from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.records.reading.reader import Events
-from raftlog.records.text.lines import Record
+from raftlog.records.sending.partitioners import choose_partitioner
+from raftlog.records.text.lines import Headers, Record
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner, Topic
 
@@ -25,15 +29,20 @@ from .position import Position, of_other_sources, position_in
 from .row_records import RowRecords
 from .step_header import STEP_HEADER, Tail, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
-from .transactions import Transactions
 from .window_index import WindowIndex
 from .window_rows import WindowRows
 
 REFRESH_S: Final = 2.0  # The job notices this soon that its bad records were deleted.
-
-
-class TakenOver(ClientError):
-    """Another instance of the query has fenced this one."""
+ADVICE: Final[Mapping[int, str]] = {
+    Code.MESSAGE_TOO_LARGE: "raise max.message.bytes of the topic",
+    Code.INVALID_TIMESTAMP: "raise the topic's limits for the timestamps of messages",
+    Code.INVALID_RECORD: "a compacted topic needs --key",
+    Code.POLICY_VIOLATION: "if the topic is a mirror, promote it first",
+    Code.OFFSET_METADATA_TOO_LARGE: (
+        "the offsets can't store the types of so many columns; select fewer, "
+        "or raise the brokers' offset.metadata.max.bytes"
+    ),
+}
 
 
 class Target(Output):
@@ -64,7 +73,7 @@ class Target(Output):
         # This is before fencing, so that a mistaken command does not disturb the running one.
         stored = position_in(commits_of(self._client.brokers, self._group), source.name)
         if self._has_claimed and stored is not None and stored.facts.writer != self._writer:
-            raise TakenOver(
+            raise Fenced(
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
@@ -89,14 +98,17 @@ class Target(Output):
         )
         self._records: list[Record] = []
         configs = self._ensure_target(source)
-        self._transactions = Transactions(
-            self._client.session(),
+        session = self._client.session()
+        events = self._events
+        self._transactions = TransactionalWriter(
+            session,
             self._group,
-            self._name,
-            batch_bytes_max=int(configs[SIZE_LIMIT]),
-            on_wait=self._events.polling,
+            [self._name],
+            message_bytes_max=int(configs[SIZE_LIMIT]),
+            settings={"partitioner": choose_partitioner(None, session.properties)},
+            advice=ADVICE,
+            on_wait=lambda _waited_s: events.polling(),
         )
-        self._opened.callback(self._transactions.close)
 
         # Until it was fenced, the last instance may have committed more.
         self._topic = self._settled()
@@ -186,20 +198,37 @@ class Target(Output):
 
         if records:
             self._step += 1
-        headers = [*self._row_records.headers, (STEP_HEADER, b"%d" % self._step)]
-        self._transactions.send(self._name, records, headers)
-        self._transactions.send(self._set_aside.topic, self._set_aside.records_of(bad), [])
-        # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-        found = self._client.find(self._name) if records else self._topic
-        if found.id != self._topic.id:
-            raise Unreachable(f"{self._name} was deleted")
-        if len(found.offsets) != len(self._topic.offsets):  # The next start finds each key again.
-            raise Unreachable(f"{self._name} has new partitions")
-        self._transactions.commit(position.with_facts(step=self._step).commits(self._source))
+        try:
+            self._write(records, bad, position.with_facts(step=self._step))
+        except Refused as error:
+            raise (PossibleLoss(str(error)) if error.code in ADVICE else error) from None
         self._has_claimed = True
         if bad:
             self._set_aside.note_commit(bad)
         self.differences = self._set_aside.differences
+
+    def _write(self, rows: list[Record], bad: Sequence[BadRecord], position: Position) -> None:
+        headers = [*self._row_records.headers, (STEP_HEADER, b"%d" % self._step)]
+        with self._transactions.transaction() as produce:
+            self._send(produce, self._name, rows, headers)
+            self._send(produce, self._set_aside.topic, self._set_aside.records_of(bad), [])
+            # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
+            found = self._client.find(self._name) if rows else self._topic
+            if found.id != self._topic.id:
+                raise Unreachable(f"{self._name} was deleted")
+            if len(found.offsets) != len(self._topic.offsets):  # A start finds each key again.
+                raise Unreachable(f"{self._name} has new partitions")
+            self._transactions.send_offsets(position.commits(self._source))
+
+    def _send(
+        self, produce: Callable[..., object], topic: str, records: list[Record], headers: Headers
+    ) -> None:
+        for key, value, own, partition, time_ms, *_ in records:
+            try:
+                produce(topic, value, key, partition, timestamp=time_ms, headers=[*own, *headers])
+            except BufferError:
+                self._transactions.flush()
+                produce(topic, value, key, partition, timestamp=time_ms, headers=[*own, *headers])
 
     def refresh(self) -> None:
         if self.differences and time.monotonic() >= self._refresh_s:

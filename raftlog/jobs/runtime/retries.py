@@ -106,6 +106,7 @@ class Retries:
             try:
                 if (result := attempt()) is not None:
                     return result
+                continue
             except ClientError as error:
                 is_first = self.error is None
                 if (pause_s := self.pause_after(error)) is None:
@@ -113,4 +114,4 @@ class Retries:
                 if is_first:
                     warn(f"{str(error).removesuffix(';')}; trying again")
                 on_retry(error)
-                pause(pause_s, is_stopped)
+            pause(pause_s, is_stopped)  # By now, the error no longer holds the attempt's memory.

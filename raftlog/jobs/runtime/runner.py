@@ -11,10 +11,9 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Final
 
-from raftlog.backoff import Backoff
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import Session
@@ -33,12 +32,11 @@ from raftlog.pipeline.status import (
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction
+from .retries import Retries
 from .standby import SESSION_S, Election
-from .work import Destination, Difference, OnReport, PossibleLoss, Task, WorkReport
+from .work import Destination, Difference, OnReport, PossibleLoss, Stopped, Task, WorkReport
 
 POLL_S: Final = 0.2
-RETRY_MS_FIRST: Final = 1000
-RETRY_MS_MAX: Final = 30_000
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
 STOP_S_MAX: Final = 20.0  # Less than the time after which the parent kills the process.
 CHANGE_INTERVAL_S: Final = 1.0  # A new state is reported early, but not more often than this.
@@ -154,6 +152,7 @@ class _Worker(_Observed):
             self.health.note_failure(crash, now_s=time.monotonic())
         self._task = task
         self._log = log
+        self._retries = Retries(is_persistent=True)
         self._must_stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="work", daemon=True)
         self._thread.start()
@@ -165,25 +164,20 @@ class _Worker(_Observed):
             raise ClientError(f"the work has not stopped in {STOP_S_MAX:g} s")
 
     def _run(self) -> None:
-        backoff = Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
-        while True:
-            started_s = time.monotonic()
-            failure = self._attempt()
-            if failure is None:
-                break
-            with self.lock:
-                self.health.note_failure(failure, now_s=time.monotonic())
-            self.has_begun = True
-            if time.monotonic() - started_s >= HEALTHY_AFTER_S:
-                backoff.reset()
-            if self._must_stop.wait(backoff.next_pause_ms() / 1000):
-                break
+        with suppress(Stopped):
+            self._retries.run(self._attempt, self._must_stop.is_set, on_retry=self._note_failure)
         with self.lock:
             self.health.note_end()
         self.has_begun = True
 
-    def _attempt(self) -> str | None:
-        """Do the work once. Return the error if it must be tried again."""
+    def _note_failure(self, error: ClientError) -> None:
+        with self.lock:
+            self.health.note_failure(str(error), now_s=time.monotonic())
+        self.has_begun = True
+
+    def _attempt(self) -> bool:
+        """Do the work once. It retries transient errors itself, so all others count as lasting."""
+        started_s = time.monotonic()
         try:
             with self._task.open() as work:
                 work(self._must_stop.is_set, self.note)
@@ -191,11 +185,14 @@ class _Worker(_Observed):
             with self.lock:
                 self.health.note_loss(str(error))
         except (ClientError, RaftlogError, OSError) as error:
-            return str(error)
+            raise ClientError(str(error)) from None
         except BaseException as error:  # A panic of a Rust library is not an Exception.
             self._log(traceback.format_exc())
-            return f"unexpected {type(error).__name__}: {error}"
-        return None
+            raise ClientError(f"unexpected {type(error).__name__}: {error}") from None
+        finally:
+            if time.monotonic() - started_s >= HEALTHY_AFTER_S:
+                self._retries.note_progress()
+        return True
 
 
 class _Reporter:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ from raftlog.admin.queries.groups import commits_of
 from raftlog.client.errors import InvalidArgument, Unreachable
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Earlier, Query
-from raftlog.jobs.query.transactions import Transactions
+from raftlog.jobs.query.target import Target
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -232,15 +232,15 @@ def test_bad_records_count_although_the_answer_to_their_commit_was_lost(
     topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = topic_with('{"id": "1"}', '{"id": "x"}')
-    commit = Transactions.commit
+    commit = Target._write
     errors = [Unreachable("no answer")]
 
-    def unanswered(transactions: Transactions, commits: Mapping[Any, Any]) -> None:
-        commit(transactions, commits)
-        if errors and any(each.offset for each in commits.values()):
+    def unanswered(target: Target, rows: Any, bad: Any, position: Any) -> None:
+        commit(target, rows, bad, position)
+        if errors and any(position.offsets.values()):
             raise errors.pop()
 
-    monkeypatch.setattr(Transactions, "commit", unanswered)
+    monkeypatch.setattr(Target, "_write", unanswered)
     arguments = (f"select id::int id from {topic}", "--into", f"{topic}_out", "--until-end")
     assert "lacks 1 record" in " ".join(run_here("sql", *arguments, status=1)[1].split())
     assert not errors

@@ -38,16 +38,16 @@ SENDS_SIGNALS = pytest.mark.skipif(sys.platform == "win32", reason="it sends sig
 # This is the command, except that it stops itself before it commits more than 50 records.
 FREEZING = """
 import os, signal, sys
-from raftlog.jobs.query.transactions import Transactions
+from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog_cli.main import run
 
-def freezing(self, commits, commit=Transactions.commit):
+def freezing(self, commits, send=TransactionalWriter.send_offsets):
     if sum(each.offset for each in commits.values()) > 50:
-        self._producer.flush()
+        self.flush()
         os.kill(os.getpid(), signal.SIGSTOP)
-    commit(self, commits)
+    send(self, commits)
 
-Transactions.commit = freezing
+TransactionalWriter.send_offsets = freezing
 sys.exit(run(sys.argv[1:]))
 """
 KINDS = pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import Producer
@@ -12,7 +13,7 @@ from confluent_kafka import Producer
 from raftlog import Record
 from raftlog.client.errors import Unreachable
 from raftlog.jobs.query import step_header, steps, window_index, windows
-from raftlog.jobs.query.transactions import Transactions
+from raftlog.jobs.query.target import Target
 from tests.seeds import seeds
 from tests.tables.continuous import judge
 from tests.tables.continuous.runs import MINUTE_MS, SLOW, TOP_PAGES, Clicks, Pipeline
@@ -67,10 +68,8 @@ class Trial:
         )
 
     def run(self) -> None:
-        commit = Transactions.commit
-        self._patch.setattr(
-            Transactions, "commit", lambda *arguments: self._commit(commit, *arguments)
-        )
+        commit = Target._write
+        self._patch.setattr(Target, "_write", lambda *arguments: self._commit(commit, *arguments))
         self._producer.list_topics(self._pipeline.source, WAIT_S)
         self._producer.init_transactions(WAIT_S)
         self._send()
@@ -115,18 +114,23 @@ class Trial:
         self._producer.flush(WAIT_S)
         self._producer.abort_transaction(WAIT_S)
 
-    def _commit(self, commit: Any, transactions: Transactions, commits: Any) -> None:
+    def _commit(self, commit: Any, target: Target, rows: Any, bad: Any, position: Any) -> None:
         fault = self._random.choice(FAULTS) if self._random.random() < 0.25 else "none"
-        if fault.endswith("before"):
-            transactions._producer.flush(WAIT_S)
-        else:
-            commit(transactions, commits)
-            self._check({key.partition: each.offset for key, each in commits.items()})
-        if fault.startswith("crash"):
-            transactions._is_open = False
-            raise Crash
-        if fault.startswith("error"):
+        writer = target._transactions
+
+        def fail(*_: object) -> None:
+            writer.flush()
+            if fault.startswith("crash"):
+                writer._producer = Mock()  # So it can't abort.
+                raise Crash
             raise Unreachable("a planted error")
+
+        if fault.endswith("before"):
+            writer.send_offsets = fail
+        commit(target, rows, bad, position)
+        self._check(position.offsets)
+        if fault.endswith("after"):
+            fail()
 
     def _check(self, offsets: dict[int, int]) -> None:
         read = [each for (n, offset), each in self._source.items() if offset < offsets.get(n, 0)]
