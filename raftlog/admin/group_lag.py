@@ -89,7 +89,7 @@ def with_share_partitions(
 
     def position(name: str, key: TopicPartition) -> GroupPartition:
         # Brokers before Kafka 4.2 do not report the lag.
-        committed, lag = offsets[name].get(key, ShareOffset(None, None))
+        committed, lag, _ = offsets[name].get(key, ShareOffset(None, None))
         start = firsts.get(key) if committed is None else committed
         end = ends.get(key)
         unfinished_max = None if end is None or start is None else max(0, end - start)

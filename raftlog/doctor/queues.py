@@ -15,7 +15,7 @@ from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.ids import TopicPartition
+from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.fetching.single_fetch import read_windows
@@ -39,6 +39,9 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
     queues = []
     for name, group in sorted(describe_groups(brokers, names).items()):
         queue = Queue(group=name, now_ms=now_ms, topics={key.topic for key in offsets[name]})
+        sources = [facts.topic_setting(topic, MIRROR_SOURCE_CONFIG) for topic in queue.topics]
+        if sources and all(sources) and not group.members:
+            continue  # A standby's copy. Its workers and its operator are at the source.
         queues.append(queue)
         with _if_possible(facts, name):
             _read_configs(brokers, queue)

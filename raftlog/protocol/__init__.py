@@ -13,7 +13,7 @@ API messages
     schemas.py            builds readers and writers from kio's schemas
     schema_modules.py     loads those schemas quickly
     newer.py              lists the APIs and versions that kio lacks
-    newer_schemas.py      their schemas, with api_versions_schema.py
+    newer_schemas.py      their schemas, with api_versions_schema.py and share_offset_schemas.py
 
 Record batches
     batches.py            reads, validates and writes batches

@@ -20,8 +20,10 @@ from raftlog.protocol.schema_modules import schema_module
 
 # The one version of each API whose schema is raftlog's own, by the API's name in kio's style.
 _VERSIONS: Final[Mapping[str, int]] = {
+    "alter_share_group_offsets": 0,
     "api_versions": 5,
     "delete_groups": 3,
+    "describe_share_group_offsets": 1,
     "raftlog_compare_clocks": 0,
     "raftlog_report_log_ends": 0,
     "raftlog_preview_elections": 0,
@@ -33,6 +35,12 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "streams_group_topology_description_update": 0,
     "txn_offset_commit": 6,
     "unregister_controller": 0,
+}
+# The modules of those that are not in newer_schemas.py.
+_MODULES: Final[Mapping[str, str]] = {
+    "alter_share_group_offsets": "share_offset_schemas",
+    "api_versions": "api_versions_schema",
+    "describe_share_group_offsets": "share_offset_schemas",
 }
 # The request and the response of those that are private to raftlog.
 _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
@@ -74,7 +82,7 @@ def load_schema(name: str, version: int, kind: LoadableEntityType) -> type[Any]:
         module, _, class_name = schema_name_map[name][version][kind].partition(":")
         schema = getattr(schema_module(module), class_name)
     else:
-        module = "api_versions_schema" if name == "api_versions" else "newer_schemas"
+        module = _MODULES.get(name, "newer_schemas")
         request, response = (
             _SCHEMAS.get(name) or schema_module(f"raftlog.protocol.{module}").SCHEMAS[name]
         )

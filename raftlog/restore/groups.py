@@ -40,9 +40,10 @@ from raftlog.core.coordinators.groups.share.records import (
 from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.coordinators.share import records as share
+from raftlog.core.coordinators.share.batches import below
 from raftlog.core.coordinators.share.shard import ShareShard
 from raftlog.core.log.replay.latest_per_key import LatestPerKey
-from raftlog.core.sharing.records_in_flight import FINISHED, FINISHED_COUNT_MAX
+from raftlog.core.sharing.records_in_flight import count_finished
 from raftlog.ids import NO_LEADER_EPOCH, GroupId, Offset, TopicId, TopicName
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
 from raftlog.slices import at_once
@@ -270,11 +271,7 @@ def _share_snapshots(
         state = states.get(key, last)
         end_offset = logs[name].stop
         start_offset = min(state.start_offset, end_offset)
-        batches = [
-            one._replace(last_offset=min(one.last_offset, end_offset - 1))
-            for one in state.combine()
-            if one.first_offset < end_offset
-        ]
+        batches = below(state.combine(), end_offset)
         had_started = key in states and state.start_offset != share.NO_OFFSET
         if last.start_offset != share.NO_OFFSET and not had_started:
             # The group began to read after the moment. Without a start, it would jump to the end.
@@ -295,19 +292,13 @@ def _share_snapshots(
                 )
             )
 
-        finished_count = sum(
-            one.last_offset - one.first_offset + 1
-            for one in batches
-            if one.delivery_state in FINISHED
-        )
-        if start_offset == share.NO_OFFSET:
-            finished_count = share.NO_COUNT
+        count = share.NO_COUNT if start_offset == share.NO_OFFSET else count_finished(batches)
         snapshots[key] = share.Snapshot(
             snapshot_epoch=0,
             state_epoch=state.state_epoch,
             leader_epoch=state.leader_epoch,
             start_offset=start_offset,
-            delivery_complete_count=min(finished_count, FINISHED_COUNT_MAX),
+            delivery_complete_count=count,
             create_timestamp_ms=state.created_ms,
             write_timestamp_ms=now_ms,
             batches=tuple(batches),

@@ -14,6 +14,7 @@ from raftlog.ids import TopicPartition
 from .groups import by_coordinator
 
 if TYPE_CHECKING:
+    from raftlog.core.coordinators.share.batches import StateBatch
     from raftlog.protocol.messages import Fields
 
 
@@ -22,19 +23,26 @@ class ShareOffset(NamedTuple):
 
     `start` is the first record that the group has not finished, or None if it has not begun to
     read. `lag` is the number of unfinished records, or None if the broker does not report it.
+    `batches` has the state of later records, if it was asked for and the broker can tell it.
     """
 
     start: int | None
     lag: int | None
+    batches: Sequence[StateBatch] | None = None
 
 
 def share_offsets(
-    brokers: Brokers, names: Sequence[str], *, is_strict: bool = False
+    brokers: Brokers,
+    names: Sequence[str],
+    *,
+    is_strict: bool = False,
+    with_batches: bool = False,
+    errors: dict[str, ClientError] | None = None,
 ) -> dict[str, dict[TopicPartition, ShareOffset]]:
     """Return the offsets of share groups in all partitions that they read.
 
     A coordinator that does not report them gives none. A group or a partition with an error is
-    left out, unless `is_strict`. Raises ClientError.
+    left out, unless `is_strict`. `errors` gets one error of each such group. Raises ClientError.
     """
 
     def ask() -> dict[str, dict[TopicPartition, ShareOffset]]:
@@ -45,16 +53,25 @@ def share_offsets(
                 continue
             asked = [{"group_id": name, "topics": None} for name in chosen]
             answer = brokers.ask(
-                ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, {"groups": asked}, node_id=node_id
+                ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
+                {"groups": asked, "with_batches": with_batches},
+                node_id=node_id,
             )
             for group in answer.groups:
                 problem = error_of(group.error_code, group.error_message)
                 if problem is not None and is_retriable(problem):
                     raise problem
-                if is_strict and group.error_code != Code.GROUP_ID_NOT_FOUND:
+                if group.error_code != Code.GROUP_ID_NOT_FOUND:
                     items = [item for topic in group.topics for item in topic.partitions]
                     for each in (group, *items):
-                        check(each.error_code, each.error_message, about=f"group {group.group_id}")
+                        if is_strict:
+                            check(
+                                each.error_code, each.error_message, about=f"group {group.group_id}"
+                            )
+                        if errors is not None and (
+                            error := error_of(each.error_code, each.error_message)
+                        ):
+                            errors[group.group_id] = error
                 found[group.group_id] = _offsets(group)
         return found
 
@@ -67,7 +84,7 @@ def _offsets(group: Fields) -> dict[TopicPartition, ShareOffset]:
 
     return {
         TopicPartition(topic.topic_name, item.partition_index): ShareOffset(
-            known(item.start_offset), known(getattr(item, "lag", -1))
+            known(item.start_offset), known(getattr(item, "lag", -1)), _batches(item)
         )
         for topic in group.topics
         for item in topic.partitions
@@ -75,17 +92,32 @@ def _offsets(group: Fields) -> dict[TopicPartition, ShareOffset]:
     }
 
 
+def _batches(item: Fields) -> list[StateBatch] | None:
+    if not getattr(item, "has_batches", False):
+        return None
+    from raftlog.core.coordinators.share.batches import StateBatch
+
+    return [StateBatch(**vars(each)) for each in item.state_batches]
+
+
 def alter_share_offsets(
-    brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int]
+    brokers: Brokers,
+    name: str,
+    offsets: Mapping[TopicPartition, int],
+    batches: Mapping[TopicPartition, Sequence[StateBatch]] = {},
 ) -> dict[TopicPartition, ClientError | None]:
-    """Change the offsets of a share group without members.
+    """Change the offsets of a share group without members. Only raftlog takes `batches`.
 
     Returns the error of each partition, None for success. Raises ClientError.
     """
-    topics: dict[str, list[dict[str, int]]] = {}
+    topics: dict[str, list[dict[str, object]]] = {}
     for key, offset in offsets.items():
         topics.setdefault(key.topic, []).append(
-            {"partition_index": key.partition, "start_offset": offset}
+            {
+                "partition_index": key.partition,
+                "start_offset": offset,
+                "state_batches": [each._asdict() for each in batches.get(key, ())],
+            }
         )
     request = {
         "group_id": name,
@@ -110,11 +142,16 @@ def alter_share_offsets(
     return brokers.retry(ask)
 
 
-def set_share_offsets(brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int]) -> None:
+def set_share_offsets(
+    brokers: Brokers,
+    name: str,
+    offsets: Mapping[TopicPartition, int],
+    batches: Mapping[TopicPartition, Sequence[StateBatch]] = {},
+) -> None:
     """Do what `alter_share_offsets` does, but raise the first error."""
 
     def ask() -> None:
-        for error in alter_share_offsets(brokers, name, offsets).values():
+        for error in alter_share_offsets(brokers, name, offsets, batches).values():
             if error is not None:
                 raise error
 

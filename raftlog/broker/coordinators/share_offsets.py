@@ -7,7 +7,7 @@ the partition leaders know the end offsets, from which the lag is computed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final, TypeAlias, TypeVar
 
@@ -26,8 +26,10 @@ from raftlog.core.coordinators.groups.share.states import (
     set_offsets,
     store_initialized,
 )
+from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.core.coordinators.share.shard import StoredState
+from raftlog.core.coordinators.share.shard import StateWrite, StoredState
+from raftlog.core.sharing.records_in_flight import count_finished
 from raftlog.errors import ApiError, NotLeaderOrFollower, error_for
 from raftlog.ids import NO_NODE, GroupId, NodeId, Offset, TopicId, TopicName, TopicPartition
 from raftlog.network.peers import PeerUnreachable
@@ -77,8 +79,15 @@ class ShareOffsets:
         self._metadata = metadata
         self._replicas = replicas
 
-    async def alter(self, group_id: GroupId, offsets: Mapping[Place, Offset]) -> Errors:
-        """Reset the offsets of an empty group.
+    async def alter(
+        self,
+        group_id: GroupId,
+        offsets: Mapping[Place, Offset],
+        batches: Mapping[Place, Sequence[StateBatch]] = {},
+    ) -> Errors:
+        """Reset the offsets of an empty group. `batches` has the state of later records.
+
+        After an interruption, a partition may lack its batches. That repeats jobs, and skips none.
 
         Raises GroupIdNotFound, NonEmptyGroup, and the errors of `CoordinatorRuntime.decide`.
         """
@@ -86,8 +95,18 @@ class ShareOffsets:
             group_id, lambda shard, context: set_offsets(shard, group_id, offsets, context)
         )
         errors = await initialize_states(self._states, work)
+
+        async def write_batches(place: Place) -> None:
+            key = SharePartition(group_id, *place)
+            epoch = (await self._states.summarize(key)).leader_epoch
+            count = count_finished(batches[place])
+            write = StateWrite(work.state_epoch, epoch, offsets[place], count, batches[place])
+            await self._states.write(key, write)
+
+        places = [place for place in batches if batches[place] and errors[place] is None]
+        written = await _errors_of_each(places, write_batches)
         await self._groups.decide(group_id, storing(work, errors))
-        return errors
+        return {**errors, **written}
 
     async def delete(
         self, group_id: GroupId, names: Collection[TopicName] | None = None
@@ -113,12 +132,20 @@ class ShareOffsets:
         return topics
 
     async def summarize(
-        self, group_id: GroupId, places: Collection[Place]
+        self, group_id: GroupId, places: Collection[Place], *, with_batches: bool = False
     ) -> Mapping[Place, StoredState | ApiError]:
-        """Return the state of each partition without its batches."""
-        return await _of_each(
-            places, lambda place: self._states.summarize(SharePartition(group_id, *place))
-        )
+        """Return the state of each partition."""
+
+        async def state_of(place: Place) -> StoredState:
+            key = SharePartition(group_id, *place)
+            summary = await self._states.summarize(key)
+            if not with_batches or summary.start_offset < 0:
+                return summary
+            # With the stored epoch, this fences no leader.
+            state = await self._states.read(key, summary.leader_epoch)
+            return state._replace(delivery_complete_count=count_finished(state.state_batches))
+
+        return await _of_each(places, state_of)
 
     async def end_offsets(
         self, partitions: Collection[TopicPartition]

@@ -13,6 +13,7 @@ import logging
 
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
 from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.coordinators.share.batches import below
 from raftlog.core.coordinators.share.records import NO_COUNT, SharePartition
 from raftlog.core.coordinators.share.shard import StateWrite
 from raftlog.ids import LeaderEpoch
@@ -62,10 +63,5 @@ async def forget_lost_records(
     )
     # Only an initialization can move the start offset back. The remaining batches follow it.
     await states.initialize(key, state_epoch=stored.state_epoch, start_offset=start)
-    kept = [
-        batch._replace(last_offset=min(batch.last_offset, end - 1))
-        for batch in stored.state_batches
-        if batch.first_offset < end
-    ]
-    if kept:
+    if kept := below(stored.state_batches, end):
         await states.write(key, StateWrite(stored.state_epoch, leader_epoch, start, NO_COUNT, kept))

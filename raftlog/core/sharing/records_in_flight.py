@@ -716,3 +716,9 @@ def runs(first: Offset, last: Offset, kinds: Sequence[int]) -> Iterator[Acknowle
         if index == len(kinds) or kinds[index] != kinds[begin]:
             yield Acknowledged(first + begin, first + index, Acknowledgement(kinds[begin]))
             begin = index
+
+
+def count_finished(batches: Iterable[tuple[Offset, Offset, int, int]]) -> int:
+    """Return the number of finished records in stored batches, which must not overlap."""
+    count = sum(last - first + 1 for first, last, state, _ in batches if state in FINISHED)
+    return min(count, FINISHED_COUNT_MAX)

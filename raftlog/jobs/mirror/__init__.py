@@ -28,6 +28,7 @@ The two clusters
 Groups, schemas and ACLs
     followers.py     calls the copiers of groups, schemas and ACLs
     groups.py        the committed offsets of groups, as of one moment
+    queues.py        the positions and settings of share groups, as of the same moment
     schemas.py       schemas, with their ids
     schema_plan.py   PURE: the subjects and versions that schemas get on the target
     registries.py    reads and writes a registry: a server, or the topic `_schemas`

@@ -151,9 +151,9 @@ class _Checks:
     def _groups(self) -> Iterator[str]:
         partitions = {key for topic in self._topics for key in topic.partitions}
         with asking("source"):
-            groups = read_groups(self._source)
+            groups = read_groups(self._source, with_queues=True)
             yield from (f"source: {text}" for text in groups.doubts(self._source, partitions))
-        for name in sorted(groups.within(partitions)):
+        for name in sorted({*groups.within(partitions), *groups.queues.within(partitions)}):
             with asking("target"):
                 may_commit = _may_commit(self._target, name)
             if not may_commit:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
 from raftlog.client.brokers import Brokers
@@ -22,9 +22,11 @@ if TYPE_CHECKING:
 class Followers:
     """The copiers that the options ask for. Call `close` at the end."""
 
-    def __init__(self, source: Brokers, target: Brokers, options: MirrorOptions) -> None:
+    def __init__(
+        self, source: Brokers, target: Brokers, options: MirrorOptions, say: Callable[[str], object]
+    ) -> None:
         self._options = options
-        self._groups = GroupCopier(source, target) if options.copies_groups else None
+        self._groups = GroupCopier(source, target, say) if options.copies_groups else None
         self._waiting_s: float | None = None
         self._schemas: SchemaCopier | None = None
         self._schemas_lock = threading.Lock()

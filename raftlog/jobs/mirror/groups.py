@@ -3,7 +3,7 @@
 A program commits its input after it has written its output, which may be in any topic. So the
 target gets the groups of one moment: the mirror reads the groups, then the source's ends, and
 commits those offsets when all partitions have reached these ends. After a failover, a program may
-repeat input, but never skips it.
+repeat input, but never skips it. The moment also has the share groups: see queues.py.
 
 An offset is never beyond the end of the target, where a consumer would reset its offset. It has
 no leader epoch, because the target has its own epochs. A copy follows a reset on the source. An
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
@@ -31,13 +31,13 @@ from raftlog.admin.queries.groups import (
     may_list_all_groups,
 )
 from raftlog.admin.queries.offsets import EARLIEST, known_offsets
-from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
-from raftlog.ids import MIRROR_MARK, GroupId, Offset, TopicName, TopicPartition
+from raftlog.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
 
+from .queues import Queues, copy_queues, read_queues
 from .source import Bounds, asking
-from .topics import MirroredPartition, MirroredTopic
+from .topics import Ends, MirroredPartition, MirroredTopic
 
 NO_COMMIT: Final = Commit(-1, "")
 # Unchanged offsets are committed again after this time, so that they do not expire on the target.
@@ -46,16 +46,15 @@ LATE_S: Final = 10.0  # A warning names the topics for which a moment has waited
 MAY_BE_HIDDEN: Final = "the source shows this user only the groups on which it has Describe"
 
 Commits: TypeAlias = Mapping[TopicPartition, Commit]
-# For each mirrored partition of the source: its partition on the target, and the end there.
-Ends: TypeAlias = Mapping[TopicPartition, tuple[TopicPartition, Offset]]
 
 
 class Groups(NamedTuple):
-    """The consumer groups of a cluster. The user may list the `hidden` ones, but not read them."""
+    """The groups of a cluster. The user may list the `hidden` ones, but not read them."""
 
     listed: Mapping[GroupId, GroupSummary]
     commits: Mapping[GroupId, Commits]
     hidden: Sequence[GroupId]
+    queues: Queues = Queues()
 
     def within(self, partitions: Collection[TopicPartition]) -> dict[GroupId, Commits]:
         """Return the commits in these partitions, of the groups that have any."""
@@ -72,7 +71,8 @@ class Groups(NamedTuple):
         """Yield the signs that the source hides groups of these partitions. Raises ClientError."""
         if self.hidden:
             yield hidden_text(self.hidden)
-        if not self.within(partitions) and not may_list_all_groups(source):
+        has_groups = self.within(partitions) or self.queues.within(partitions)
+        if not has_groups and not may_list_all_groups(source):
             yield f"no group of these topics was found, but {MAY_BE_HIDDEN}"
 
 
@@ -80,21 +80,23 @@ def hidden_text(names: Collection[GroupId]) -> str:
     return f"the user lacks Describe on these groups, so they are not copied: {', '.join(names)}"
 
 
-def read_groups(brokers: Brokers, names: Collection[GroupId] | None = None) -> Groups:
-    """Return these groups, or all, except share groups. Raises ClientError."""
-    listed = {
-        group.name: group
-        for group in list_groups(brokers)
-        if group.type != SHARE and (names is None or group.name in names)
-    }
+def read_groups(
+    brokers: Brokers, names: Collection[GroupId] | None = None, *, with_queues: bool = False
+) -> Groups:
+    """Return these groups, or all. Raises ClientError."""
+    found = [group for group in list_groups(brokers) if names is None or group.name in names]
+    listed = {group.name: group for group in found if group.type != SHARE}
+    queues = read_queues(
+        brokers, [each.name for each in found if with_queues and each.type == SHARE]
+    )
     with suppress(NotAuthorized):
-        return Groups(listed, commits_by_name(brokers, list(listed)), ())
+        return Groups(listed, commits_by_name(brokers, list(listed)), (), queues)
     # Describe on the cluster also lists the groups that this user may not describe.
     commits = {}
     for name in listed:
         with suppress(NotAuthorized):
             commits[name] = commits_of(brokers, name)
-    return Groups(listed, commits, [name for name in listed if name not in commits])
+    return Groups(listed, commits, [name for name in listed if name not in commits], queues)
 
 
 class Moment(NamedTuple):
@@ -122,11 +124,12 @@ class Moment(NamedTuple):
 class GroupCopier:
     """Keeps the target's groups at the last moment that all partitions have reached."""
 
-    def __init__(self, source: Brokers, target: Brokers) -> None:
+    def __init__(self, source: Brokers, target: Brokers, say: Callable[[str], object]) -> None:
         self.reached: Moment | None = None
         self.next: Moment | None = None
         self._source = source
         self._target = target
+        self._say = say
         self._read_s = 0.0
         self._waiting_s = 0.0  # Since when no further moment was reached.
         self._groups: Groups | ClientError = Groups({}, {}, ())
@@ -137,7 +140,7 @@ class GroupCopier:
         self._read_s = time.monotonic()
         try:
             with asking("source"):
-                self._groups = read_groups(self._source)
+                self._groups = read_groups(self._source, with_queues=True)
         except ClientError as error:
             self._groups = error  # `copy` raises it, so that it does not hold up the records.
 
@@ -157,12 +160,21 @@ class GroupCopier:
             warnings += groups.doubts(self._source, {each.key for each in partitions})
         # The start of a new topic is not known until the mirror has skipped to it.
         ends = ends_of([topic for topic in topics if topic.stored_ms is not None])
-        at_moment = {}
-        if (moment := self.reached) is not None:
-            # Leave out a topic that was created again since.
-            kept = {each.key for each in partitions if each in moment.bounds}
-            at_moment = moment.groups.within(kept)
-        return [*warnings, *self._commit_all(at_moment, groups.within(ends), ends)]
+        moment = self.reached or Moment(0, groups, {})
+        # Leave out a topic that was created again since.
+        kept = {each.key for each in partitions if each in moment.bounds}
+        warnings += self._commit_all(moment.groups.within(kept), groups.within(ends), ends)
+        queues = moment.groups.queues.within(kept)
+        failures = copy_queues(
+            self._source, self._target, ends, at_moment=queues, newest=groups.queues
+        )
+        for text, error in failures.items():
+            # An operator may withhold these rights on purpose, so this is no lasting warning.
+            if isinstance(error, NotAuthorized):
+                self._say(text)
+            else:
+                warnings.append(text)
+        return warnings
 
     def _advance(
         self, groups: Groups, partitions: list[MirroredPartition], stopped: Collection[TopicName]
@@ -256,34 +268,6 @@ def copy_group(
                 continue
         changed[target_key] = Commit(offset, commit.metadata)
     _commit(target, name, changed)
-
-
-def copy_share_groups(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str]:
-    """Start share groups at their first unfinished records, and yield notes. Raises ClientError."""
-    for name in (group.name for group in list_groups(source) if group.type == SHARE):
-        try:
-            found = share_offsets(source, [name], is_strict=True)[name]
-            starts = {
-                ends[key][0]: at.start
-                for key, at in found.items()
-                if key in ends and at.start is not None
-            }
-            if not starts:
-                continue
-            # Workers that have already run on the target keep their progress.
-            present = share_offsets(target, [name])[name]
-            begun = {key: at.start for key, at in present.items() if at.start is not None}
-            if later := {key: start for key, start in starts.items() if start > begun.get(key, -1)}:
-                set_share_offsets(target, name, later)
-            yield (
-                f"the share group {name} continues at its first unfinished jobs, so it may repeat "
-                "later ones. Its configs are not copied"
-            )
-        except ClientError as error:
-            yield (
-                f"the share group {name} is not copied: {error}. Set its start on the target, "
-                "or its workers repeat or skip jobs"
-            )
 
 
 def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str]:

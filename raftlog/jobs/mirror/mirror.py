@@ -106,7 +106,7 @@ class Mirror:
             self._source,
             Brokers(self._target_session) as brokers,
             closing(open_target(brokers, self._source, self._options, self._say)) as target,
-            closing(Followers(self._source, brokers, self._options)) as followers,
+            closing(Followers(self._source, brokers, self._options, self._say_once)) as followers,
         ):
             self._target: Target = target
             self._target_brokers = brokers

@@ -5,7 +5,7 @@ A planned promotion loses and repeats nothing, if the clients of the source have
 1. Refuse while a transaction is open, or a group of the topics has members.
 2. Copy what is missing. A mirror that is running meanwhile does no harm.
 3. Refuse if the source has changed since step 1.
-4. Copy the offsets of the groups a last time.
+4. Copy the groups a last time. If a queue would repeat or skip jobs, say so and ask.
 5. Remove `mirror.source` from the topics.
 6. Look at the source again, because nothing keeps a forgotten client from writing there.
 
@@ -58,9 +58,7 @@ from raftlog.text.shell import shell_command
 from .differences import left_behind, other_settings
 from .groups import (
     Commits,
-    Ends,
     copy_group,
-    copy_share_groups,
     forget_deleted,
     hidden_text,
     read_groups,
@@ -69,6 +67,7 @@ from .groups import (
 from .last_records import last_records
 from .mirror import Mirror
 from .options import MirrorOptions, matches
+from .queues import Queues, copy_queues, jobs_left, queue_differences
 from .same_offsets import closed_moves
 from .source import (
     Bounds,
@@ -78,7 +77,7 @@ from .source import (
     describe_topics,
     name_open_transaction,
 )
-from .topics import wall_ms
+from .topics import Ends, wall_ms
 
 # The source must not change for this long before a promotion, and it is watched as long after it.
 QUIET_S: Final = 2.0
@@ -109,6 +108,7 @@ class _Activity(NamedTuple):
     bounds: Mapping[TopicPartition, Bounds]
     groups: Mapping[GroupId, Commits]
     hidden: Collection[GroupId]
+    queues: Queues
 
 
 class _Mirrors(NamedTuple):
@@ -126,8 +126,12 @@ def promote(
     *,
     say: Callable[[str], object],
     report: OnReport,
+    confirm: Callable[[Sequence[str]], object] = lambda _doubts: None,
 ) -> Promotion:
-    """Promote the mirrors of the source's topics that match. Raises ClientError."""
+    """Promote the mirrors of the source's topics that match. Raises ClientError.
+
+    `confirm` gets what queues would repeat or lack, and raises an exception to cancel.
+    """
     try:
         with asking("source"):
             cluster_id = cluster_id_of(source)
@@ -158,7 +162,13 @@ def promote(
         present = read_groups(target, before.groups)
         for name, commits in before.groups.items():
             copy_group(source, target, name, commits, ends, present)
-        notes += copy_share_groups(source, target, ends)
+        queues = before.queues.within(ends)
+        doubts = list(copy_queues(source, target, ends, at_moment=queues, newest=before.queues))
+        doubts += queue_differences(target, before.queues, ends)
+    if doubts:
+        confirm(doubts)
+        _require_same_ends(source, target, before, names)  # The answer may have taken long.
+    notes += doubts or (f"the share group {name} continues where it was" for name in queues)
     notes += _groups_ahead(target, before, ends)
     opened = mirrors.keys() - staying
     _open_topics(target, opened)
@@ -229,6 +239,7 @@ def promote_by_force(
             "name those of one cluster"
         )
     opened = mirrors.keys() - staying
+    notes += jobs_left(target, target.leaders(mirrors))
     confirm(replace(_forced(target, opened), notes=tuple(notes)))
     if options.copies_schemas:
         from .schemas import end_imports
@@ -236,7 +247,9 @@ def promote_by_force(
         end_imports(target.session, options, mirrors)
     try:
         if not remove_marks(target, target.leaders(mirrors)):
-            notes.append("no group has offsets in these topics, as far as this user can see")
+            notes.append(
+                "no consumer group has offsets in these topics, as far as this user can see"
+            )
     except ClientError as error:  # This must not keep a site from failing over.
         notes.append(f"some groups keep the metadata '{MIRROR_MARK}': {error}")
     _open_topics(target, opened)
@@ -328,8 +341,8 @@ def _activity(source: Brokers, topics: Collection[TopicName]) -> _Activity:
     with asking("source"):
         bounds = _required_bounds(source, topics)
         _require_coordinators(source)
-        groups = read_groups(source)
-    return _Activity(bounds, groups.within(bounds), groups.hidden)
+        groups = read_groups(source, with_queues=True)
+    return _Activity(bounds, groups.within(bounds), groups.hidden, groups.queues)
 
 
 def _require_coordinators(source: Brokers) -> None:
@@ -381,6 +394,10 @@ def _changes(before: _Activity, after: _Activity) -> Iterator[str]:
     for name, offsets in after.groups.items():
         if offsets != before.groups.get(name):
             yield f"the group {name} has committed new offsets on the source"
+    earlier = before.queues.within(before.bounds)
+    for name, positions in after.queues.within(before.bounds).items():
+        if after.bounds == before.bounds and positions != earlier.get(name):
+            yield f"the share group {name} has a new position on the source"
 
 
 def _require_same_ends(
@@ -515,8 +532,8 @@ def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
     notes = (
         "a transaction may be here with its records in only some of its partitions",
         "groups are at the mirror's last moment, so they may read records again",
-        "share groups are not copied: raftlog.work runs all jobs again, and dead letters are "
-        "open again; before you start workers, see `raftlog docs standby-site`",
+        "share groups are not copied without --groups, or by a mirror of an earlier release: "
+        "one that no note names runs all its jobs again, or skips them",
         "new records take offsets that may mean other records on the source",
     )
     ends = {key: each.end for key, each in bounds.items()}

@@ -7,9 +7,10 @@ surveyor owns it otherwise. Only its owner changes its position.
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final
+from typing import Final, TypeAlias
 
 from raftlog.backoff import Backoff
 from raftlog.client.errors import ClientError
@@ -23,6 +24,9 @@ RETRY_MS_FIRST: Final = 50
 RETRY_MS_MAX: Final = 5000
 CLOCK_SKEW_MS_MAX: Final = 60_000  # Between the machines that run a mirror in turn.
 LONG_AGO_MS: Final = 1
+
+# For each mirrored partition of the source: its partition on the target, and the end there.
+Ends: TypeAlias = Mapping[TopicPartition, tuple[TopicPartition, Offset]]
 
 
 def wall_ms() -> int:

@@ -28,6 +28,7 @@ from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 
 from ..fetching.single_fetch import read_windows
+from ..identity import mirror_configs, shared_ends
 from ..text.lines import Consumed
 from .names import HEADER, POSITION_GROUP_SUFFIX, POSITION_HEADER
 
@@ -134,6 +135,13 @@ class OpenLetters:
             found = self.position_before(key.topic, end) if start < end else None
             if found is not None and found.topic_id == self.position.topic_id:
                 self._advance(found.offsets)
+            elif found is not None:  # A mirror may have brought both topics here.
+                configs = mirror_configs(self._brokers, self._topic)
+                ends = {
+                    number: min(end, found.offsets.get(number, 0))
+                    for number, end in self._ends.items()
+                }
+                self._advance(shared_ends(configs, ends).get(found.topic_id, {}))
 
     def _advance(self, offsets: Mapping[int, int]) -> None:
         for partition, offset in self.position.offsets.items():

@@ -5,7 +5,7 @@ As in Kafka, the error is UNSUPPORTED_VERSION while the feature share.version is
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.broker.cluster.metadata import MetadataFollower
@@ -19,12 +19,15 @@ from raftlog.core.coordinators.groups.share.heartbeat import (
     share_heartbeat,
 )
 from raftlog.core.coordinators.groups.views import by_topic_id, describe_share
+from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.coordinators.share.records import NO_COUNT, NO_OFFSET
 from raftlog.core.coordinators.share.shard import StoredState
 from raftlog.core.metadata.features import SHARE_VERSION_FEATURE
+from raftlog.core.sharing.records_in_flight import State
 from raftlog.errors import (
     ApiError,
     ErrorCode,
+    InvalidRequest,
     OffsetOutOfRange,
     UnknownTopicOrPartition,
     UnsupportedVersion,
@@ -46,6 +49,8 @@ from raftlog.server.authorization.needs import READ_GROUP, Need
 from raftlog.server.dispatch.api import Api, answers
 
 NO_LAG: Final = -1
+STORED_STATES: Final = frozenset(State) - {State.ACQUIRED}
+OFFSET_END: Final = 2**63 - 1
 _TOPICS: Final = Items(
     Operation.READ, ResourceType.TOPIC, "topics", "topic_name", results="responses"
 )
@@ -160,11 +165,16 @@ class ShareGroupHandlers:
         """Answer DescribeShareGroupOffsets.
 
         A request without topics asks for all partitions that the group reads. v1 adds the lag
-        (KIP-1226).
+        (KIP-1226), and raftlog's tagged field `with_batches`.
         """
-        return {"groups": [await self._described_offsets(group) for group in request.groups]}
+        return {
+            "groups": [
+                await self._described_offsets(group, with_batches=request.with_batches)
+                for group in request.groups
+            ]
+        }
 
-    async def _described_offsets(self, group: Fields) -> dict[str, Any]:
+    async def _described_offsets(self, group: Fields, *, with_batches: bool) -> dict[str, Any]:
         group_id = group.group_id
         try:
             self._check_enabled()
@@ -186,7 +196,7 @@ class ShareGroupHandlers:
                 if name in topics
                 for number in asked[name]
             }
-            states = await self._offsets.summarize(group_id, places)
+            states = await self._offsets.summarize(group_id, places, with_batches=with_batches)
             has_lag = [places[place] for place, state in states.items() if _knows_lag(state)]
             ends = await self._offsets.end_offsets(has_lag)
         except ApiError as error:
@@ -208,6 +218,7 @@ class ShareGroupHandlers:
                         shown.get(TopicPartition(name, number)),
                         ends.get(TopicPartition(name, number)),
                     )
+                    | (_batches(shown.get(TopicPartition(name, number))) if with_batches else {})
                     for number in numbers
                 ],
             }
@@ -229,6 +240,7 @@ class ShareGroupHandlers:
         topics = self._metadata.image.topics
         problems: dict[TopicPartition, ApiError | None] = {}
         offsets: dict[Place, Offset] = {}
+        batches: dict[Place, Sequence[StateBatch]] = {}
         for topic in request.topics:
             for item in topic.partitions:
                 partition = TopicPartition(topic.topic_name, item.partition_index)
@@ -241,14 +253,21 @@ class ShareGroupHandlers:
                     )
                 elif item.start_offset < NO_OFFSET:
                     problems[partition] = OffsetOutOfRange(f"{item.start_offset} is not an offset.")
+                elif not _has_valid_batches(item):
+                    problems[partition] = InvalidRequest(
+                        "State batches must follow the start offset in order, with stored states."
+                    )
                 else:
-                    topic_id = topics[topic.topic_name].topic_id
-                    offsets[topic_id, item.partition_index] = item.start_offset
+                    place = topics[topic.topic_name].topic_id, item.partition_index
+                    offsets[place] = item.start_offset
+                    batches[place] = [StateBatch(**vars(each)) for each in item.state_batches]
 
         try:
             self._check_enabled()
             check_group_id(request.group_id)
-            errors = await self._offsets.alter(request.group_id, offsets) if offsets else {}
+            errors = (
+                await self._offsets.alter(request.group_id, offsets, batches) if offsets else {}
+            )
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error), "responses": ()}
         for (topic_id, number), problem in errors.items():
@@ -316,6 +335,23 @@ def _altered(
         "topic_id": topics[name].topic_id if name in topics else NO_UUID,
         "partitions": partitions,
     }
+
+
+def _has_valid_batches(item: Fields) -> bool:
+    starts = (item.start_offset, *(each.last_offset + 1 for each in item.state_batches))
+    return all(
+        0 <= start <= each.first_offset <= each.last_offset < OFFSET_END
+        and each.delivery_state in STORED_STATES
+        and each.delivery_count >= 0
+        for start, each in zip(starts, item.state_batches, strict=False)
+    )
+
+
+def _batches(state: StoredState | ApiError | None) -> dict[str, Any]:
+    """Return the fields for `with_batches`. A mirror must not mistake an error for no state."""
+    if not isinstance(state, StoredState):
+        return _result(state)
+    return {"has_batches": True, "state_batches": [each._asdict() for each in state.state_batches]}
 
 
 def _knows_lag(state: StoredState | ApiError) -> bool:

@@ -22,6 +22,15 @@ class StateBatch(NamedTuple):
     delivery_count: Int16
 
 
+def below(batches: Iterable[StateBatch], end_offset: int) -> list[StateBatch]:
+    """Return the state of the records below `end_offset`."""
+    return [
+        batch._replace(last_offset=min(batch.last_offset, end_offset - 1))
+        for batch in batches
+        if batch.first_offset < end_offset
+    ]
+
+
 def combined(batches: Iterable[StateBatch], *, start_offset: int) -> list[StateBatch]:
     """Return the same state in the fewest batches, in order and without overlaps.
 
