@@ -19,8 +19,8 @@ from raftlog.jobs.mirror.mirror import Mirror
 from raftlog.jobs.mirror.options import MirrorOptions
 from raftlog.jobs.mirror.positions import positions_topic
 from raftlog.jobs.mirror.source import cluster_id_of, describe_topics
-from raftlog.jobs.mirror.target import Fenced
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime import writer
+from raftlog.jobs.runtime.work import Fenced, PossibleLoss
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.kafka_node import running_kafka
@@ -138,13 +138,13 @@ def test_the_later_of_two_mirrors_continues(pair: Pair, topic: str) -> None:
 
 @pytest.mark.parametrize("is_unclear", [False, True])
 def test_a_lost_commit_response_repeats_nothing(pair, target, topic, monkeypatch, is_unclear):
-    finish = transactions.finish
+    finish = writer.finish
     create(pair.source, topic)
     send(pair.source, topic, 1)
     with pair.running(topic, into=topic) as mirror:
         wait_for_copy(pair, topic)
         if is_unclear:  # The mirror gives up before librdkafka has an answer.
-            monkeypatch.setattr(transactions, "finish", lambda step, _: finish(step, 0))
+            monkeypatch.setattr(writer, "finish", lambda step, *_: finish(step, 0))
         with target.lose_response("EndTxn", **({} if is_unclear else {"times": 2})) as fault:
             send(pair.source, topic, 20)
             eventually(lambda: mirror.report.error if is_unclear else fault.hits == 2)

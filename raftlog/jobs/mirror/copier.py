@@ -22,6 +22,7 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.positions import Loss, Tail
 from raftlog.records.fetching.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
 from raftlog.records.fetching.request_size import BYTES_MAX, RequestSize
 from raftlog.records.fetching.unpacking import Batches
@@ -228,15 +229,17 @@ class Copier:
         if last is None:
             return
         assert partition.offset is not None
-        others = [record for record in records if record != last]
+        compacts = partition.topic.source.compacts
+        # Each cluster compacts at its own pace, so either may lack a record of the other.
+        others = [
+            each
+            for each in records
+            if each != last and (each.offset == last.offset or not compacts)
+        ]
         partition.is_last_seen |= last in records
         is_complete = end_offset >= partition.offset
-        if partition.topic.source.compacts:
-            # Each cluster compacts at its own pace, so either may lack a record of the other.
-            differs = any(record.offset == last.offset for record in others)
-        else:
-            differs = bool(others) or (is_complete and not partition.is_last_seen)
-        if differs:
+        found = next(iter(others), last if partition.is_last_seen or not is_complete else None)
+        if isinstance(partition.check(tail=Tail(found, compacts)), Loss):
             problem = f"has other records than the target at offset {last.offset}"
             raise diverged(partition.key, problem)
         if is_complete:
@@ -245,11 +248,10 @@ class Copier:
     def _check_tombstones(self, partition: MirroredPartition) -> None:
         """Raise Stop if compaction may have removed the tombstone of a copied record."""
         topic = partition.topic
-        if not topic.source.may_have_tombstones or not partition.has_records:
+        verdict = partition.check(now_ms=wall_ms(), is_unread_compacted=partition.has_records)
+        if not isinstance(verdict, Loss) or self._options.accepts_loss:
             return
         behind_ms = wall_ms() - max(topic.caught_up_ms, partition.complete_ms or 0)
-        if behind_ms <= topic.source.delete_retention_ms or self._options.accepts_loss:
-            return
         lag = f"the mirror was {duration_text(behind_ms / 1000)} behind, which is"
         if topic.caught_up_ms == LONG_AGO_MS:
             lag = "the mirror has been behind, or a clock has been wrong, by"

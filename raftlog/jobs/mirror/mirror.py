@@ -24,11 +24,13 @@ from typing import Final
 
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Transient
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
-from raftlog.jobs.runtime.work import OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.retries import Retries
+from raftlog.jobs.runtime.work import Fenced, OnReport, PossibleLoss, WorkReport
+from raftlog.pipeline import positions as rule
 from raftlog.records.captured.definitions import places_of
 from raftlog.records.fetching.leaders import DOUBT_S
 from raftlog.text.display import offsets_text
@@ -41,7 +43,7 @@ from .losses import Reason, Stop, diverged
 from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
-from .target import Fenced, Position, Promoted, Target, TargetTopic
+from .target import Position, Promoted, Target, TargetTopic
 from .target_configs import ADVICE
 from .targets import open_target
 from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, State, believed_ms, wall_ms
@@ -51,8 +53,6 @@ REPORT_S: Final = 0.25
 STOP_S_MAX: Final = 2.0
 # The lag is measured, and a failed survey is repeated, this often even with a longer interval.
 OBSERVE_S_MAX: Final = 5.0
-# With `until_end`, the mirror gives up after errors without any progress for this long.
-RETRY_S_MAX: Final = 30.0
 # The target's copy of `caught_up_ms` may be older by this fraction of `delete.retention.ms`.
 STORED_AGE_SHARE: Final = 0.1
 # Retention moves the target's starts rarely. With 1,000 partitions, reading them at each survey
@@ -162,7 +162,7 @@ class Mirror:
 
     def _watch(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
         progress = None
-        progress_s = time.monotonic()
+        retries = Retries(until_end=self._options.until_end)
         while True:
             has_ended = self._ended.wait(REPORT_S)
             current = self._report()
@@ -182,8 +182,8 @@ class Mirror:
 
             if current.error is None or current.copied_count != progress:
                 progress = current.copied_count
-                progress_s = time.monotonic()
-            elif self._options.until_end and time.monotonic() - progress_s > RETRY_S_MAX:
+                retries.note_progress()
+            elif retries.pause_after(Transient(current.error)) is None:
                 raise ClientError(current.error)
 
     def _report(self) -> WorkReport:
@@ -502,8 +502,8 @@ class Mirror:
         complete_ms = min(each.complete_ms or 0 for each in partitions)
         topic.caught_up_ms = max(topic.caught_up_ms, complete_ms)
         age_ms = topic.caught_up_ms - (topic.stored_ms or 0)
-        age_ms_max = STORED_AGE_SHARE * topic.source.delete_retention_ms
-        is_old = topic.source.may_have_tombstones and age_ms > age_ms_max
+        deletes_ms = topic.source.retention.deletes_ms
+        is_old = deletes_ms is not None and age_ms > STORED_AGE_SHARE * deletes_ms
         # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
         has_passed = topic.is_accepting and complete_ms > 0
         is_clearing = self._options.accepts_loss and self._options.until_end and age_ms > 0
@@ -569,10 +569,12 @@ class Mirror:
         # The records that the source had deleted before the mirror began are no loss.
         is_first = topic.stored_ms is None and last is None
 
-        if position.offset > bounds.end:
+        source = rule.Source(partition.key, range(bounds.start, bounds.end))
+        verdict = rule.check(rule.Position(position.offset), source)
+        if isinstance(verdict, rule.Loss) and verdict.may_be_stale:
             self._note_short_source(partition, bounds)
             return
-        if position.offset < bounds.start and not is_first and not topic.source.is_purged:
+        if isinstance(verdict, rule.Loss) and not is_first and not topic.source.is_purged:
             offsets = offsets_text(position.offset, bounds.start)
             problem = f"{partition.key}: the source has deleted the offsets {offsets}"
             if not self._options.accepts_loss:

@@ -25,7 +25,8 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Fenced, PossibleLoss
+from raftlog.jobs.runtime.writer import BATCH_BYTES_MAX
 from raftlog.records.fetching.request_size import RequestSize
 from raftlog.records.identity import Move, Origin, moves_in
 
@@ -43,7 +44,7 @@ from .source import (
     or_raise,
     values_of,
 )
-from .target import NO_TOPIC_IDS, Chunk, Fenced, Position, TargetTopic
+from .target import NO_TOPIC_IDS, Chunk, Position, TargetTopic
 from .target_configs import TargetConfigs
 from .target_topics import (
     add_partitions,
@@ -52,7 +53,7 @@ from .target_topics import (
     refuse_itself,
     set_configs,
 )
-from .transactions import BATCH_BYTES_MAX, Destination, Inherited, TopicWriter
+from .transactions import Destination, Inherited, TopicWriter
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields

@@ -10,12 +10,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.ids import Offset, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
+from raftlog.pipeline.positions import NEAR_SHARE, Continue
 
 from .source import name_open_transaction
 from .topics import MirroredPartition, MirroredTopic, wall_ms
 
-# The mirror warns when it is behind by this fraction of the source's retention.
-RETENTION_SHARE: Final = 0.75
 HELD_BACK_S: Final = 10.0
 NAMED_MAX: Final = 3
 
@@ -52,7 +51,11 @@ def summarize(
     now_ms = wall_ms()
     lags = [_lag_records(partition) for partition in partitions]
     ages_s = [_lag_s(partition, now_ms) for partition in partitions]
-    margins_s = [margin for each in partitions if (margin := _margin_s(each, now_ms)) is not None]
+    margins_s = [
+        margin
+        for each in partitions
+        if (margin := _margin(each, now_ms).retention_left_s) is not None
+    ]
     is_whole = not (losses or problems)  # The lag of a stopped or refused topic is unknown.
     return WorkReport(
         copied_count=copied_count,
@@ -82,26 +85,13 @@ def _lag_s(partition: MirroredPartition, now_ms: int) -> float | None:
     return None if known_ms < 0 else max(now_ms - known_ms, 0) / 1000
 
 
-def _limit_s(topic: MirroredTopic) -> float | None:
-    """Return how far a mirror may fall behind before the source deletes what it needs."""
-    source = topic.source
-    tombstones_ms = source.delete_retention_ms if source.may_have_tombstones else None
-    limits_ms = [source.retention_ms, tombstones_ms]
-    return min((limit_ms / 1000 for limit_ms in limits_ms if limit_ms is not None), default=None)
-
-
-def _margin_s(partition: MirroredPartition, now_ms: int) -> float | None:
-    """Return the time until retention may overtake a partition that lags, or else None."""
-    lag_s = _lag_s(partition, now_ms)
-    if not lag_s:
-        return None
-    source = partition.topic.source
-    margins_s = [] if source.retention_ms is None else [source.retention_ms / 1000 - lag_s]
-    if source.may_have_tombstones:
-        # For tombstones, the time since the mirror last caught up counts, not the records' age.
-        behind_ms = now_ms - max(partition.topic.caught_up_ms, partition.complete_ms or 0)
-        margins_s.append((source.delete_retention_ms - behind_ms) / 1000)
-    return max(min(margins_s), 0) if margins_s else None
+def _margin(partition: MirroredPartition, now_ms: int) -> Continue:
+    """Return the time until retention may overtake a partition, if it lags."""
+    if not (lag_s := _lag_s(partition, now_ms)):
+        return Continue()
+    verdict = partition.check(now_ms=now_ms, unread_ms=now_ms - int(lag_s * 1000))
+    assert isinstance(verdict, Continue)
+    return verdict
 
 
 def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
@@ -116,15 +106,13 @@ def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
 
 
 def _is_in_danger(partition: MirroredPartition, now_ms: int) -> bool:
-    limit_s = _limit_s(partition.topic)
-    margin_s = _margin_s(partition, now_ms)
-    if limit_s is not None and margin_s is not None and margin_s < (1 - RETENTION_SHARE) * limit_s:
+    if _margin(partition, now_ms).is_retention_near:
         return True
     # Retention by size is visible only when the source's log start offset advances.
     bounds = partition.bounds
     if bounds is None or partition.offset is None or bounds.start <= partition.skip_offset:
         return False
-    return bounds.stable_end - partition.offset > RETENTION_SHARE * (bounds.end - bounds.start)
+    return bounds.stable_end - partition.offset > (1 - NEAR_SHARE) * (bounds.end - bounds.start)
 
 
 class HeldBack:

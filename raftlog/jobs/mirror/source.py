@@ -31,6 +31,7 @@ from raftlog.ids import (
 )
 from raftlog.jobs.capture.state import TOPIC_PREFIX as CAPTURE_PREFIX
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import is_definitions_topic
 from raftlog.records.identity import Move, Origin, moves_in
 
@@ -63,7 +64,6 @@ TAKES_LETTERS: Final = dead_letter_topics.ENABLE
 MIN_ISR: Final = "min.insync.replicas"
 # Captures and mirrors with new offsets store their positions in these topics.
 STATE_PREFIXES: Final = (CAPTURE_PREFIX, MIRROR_POSITIONS_PREFIX)
-DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -108,28 +108,17 @@ class SourceTopic:
         return "compact" in self.configs.get("cleanup.policy", "")
 
     @property
-    def may_have_tombstones(self) -> bool:
-        """The topics of jobs have none. Their short `delete.retention.ms` only removes markers."""
+    def retention(self) -> Retention:
+        """Jobs' topics have no tombstones. Their `delete.retention.ms` only removes markers."""
+        retention = Retention.of(self.configs)
         is_of_job = self.name.startswith(STATE_PREFIXES) or is_definitions_topic(self.name)
-        return self.compacts and not is_of_job
+        return retention._replace(deletes_ms=None) if is_of_job else retention
 
     @property
     def is_purged(self) -> bool:
         """True for a repartition topic of Kafka Streams, which deletes only processed records."""
         limits = {self.configs.get(key) for key in ("retention.ms", "retention.bytes")}
         return self.name.endswith("-repartition") and limits <= {"-1", str(2**63 - 1)}
-
-    @property
-    def delete_retention_ms(self) -> int:
-        return int(self.configs.get("delete.retention.ms", DELETE_RETENTION_MS_DEFAULT))
-
-    @property
-    def retention_ms(self) -> int | None:
-        """The age at which records are deleted, or None if they are not deleted by age."""
-        age_ms = int(self.configs.get("retention.ms", -1))
-        return (
-            age_ms if age_ms >= 0 and "delete" in self.configs.get("cleanup.policy", "") else None
-        )
 
 
 class Bounds(NamedTuple):

@@ -118,7 +118,3 @@ class Target(Protocol):
 
 class Overtaken(ClientError):
     """The position was not the expected one: another mirror, or an earlier request, has written."""
-
-
-class Fenced(ClientError):
-    """Another mirror has taken over, which ends this one. `write` never raises it."""

@@ -10,18 +10,17 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from raftlog.backoff import Backoff
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Transient
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.retries import Retries
+from raftlog.pipeline.positions import Continue, Loss, Position, Source, check
 
 from .losses import Reason, Stop
 from .source import Bounds, SourceTopic
 from .target import LastRecord, Overtaken
 
-RETRY_MS_FIRST: Final = 50
-RETRY_MS_MAX: Final = 5000
 CLOCK_SKEW_MS_MAX: Final = 60_000  # Between the machines that run a mirror in turn.
 LONG_AGO_MS: Final = 1
 
@@ -111,9 +110,15 @@ class MirroredPartition:
     error: str | None = None
     short_s: float | None = None  # Since when the source has ended before the target.
     retry_s: float = 0.0  # The monotonic time of the next attempt.
-    backoff: Backoff = field(
-        default_factory=lambda: Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
-    )
+    retries: Retries = field(default_factory=Retries)
+
+    def check(self, *, now_ms: int = 0, **facts: Any) -> Continue | Loss:
+        """Check a position that has unread records, with some further fields of `Source`."""
+        offset = self.offset or 0
+        caught_up_ms = max(self.topic.caught_up_ms, self.complete_ms or 0)
+        position = Position(offset, last=self.unconfirmed, caught_up_ms=caught_up_ms)
+        source = Source(self.key, range(offset + 1), retention=self.topic.source.retention, **facts)
+        return check(position, source, now_ms=now_ms)
 
     def fail(self, error: ClientError, cluster: str | None) -> None:
         """Give the partition back to the surveyor, which reads its position after a backoff.
@@ -122,7 +127,8 @@ class MirroredPartition:
         """
         if not isinstance(error, Overtaken):
             self.error = str(error) if cluster is None else f"{cluster}: {self.key}: {error}"
-        self.retry_s = time.monotonic() + self.backoff.next_pause_ms() / 1000
+        # The other partitions continue, so this one waits even for the end of a lasting error.
+        self.retry_s = time.monotonic() + (self.retries.pause_after(Transient(str(error))) or 0)
         self.is_copied = False
 
     def note_last_timestamp(self, time_ms: int) -> None:
@@ -131,7 +137,7 @@ class MirroredPartition:
 
     def succeed(self) -> None:
         self.error = None
-        self.backoff.reset()
+        self.retries.note_progress()
 
     def observe(self, bounds: Bounds, *, time_ms: int) -> None:
         """Take the source's offsets. `time_ms` is from before they were requested."""

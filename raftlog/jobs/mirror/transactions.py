@@ -12,34 +12,25 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Transient, Unreachable
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.ids import TopicName
-from raftlog.records.delivery_problems import error_of_kind
+from raftlog.jobs.runtime.work import Fenced
+from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.records.fetching.request_size import RequestSize
 from raftlog.records.fetching.unpacking import Batches
-from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
-from raftlog.records.sending.transaction_calls import finish, kafka_error_of
 from raftlog.records.text.lines import Consumed
 
 from .positions import Claim, StoredPositions, TopicIds, encode_claim, encode_position
-from .target import Chunk, Fenced, LastRecord, Overtaken, Position
+from .target import Chunk, LastRecord, Overtaken, Position
 from .target_topics import existing_topics
 
-if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Producer
-
-# After a mirror is killed, the target's consumers wait this long, unless it starts again.
-TRANSACTION_S_MAX: Final = 60
-FENCE_S_MAX: Final = 30
-ABORT_S_MAX: Final = 1.0
-BATCH_BYTES_MAX: Final = 1_000_000
-BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
 RECORD_BYTES_MIN: Final = 16  # The assumed overhead of each record and each header.
 
 # The claim and the positions of a copy from before its source or its target has moved.
@@ -73,9 +64,8 @@ class TopicWriter:
         self._source = source
         self._target = target
         self._lock = threading.Lock()
-        self._producer: Producer | None = None
+        self._writer: TransactionalWriter | None = None
         self._positions: dict[int, Position] = {}
-        self._refusals: list[KafkaError] = []  # More precise than the error of the commit.
 
     def check_claim(self) -> None:
         """Raise Fenced if another mirror has taken over from this one."""
@@ -88,30 +78,20 @@ class TopicWriter:
 
     def fence(self, destination: Destination) -> None:
         """End the transactions of all earlier producers of this copy."""
-        batch_bytes = min(destination.batch_bytes_max - BATCH_MARGIN_BYTES, BATCH_BYTES_MAX)
-        refusals: list[KafkaError] = []
-        settings = {
-            "transactional.id": f"{self._stored.topic}/{self.copy}",
-            "transaction.timeout.ms": TRANSACTION_S_MAX * 1000,
-            "compression.type": "zstd",
-            "batch.size": max(batch_bytes, 1),
-            "linger.ms": LINGER_MS,
-            "message.max.bytes": RECORD_BYTES_MAX,
-            "queue.buffering.max.kbytes": QUEUE_KIB_MAX,
-            "queue.buffering.max.messages": 0,
-            "allow.auto.create.topics": False,
-            "delivery.report.only.error": True,
-            "on_delivery": lambda error, _: refusals.append(error),
-        }
-        with self._lock:
+        advice = (
+            f"raise max.message.bytes of {self._target}, "
+            "with --topic-config unless the mirror has --into"
+        )
+        with self._lock, _of_one_topic():
             self.close()
-            self._refusals = refusals
-            self._producer = self._session.producer(**settings)
-            with self._using_producer() as producer:
-                # Without this metadata, librdkafka waits up to a second for each topic.
-                for topic in (self._stored.topic, self._target):
-                    has_topic(producer, topic, timeout_s=self._session.timeout_s)
-                finish(producer.init_transactions, FENCE_S_MAX)
+            self._writer = TransactionalWriter(
+                self._session,
+                f"{self._stored.topic}/{self.copy}",
+                (self._target, self._stored.topic),
+                message_bytes_max=destination.batch_bytes_max,
+                settings={"compression.type": "zstd"},
+                advice={Code.MESSAGE_TOO_LARGE: advice},
+            )
 
     def resume(self, destination: Destination) -> None:
         """Claim the copy. The stored positions must have been read to their end since `fence`."""
@@ -171,19 +151,17 @@ class TopicWriter:
             self._store_claim(self.claim._replace(**fields), positions)
 
     def _store_claim(self, claim: Claim, positions: Mapping[int, Position]) -> None:
-        with self._using_producer() as producer:
-            producer.begin_transaction()
-            producer.produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
-            self._add_positions(producer, claim.ids, positions)
-            finish(producer.commit_transaction, TRANSACTION_S_MAX)
+        with self._using_writer() as writer, writer.transaction() as produce:
+            produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
+            self._add_positions(produce, claim.ids, positions)
         self.claim = claim
 
     def _add_positions(
-        self, producer: Producer, ids: TopicIds, positions: Mapping[int, Position]
+        self, produce: Callable[..., object], ids: TopicIds, positions: Mapping[int, Position]
     ) -> None:
         for number, position in positions.items():
             value = encode_position(ids, position)
-            producer.produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
+            produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
 
     def write(self, chunks: Sequence[Chunk], brokers: Brokers, size: RequestSize) -> None:
         """Append the chunks, in transactions that are small enough for the link."""
@@ -220,28 +198,26 @@ class TopicWriter:
     ) -> None:
         ids, partition_count, _ = self._writable()
         target = self._target
-        with self._using_producer() as producer:
-            producer.begin_transaction()
+        with self._using_writer() as writer, writer.transaction() as produce:
             for record in records:
                 # librdkafka replaces a timestamp of 0 with the current time. 1 is the nearest.
                 time_ms = record.timestamp_ms or 1
-                producer.produce(
+                produce(
                     target,
                     record.value,
                     record.key,
                     record.partition % partition_count,
                     timestamp=time_ms,
-                    headers=record.headers or None,  # type: ignore[arg-type]
+                    headers=record.headers or None,
                 )
-            self._add_positions(producer, ids, moved)
-            producer.flush(TRANSACTION_S_MAX)
+            self._add_positions(produce, ids, moved)
+            writer.flush()
 
             # librdkafka finds a topic by its name. A new topic of that name is copied from the
             # start, so it would get these records twice.
             found = existing_topics(brokers, [target]).get(target)
             if found is None or found.topic_id.hex != ids.target_topic_id:
                 raise ClientError(f"{target} was deleted")
-            finish(producer.commit_transaction, TRANSACTION_S_MAX)
         self._positions |= moved
 
     def _writable(self) -> Destination:
@@ -250,43 +226,29 @@ class TopicWriter:
         return destination
 
     @contextmanager
-    def _using_producer(self) -> Iterator[Producer]:
-        """Drop the producer after any error, and raise that as a ClientError."""
-        from confluent_kafka import KafkaException
-
-        if (producer := self._producer) is None:
+    def _using_writer(self) -> Iterator[TransactionalWriter]:
+        """Drop the writer after any error."""
+        if (writer := self._writer) is None:
             raise ClientError(f"the producer for {self._target} is closed")
         try:
-            yield producer
-        except (KafkaException, SystemError, BufferError, ClientError) as error:
+            with _of_one_topic():
+                yield writer
+        except ClientError:
             self.close()
-            # If this fails, the next producer or the timeout ends the transaction.
-            with suppress(KafkaException):
-                producer.abort_transaction(ABORT_S_MAX)
-            if isinstance(error, ClientError):
-                raise
-            if isinstance(error, BufferError):
-                raise ClientError(f"the records for {self._target} are too large") from None
-            cause = kafka_error_of(error)
-            if cause is None:
-                raise
-            is_refusal = bool(self._refusals) and not cause.fatal()
-            raise self._explained(self._refusals[0] if is_refusal else cause) from None
-
-    def _explained(self, error: KafkaError) -> ClientError:
-        from confluent_kafka import KafkaError
-
-        problem = f"can't write into {self._target}: {error.str()}"
-        if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
-            problem += f"; raise max.message.bytes of {self._target}"
-            problem += ", with --topic-config unless the mirror has --into"
-        elif error.code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED:
-            problem += f"; the transactional id is {self._stored.topic}/{self.copy}"
-        return error_of_kind(error, problem)
+            raise
 
     def close(self) -> None:
         self.destination = None
-        self._producer = None
+        self._writer = None
+
+
+@contextmanager
+def _of_one_topic() -> Iterator[None]:
+    """Keep a writer's transient error from counting as an outage, which would fail all topics."""
+    try:
+        yield
+    except Unreachable as error:
+        raise Transient(str(error)) from None
 
 
 def _records_of(chunk: Chunk) -> Iterator[Consumed]:
