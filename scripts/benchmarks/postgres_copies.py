@@ -13,7 +13,7 @@ from clusters.local_cluster import cpu_s
 
 from benchmarks.measures import Measure
 from benchmarks.postgres_setup import DATABASE, Program, Shop
-from raftlog.jobs.sink.pattern_sink import THREAD_COUNT
+from raftlog.jobs.sink.patterns.pattern_sink import THREAD_COUNT
 from raftlog.local.processes import raftlog_command
 
 TABLE_COUNT: Final = 200  # With `orders` and `marks`, which each shop has.

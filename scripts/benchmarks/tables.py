@@ -107,11 +107,11 @@ def read_table(servers: str, url: str, topic: str, count: int) -> tuple[float, i
 
 def sink_into(form: str, servers: str, url: str, topic: str, count: int) -> tuple[float, int]:
     """Return the rate, and the largest resident memory."""
-    from raftlog.jobs.sink.append_sink import AppendSink
+    from raftlog.jobs.sink.appends.builder import AppendSink
     from raftlog.jobs.sink.sink import Committed, Options
     from raftlog.tables.client import TableClient
 
-    kind = getattr(importlib.import_module(f"raftlog.jobs.sink.{form.lower()}"), f"{form}Store")
+    kind = getattr(importlib.import_module(f"raftlog.jobs.sink.stores.{form.lower()}"), f"{form}Store")
     commits: list[Committed] = []
     with (
         tempfile.TemporaryDirectory(prefix="raftlog-") as directory,

@@ -10,7 +10,7 @@ import pytest
 from raftlog import Record
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.sink import progress
-from raftlog.jobs.sink.unresolved import UnresolvedRecords
+from raftlog.jobs.sink.bad_records.unresolved import UnresolvedRecords
 from raftlog.tables.scan import Scanner
 from tests.tables.envelopes import UNCHANGED, change, tombstone
 from tests.waiting import eventually

@@ -20,9 +20,9 @@ from psycopg.rows import dict_row
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.jobs.sink import missed_deletes
-from raftlog.jobs.sink.change_sink import ChangeSink
-from raftlog.jobs.sink.repair import Repair
+from raftlog.jobs.sink.source import missed_deletes
+from raftlog.jobs.sink.changes.builder import ChangeSink
+from raftlog.jobs.sink.bad_records.repair import Repair
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone, unreadable

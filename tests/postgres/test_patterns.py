@@ -17,8 +17,11 @@ from raftlog_cli.common_options import Given
 from raftlog import Admin, Record
 from raftlog.jobs.runtime.job_file import read_jobs
 from raftlog.jobs.runtime.work import WorkReport
-from raftlog.jobs.sink import copy_sink, destinations, postgres_locks, topic_ends
-from raftlog.jobs.sink.copy_sink import CopySink
+from raftlog.jobs.sink.changes import following as copy_sink
+from raftlog.jobs.sink import destinations
+from raftlog.jobs.sink.postgres import locks as postgres_locks
+from raftlog.jobs.sink.patterns import topic_ends
+from raftlog.jobs.sink.changes.following import CopySink
 from raftlog.jobs.sink.destinations import matching, table_name
 from raftlog.testing import Cluster
 from tests.in_process import run_here

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from clusters.pooler import Pooler
 
-from raftlog.jobs.sink.postgres_database import Database as SinkDatabase
+from raftlog.jobs.sink.postgres.database import Database as SinkDatabase
 from raftlog.local.ports import free_ports
 from tests.in_process import run_here
 from tests.tables.envelopes import change

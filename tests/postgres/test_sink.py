@@ -12,11 +12,12 @@ from typing import Any
 import pytest
 
 from raftlog import Record
-from raftlog.jobs.sink import postgres_database, postgres_writer
-from raftlog.jobs.sink.postgres_sink import PostgresSink
-from raftlog.jobs.sink.postgres_store import Database as Connection
-from raftlog.jobs.sink.postgres_store import PostgresStore
-from raftlog.jobs.sink.postgres_text import as_csv, sql_type
+from raftlog.jobs.sink.postgres import database as postgres_database
+from raftlog.jobs.sink.postgres import writer as postgres_writer
+from raftlog.jobs.sink.postgres.table import PostgresSink
+from raftlog.jobs.sink.postgres.store import Database as Connection
+from raftlog.jobs.sink.postgres.store import PostgresStore
+from raftlog.jobs.sink.postgres.text import as_csv, sql_type
 from raftlog.jobs.sink.sink import Options, Sink
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster

@@ -8,8 +8,8 @@ from decimal import Decimal
 import pytest
 
 from raftlog import Record
-from raftlog.jobs.sink import postgres_sink
-from raftlog.jobs.sink.postgres_sink import BACKLOG_RECORDS_MIN, PostgresSink
+from raftlog.jobs.sink.postgres import table as postgres_sink
+from raftlog.jobs.sink.postgres.table import BACKLOG_RECORDS_MIN, PostgresSink
 from raftlog.tables.changes.parsing import ChangeParser
 from tests.seeds import seeds
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone

@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 
 from raftlog import Record
-from raftlog.jobs.sink import postgres_store, postgres_writer, retries
+from raftlog.jobs.sink.postgres import store as postgres_store
+from raftlog.jobs.sink.postgres import writer as postgres_writer
+from raftlog.jobs.sink import retries
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import UNCHANGED, change

@@ -18,10 +18,10 @@ from raftlog import Record
 from raftlog.jobs.mirror import promotion
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.sink import progress
-from raftlog.jobs.sink.change_sink import ChangeSink
-from raftlog.jobs.sink.copy_sink import CopySink
-from raftlog.jobs.sink.lake_stage import LakeStage
-from raftlog.jobs.sink.postgres_stage import PostgresStage
+from raftlog.jobs.sink.changes.builder import ChangeSink
+from raftlog.jobs.sink.changes.following import CopySink
+from raftlog.jobs.sink.changes.lake_stage import LakeStage
+from raftlog.jobs.sink.postgres.stage import PostgresStage
 from raftlog.records.captured.definitions import (
     SNAPSHOT_HEADER,
     ColumnDefinition,

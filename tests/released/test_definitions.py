@@ -7,9 +7,9 @@ import pytest
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.capture.state import decode_state
-from raftlog.jobs.sink.moves import not_moved
-from raftlog.jobs.sink.postgres_store import Database, PostgresStore
-from raftlog.jobs.sink.store import LastRecord, Moved
+from raftlog.jobs.sink.source.moves import not_moved
+from raftlog.jobs.sink.postgres.store import Database, PostgresStore
+from raftlog.jobs.sink.stores.store import LastRecord, Moved
 from raftlog.records.captured.definitions import (
     ColumnDefinition,
     Snapshot,

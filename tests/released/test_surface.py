@@ -21,7 +21,7 @@ from raftlog_cli.main import make_app
 import raftlog.testing
 import raftlog.types
 from raftlog.config import client_metrics, group, ignored, node, topic
-from raftlog.jobs.sink.store import TOPIC_ID
+from raftlog.jobs.sink.stores.store import TOPIC_ID
 from raftlog.tables.columns import OF_RECORD, TOPIC_PARTITION
 from raftlog.testing import plugin
 

@@ -55,4 +55,4 @@ def lake(request: pytest.FixtureRequest, tmp_path: Path) -> Lake:
 @pytest.fixture
 def old_tables(monkeypatch: pytest.MonkeyPatch) -> None:
     """A table with one row is too large to change its types by itself."""
-    monkeypatch.setattr("raftlog.jobs.sink.column_choice.YOUNG_ROWS_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.appends.column_choice.YOUNG_ROWS_MAX", 1)

@@ -10,8 +10,8 @@ import pyarrow as pa
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
-from raftlog.jobs.sink.delta import DeltaStore
-from raftlog.jobs.sink.iceberg import IcebergStore
+from raftlog.jobs.sink.stores.delta import DeltaStore
+from raftlog.jobs.sink.stores.iceberg import IcebergStore
 from tests.in_process import run_here
 
 FORMATS = ("delta", "iceberg")

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from raftlog.jobs.sink import sink as sinks
-from raftlog.jobs.sink import store as stores
-from raftlog.jobs.sink.append_sink import AppendSink
-from raftlog.jobs.sink.delta import DeltaStore
-from raftlog.jobs.sink.iceberg import IcebergStore
+from raftlog.jobs.sink.stores import store as stores
+from raftlog.jobs.sink.appends.builder import AppendSink
+from raftlog.jobs.sink.stores.delta import DeltaStore
+from raftlog.jobs.sink.stores.iceberg import IcebergStore
 from raftlog.jobs.sink.turns import Stopped
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster

@@ -366,8 +366,8 @@ def expiring(topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatc
             yield chunk
 
     monkeypatch.setattr(Scanner, "chunks", deleting)
-    monkeypatch.setattr("raftlog.jobs.sink.reading.SAMPLE_DEFAULT", 2)
-    monkeypatch.setattr("raftlog.jobs.sink.change_sink.FIRST_SAMPLE", 2)
+    monkeypatch.setattr("raftlog.jobs.sink.appends.reading.SAMPLE_DEFAULT", 2)
+    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.FIRST_SAMPLE", 2)
     return topic
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec import Raw
 
-from raftlog.jobs.sink.postgres_text import texts_of
+from raftlog.jobs.sink.postgres.text import texts_of
 
 
 @pytest.mark.parametrize(

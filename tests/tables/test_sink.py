@@ -26,8 +26,8 @@ from raftlog import Admin, ClientError, Record, read, write
 from raftlog.client.errors import NotAuthorized
 from raftlog.codes import Code
 from raftlog.jobs.sink import sink as sinks
-from raftlog.jobs.sink import store as stores
-from raftlog.jobs.sink.iceberg_history import KEPT_PROPERTY
+from raftlog.jobs.sink.stores import store as stores
+from raftlog.jobs.sink.stores.iceberg_history import KEPT_PROPERTY
 from raftlog.tables.client import TableClient
 from raftlog.tables.table import TopicTable
 from raftlog.testing import Cluster
@@ -330,7 +330,7 @@ def test_a_crash_between_the_two_tables(
     with monkeypatch.context() as patch, before_commit(lake, crash):
         # The record with x is bad only for this sink.
         patch.setattr("raftlog.tables.formats.inference.FIELDS_MAX", 1)
-        patch.setattr("raftlog.jobs.sink.layout.FIELDS_MAX", 1)
+        patch.setattr("raftlog.jobs.sink.stores.layout.FIELDS_MAX", 1)
         assert lake.refusal(topic) == f"raftlog: {lake.path}: the disk is full\n"
     assert (lake.column(), lake.errors.column("_offset")) == ([], [2, 3])
     admin.produce(topic, ["worse"])
@@ -395,8 +395,8 @@ def test_small_files_and_snapshots_stay_few(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(stores, "TIDY_COMMITS", 4)
-    monkeypatch.setattr(f"raftlog.jobs.sink.{lake.form}.SMALL_FILES_MIN", 3)
-    monkeypatch.setattr("raftlog.jobs.sink.iceberg.PROPERTIES", {KEPT_PROPERTY: "2"})
+    monkeypatch.setattr(f"raftlog.jobs.sink.stores.{lake.form}.SMALL_FILES_MIN", 3)
+    monkeypatch.setattr("raftlog.jobs.sink.stores.iceberg.PROPERTIES", {KEPT_PROPERTY: "2"})
     topic = topic_with(*numbered(0))
     steps = [
         lambda n=n: admin.produce(topic, [json.dumps({"n": n, f"x{n // 6}": [n]})])
@@ -505,7 +505,7 @@ def test_a_directory_with_other_files_is_refused(lake: Lake, topic_with: TopicWi
 def test_iceberg_keeps_null_lists_and_maps(
     topic_with: TopicWith, admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.jobs.sink.iceberg.SMALL_FILES_MIN", 2)
+    monkeypatch.setattr("raftlog.jobs.sink.stores.iceberg.SMALL_FILES_MIN", 2)
     lake = Lake("iceberg", tmp_path / "orders")
     topic = topic_with()
     item = {"type": "record", "name": "Item", "fields": [{"name": "a", "type": "int"}]}
@@ -565,7 +565,7 @@ def test_times_that_a_column_cannot_hold_are_bad(
 def test_new_fields_come_in_the_order_of_records(
     topic_with: TopicWith, admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.jobs.sink.layout.FIELDS_MAX", 4)
+    monkeypatch.setattr("raftlog.jobs.sink.stores.layout.FIELDS_MAX", 4)
     lake = Lake("delta", tmp_path / "orders")
     topic = topic_with('{"at": {"x": 1}}')
     lake.sink(topic)
@@ -680,7 +680,7 @@ def test_a_writer_that_is_overtaken_commits_no_bad_records(
     topic = topic_with(*numbered(1))
     with pytest.MonkeyPatch.context() as patch:
         # The record with x is bad only for the first sink.
-        patch.setattr("raftlog.jobs.sink.layout.FIELDS_MAX", 1)
+        patch.setattr("raftlog.jobs.sink.stores.layout.FIELDS_MAX", 1)
         follow(
             cluster,
             topic,

@@ -16,9 +16,9 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.jobs.sink import delta
-from raftlog.jobs.sink.layout import Layout
-from raftlog.jobs.sink.store import BUFFER_BYTES, LakeStore, Overtaken, Replacement, State
+from raftlog.jobs.sink.stores import delta
+from raftlog.jobs.sink.stores.layout import Layout
+from raftlog.jobs.sink.stores.store import BUFFER_BYTES, LakeStore, Overtaken, Replacement, State
 from raftlog.tables.changes.layout import ChangeLayout
 from tests.tables.lakes import Lake
 

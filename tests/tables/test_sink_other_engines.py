@@ -18,9 +18,9 @@ from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.typedef import Record as Partition
 
 from raftlog import Admin, ClientError, Record
-from raftlog.jobs.sink import store as stores
-from raftlog.jobs.sink.delta import DeltaStore
-from raftlog.jobs.sink.layout import Layout
+from raftlog.jobs.sink.stores import store as stores
+from raftlog.jobs.sink.stores.delta import DeltaStore
+from raftlog.jobs.sink.stores.layout import Layout
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import before_commit, follow, numbered
@@ -103,7 +103,7 @@ def test_a_rollback_to_a_merge_skips_nothing(
     monkeypatch: pytest.MonkeyPatch,
     is_own: bool,
 ) -> None:
-    monkeypatch.setattr("raftlog.jobs.sink.iceberg.SMALL_FILES_MIN", 2)
+    monkeypatch.setattr("raftlog.jobs.sink.stores.iceberg.SMALL_FILES_MIN", 2)
     lake = Lake("iceberg", tmp_path / "orders")
     topic = topic_with()
     for n in (1, 2, 3):

@@ -19,10 +19,11 @@ from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.table import StaticTable
 
 from raftlog import Admin, ClientError, Record
-from raftlog.jobs.sink import delta, iceberg
-from raftlog.jobs.sink import store as stores
-from raftlog.jobs.sink.flushing import flush_files
-from raftlog.jobs.sink.iceberg_recovery import Damage, find_damage, set_back
+from raftlog.jobs.sink.stores import delta
+from raftlog.jobs.sink.stores import iceberg
+from raftlog.jobs.sink.stores import store as stores
+from raftlog.jobs.sink.stores.flushing import flush_files
+from raftlog.jobs.sink.stores.iceberg_recovery import Damage, find_damage, set_back
 from raftlog.system import files
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import numbered

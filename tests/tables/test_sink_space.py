@@ -13,10 +13,10 @@ from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import CommitFailedException
 
 from raftlog import Admin
-from raftlog.jobs.sink import iceberg
-from raftlog.jobs.sink.delta import RETENTION_PROPERTY
-from raftlog.jobs.sink.iceberg_history import AGE_PROPERTY, KEPT_PROPERTY, expire_snapshots
-from raftlog.jobs.sink.store import wall_ms
+from raftlog.jobs.sink.stores import iceberg
+from raftlog.jobs.sink.stores.delta import RETENTION_PROPERTY
+from raftlog.jobs.sink.stores.iceberg_history import AGE_PROPERTY, KEPT_PROPERTY, expire_snapshots
+from raftlog.jobs.sink.stores.store import wall_ms
 from tests.tables.envelopes import change
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import numbered

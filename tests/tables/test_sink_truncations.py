@@ -14,9 +14,9 @@ from raftlog import Admin, ClientError, Record
 from raftlog.client.session import Session
 from raftlog.core.metadata.entities import Partition
 from raftlog.ids import TopicPartition
-from raftlog.jobs.sink import delta
+from raftlog.jobs.sink.stores import delta
 from raftlog.jobs.sink import sink as sinks
-from raftlog.jobs.sink.truncations import Truncations
+from raftlog.jobs.sink.source.truncations import Truncations
 from raftlog.records.reading.reader import Events, Reader, Selection
 from raftlog.testing import Cluster
 from tests.in_process import run_here

@@ -19,8 +19,8 @@ from deltalake import write_deltalake
 import raftlog
 from raftlog import Admin, Record
 from raftlog.jobs.sink import sink as sinks
-from raftlog.jobs.sink.delta import DeltaStore
-from raftlog.jobs.sink.layout import Layout
+from raftlog.jobs.sink.stores.delta import DeltaStore
+from raftlog.jobs.sink.stores.layout import Layout
 from raftlog.tables.lake_partitions import parse_partitions, unfit_for_partitions
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
@@ -155,7 +155,7 @@ def test_a_table_of_an_earlier_release_keeps_its_types(
     topic = topic_with(*numbered(1))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            "raftlog.jobs.sink.reading.Layout", lambda *fields, may_widen=False: Layout(*fields)
+            "raftlog.jobs.sink.appends.reading.Layout", lambda *fields, may_widen=False: Layout(*fields)
         )
         lake.sink(topic)
     admin.produce(topic, numbered(1.5, 2))

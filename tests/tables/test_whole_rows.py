@@ -8,7 +8,7 @@ import random
 import pyarrow as pa
 import pytest
 
-from raftlog.jobs.sink.postgres_rows import newest_rows, rows_of_changes, rows_of_chunk
+from raftlog.jobs.sink.postgres.rows import newest_rows, rows_of_changes, rows_of_chunk
 from raftlog.records.captured.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.schemas.codec import header_of
 from raftlog.tables.changes.change import NetChanges

@@ -17,7 +17,8 @@ from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work
-from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
+from raftlog.jobs.sink import INTERVAL_S_DEFAULT
+from raftlog.jobs.sink import POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.jobs.sink.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.system.memory import release_large_buffers, share_heap
@@ -32,9 +33,9 @@ from .sql import REGISTRY_HELP
 from .table_options import TypesOption
 
 if TYPE_CHECKING:
-    from raftlog.jobs.sink.bad_records import Reason
+    from raftlog.jobs.sink.bad_records.rows import Reason
     from raftlog.jobs.sink.sink import Committed, Options, Repaired, Sink
-    from raftlog.jobs.sink.store import Store
+    from raftlog.jobs.sink.stores.store import Store
     from raftlog.tables.client import TableClient
 
 INTERVAL_S_MAX: Final = 86_400
@@ -167,7 +168,7 @@ def sink(
 
     # This imports Arrow, which the process that only starts jobs should not load.
     def options_of(topic: str) -> Options:
-        from raftlog.jobs.sink.pattern_sink import THREAD_COUNT
+        from raftlog.jobs.sink.patterns.pattern_sink import THREAD_COUNT
         from raftlog.jobs.sink.sink import Options
         from raftlog.tables.declared import Wanted
         from raftlog.tables.lake_partitions import parse_partitions
@@ -234,7 +235,7 @@ def _opened_pattern(
     tables.check_place()
     options = options_of(destination.topics)
 
-    from raftlog.jobs.sink.pattern_sink import PatternSink
+    from raftlog.jobs.sink.patterns.pattern_sink import PatternSink
     from raftlog.tables.client import TableClient
 
     def new_sink(topic: str, store: Store) -> Sink:
@@ -297,11 +298,11 @@ def _print_end(topic: str, copier: Sink, *, repairs: bool) -> None:
 
 
 def _sink_class(store: Store, options: Options) -> type[Sink]:
-    from raftlog.jobs.sink.append_sink import AppendSink
-    from raftlog.jobs.sink.lake_upserts import LakeUpsertSink
+    from raftlog.jobs.sink.appends.builder import AppendSink
+    from raftlog.jobs.sink.changes.lake_table import LakeUpsertSink
 
     if store.FORMAT == "postgres":
-        from raftlog.jobs.sink.postgres_sink import PostgresSink
+        from raftlog.jobs.sink.postgres.table import PostgresSink
 
         return PostgresSink
     return LakeUpsertSink if options.upserts else AppendSink

@@ -18,9 +18,9 @@ from raftlog.tables.sampling import sample_of
 from raftlog.tables.scan import Scanner, Topic
 
 from .destinations import ANY_TABLE, Tables
-from .newer_records import has_captured_records
+from .changes.newer_records import has_captured_records
 from .sink import Options
-from .store import Store
+from .stores.store import Store
 
 SAMPLE_RECORDS: Final = 10
 
@@ -92,8 +92,8 @@ def _check_foreign_keys(store: Store) -> None:
     # These need psycopg, which the sink of a lake may lack.
     from raftlog.jobs.capture.connections import database_errors
 
-    from .postgres_constraints import refuse_foreign_keys
-    from .postgres_store import PostgresStore
+    from .postgres.constraints import refuse_foreign_keys
+    from .postgres.store import PostgresStore
 
     assert isinstance(store, PostgresStore)
     with database_errors():

@@ -28,8 +28,8 @@ from raftlog.text.passwords import without_passwords
 if TYPE_CHECKING:
     from raftlog.tables.client import TableClient
 
-    from .postgres_store import Database
-    from .store import Store
+    from .postgres.store import Database
+    from .stores.store import Store
 
 DEFAULT_SCHEMA: Final = "public"
 # A directory with such files is a Delta table or an Iceberg table.
@@ -121,7 +121,7 @@ class Tables:
         if destination.format == "postgres":
             _require_postgres()
             with needed_for("--postgres", extra="tables"):
-                from . import postgres_store
+                from .postgres import store as postgres_store
             lock_wait_ms = LOCK_WAIT_MS_MAX if self.is_pattern else None
             self._database = postgres_store.Database(destination.place, lock_wait_ms=lock_wait_ms)
 
@@ -196,7 +196,7 @@ class Tables:
         """Return a table of a pattern."""
         destination = self._destination
         if self._database is not None:
-            from .postgres_store import NAMING
+            from .postgres.store import NAMING
 
             return self._open(".".join(NAMING.shortened(each) for each in table if each))
         if destination.catalog is not None:
@@ -207,23 +207,23 @@ class Tables:
 
     def _open(self, place: str) -> Store:
         if self._database is not None:
-            from .postgres_store import PostgresStore
+            from .postgres.store import PostgresStore
 
             store = PostgresStore(self._database, place)
             store.creates_schema = self.is_pattern
             return store
         if self._destination.format == "delta":
             with needed_for("--delta", extra="delta"):
-                from .delta import DeltaStore
+                from .stores.delta import DeltaStore
             return DeltaStore(place)
         with needed_for("--iceberg", extra="iceberg"):
-            from .iceberg import IcebergStore
+            from .stores.iceberg import IcebergStore
         return IcebergStore(place, self._destination.catalog, self._catalogs)
 
 
 def _is_free(store: Store) -> bool:
     """True unless a loaded table has another topic, or bad records."""
-    from .layout import Layout
+    from .stores.layout import Layout
 
     # The tables of early releases do not name their topic.
     state = store.state

@@ -13,7 +13,7 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Topic
 
 from . import INTERVAL_S_DEFAULT
-from .store import State
+from .stores.store import State
 
 REPORT_INTERVAL_S: Final = 0.25
 

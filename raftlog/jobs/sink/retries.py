@@ -8,7 +8,7 @@ from typing import Final
 from raftlog.client.errors import ClientError, NotFound
 from raftlog.jobs.runtime.work import PossibleLoss
 
-from .truncations import UnknownEpoch
+from .source.truncations import UnknownEpoch
 
 # A broker with stale metadata may lack the topic or its newest records. The sink retries for this
 # long before it gives up. With `until_end`, the same limit applies to outages.

@@ -12,8 +12,8 @@ rules keep it true:
 - A column changes its type in one commit that rewrites all rows.
 
 Each `Sink._step` loads or creates the tables if needed, checks the logs for truncations, reads the
-new records, and commits if a commit is due. The subclasses turn records into rows: append_sink.py
-adds one for each record, and change_sink.py applies changes.
+new records, and commits if a commit is due. The subclasses turn records into rows: appends/builder.py
+adds one for each record, and changes/builder.py applies changes.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ from raftlog.tables.lake_partitions import PartitionField
 from raftlog.tables.scan import BYTES_MAX, Offsets, Scanner, Topic, count_of
 
 from . import INTERVAL_S_DEFAULT
-from .bad_records import ERRORS, Reason, reasons_of
-from .errors_table import commit_bad, find_bad_ahead
-from .layout import Layout
-from .moves import move_bad_records, not_moved
+from .bad_records.rows import ERRORS, Reason, reasons_of
+from .bad_records.errors_table import commit_bad, find_bad_ahead
+from .stores.layout import Layout
+from .source.moves import move_bad_records, not_moved
 from .progress import LagGroup, Progress
-from .refusals import refuse_other_mode, refuse_other_partitions, refuse_other_tables
+from .stores.refusals import refuse_other_mode, refuse_other_partitions, refuse_other_tables
 from .retries import Failures, OtherTableBehind, PossiblyStale, PossiblyTruncated
-from .store import (
+from .stores.store import (
     BUFFER_BYTES,
     ERRORS_SUFFIX,
     OTHER_ERRORS_SUFFIX,
@@ -58,7 +58,7 @@ from .store import (
     Store,
     wall_ms,
 )
-from .truncations import (
+from .source.truncations import (
     Position,
     Truncation,
     Truncations,

@@ -13,7 +13,7 @@ import msgspec
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.jobs.capture.state import Shape
 from raftlog.jobs.sink.destinations import Tables
-from raftlog.jobs.sink.store import Store
+from raftlog.jobs.sink.stores.store import Store
 from raftlog.records.captured.values import ValueType
 from raftlog.tables.client import TableClient
 

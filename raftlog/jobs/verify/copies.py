@@ -14,8 +14,8 @@ from pyarrow import types
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.capture.connections import database_errors
-from raftlog.jobs.sink.postgres_store import PostgresStore
-from raftlog.jobs.sink.store import Store
+from raftlog.jobs.sink.postgres.store import PostgresStore
+from raftlog.jobs.sink.stores.store import Store
 from raftlog.tables.changes.layout import OP
 from raftlog.tables.columns import OFFSET
 

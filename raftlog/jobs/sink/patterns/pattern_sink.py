@@ -1,0 +1,325 @@
+"""Copies each topic of a pattern into its own table, also the topics that appear later.
+
+Each table has a `Sink`, with the same stored state as if it ran alone. The sinks take turns on a
+few threads. A turn reads and commits, so a table that waits holds no records and no connection.
+
+The calling thread asks where all topics end, with one request for each broker. It gives a turn
+only to a table that has news, and sums up the reports. So an idle table costs almost nothing.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from queue import Empty, SimpleQueue
+from typing import Final, NamedTuple
+
+from raftlog.backoff import Backoff
+from raftlog.client.errors import ClientError, NotFound, Unreachable
+from raftlog.codes import Code
+from raftlog.jobs.runtime.health import STUCK_AFTER_S
+from raftlog.jobs.runtime.work import Difference, OnReport, PossibleLoss, WorkReport
+from raftlog.tables.client import TableClient
+from raftlog.text.display import counted, duration_text
+
+from ..destinations import Tables
+from ..retries import RETRY_S_MAX
+from ..sink import PAUSE_S, Sink
+from ..stores.store import Store
+from .topic_ends import TopicEnd, TopicEnds
+
+THREAD_COUNT: Final = 3  # Each has one connection to PostgreSQL, and a share of the buffer.
+TURN_S: Final = 5.0  # A table with a backlog makes way at its next commit after this long.
+# A table without news gets a turn this often, to notice that somebody has changed or deleted it.
+QUIET_S: Final = 600.0
+DIFFERING_S: Final = 60.0  # The same for a table that differs, which somebody may have corrected.
+RETRY_MS_FIRST: Final = 1000
+RETRY_MS_MAX: Final = 60_000
+
+
+class _Turn(NamedTuple):
+    table: _Table
+    end: TopicEnd  # What the topic had before the turn.
+    began_s: float
+
+
+class _Table:
+    """One topic and its table. During a turn, only the thread that has it changes it."""
+
+    def __init__(self, topic: str) -> None:
+        self.topic = topic
+        self.place = topic  # Until its table is known.
+        self.sink: Sink | None = None
+        self.report = WorkReport()
+        self.reported_s = time.monotonic()
+        self.has_turn = False
+        self.is_running = False  # False while its turn waits for a thread.
+        self.is_done = False  # It has reached the end, or has stopped for good.
+        self.failure: ClientError | None = None
+        self.copied_count = 0  # Without the records of the current `sink`.
+        self.read_end: TopicEnd | None = None  # What the last turn has read up to.
+        self.delivered_s: float | None = None
+        self.ended_s = -math.inf  # When the last turn began that has reached the end.
+        self.due_s = 0.0  # It gets no turn before this.
+        self.look_s = 0.0  # It gets a turn then, even without news.
+        self.failing_since_s: float | None = None
+        self.backoff = Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
+
+    def note(self, report: WorkReport) -> None:
+        self.report = report
+        self.reported_s = time.monotonic()
+        if report.lag_s is not None:
+            self.delivered_s = max(self.delivered_s or -math.inf, self.reported_s - report.lag_s)
+
+    def has_all(self, end: TopicEnd) -> bool:
+        return self.read_end == end and self.report.lag_records == 0
+
+    def lag_records(self, end: TopicEnd | None) -> int | None:
+        lag = self.report.lag_records
+        if lag is None or end is None or self.read_end is None or self.has_turn:
+            return lag
+        return lag + max(0, sum(end.offsets.values()) - sum(self.read_end.offsets.values()))
+
+    def error(self) -> str | None:
+        """Return the temporary error that is being retried."""
+        error = self.failure if isinstance(self.failure, Unreachable) else self.report.error
+        return None if error is None or self.is_done else f"{self.place}: {error}"
+
+    def differences(self, now_s: float) -> list[Difference]:
+        found = list(self.report.differences)
+        if self.failure is not None and (self.is_done or self.error() is None):
+            found.insert(0, Difference(self.place, f"it gets no changes: {self.failure}"))
+        if self.is_running and (silent_s := now_s - self.reported_s) > STUCK_AFTER_S:
+            reason = f"its sink has not responded for {duration_text(silent_s)}"
+            found.insert(0, Difference(self.place, reason))
+        return found
+
+
+class PatternSink:
+    """Copies the topics of one pattern. Call `run` once."""
+
+    def __init__(
+        self,
+        client: TableClient,
+        pattern: str,
+        tables: Tables,
+        new_sink: Callable[[str, Store], Sink],
+        *,
+        interval_s: float,
+        until_end: bool,
+        on_end: Callable[[str, Sink], None],
+        warn: Callable[[str], None],
+    ) -> None:
+        """`on_end` is called for each table that reaches its end. Threads call the functions."""
+        self._pattern = pattern
+        self._stores = tables
+        self._new_sink = new_sink
+        self._interval_s = interval_s
+        self._pause_s = min(PAUSE_S, interval_s)
+        self._until_end = until_end
+        self._on_end = on_end
+        self._warn = warn
+        self._topics = TopicEnds(client, pattern)
+        self._ends: dict[str, TopicEnd] = {}
+        self._tables: dict[str, _Table] = {}
+        self._changed_s = -math.inf  # When a turn has last changed a table.
+        self._forgotten_count = 0  # The copied records of topics that were deleted.
+        self._error: str | None = None  # Why the ends of the topics are not known.
+        self._waiting: SimpleQueue[_Turn | None] = SimpleQueue()
+        self._finished: SimpleQueue[_Table] = SimpleQueue()
+        self._must_stop = threading.Event()
+        # A rebuild is one commit, however large the table is. One thread stays free of that.
+        self._long_turns = threading.Semaphore(THREAD_COUNT - 1)
+
+    def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
+        """Copy records. Return True at the end of all topics, or False if the sink was stopped.
+
+        An error of one table is not raised. The reports have it.
+        """
+        self._find_topics()
+        if not self._tables:
+            if self._until_end:
+                raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, self._no_match)
+            self._warn(f"{self._no_match}; waiting for one")
+        with self._threads():
+            while not is_stopped() and not self._has_ended:
+                self._give_turns()
+                report(self._report())
+                self._collect_turns(time.monotonic() + self._pause_s)
+                if not self._until_end:
+                    self._look_again()
+        report(self._report())
+        return self._has_ended
+
+    @property
+    def _no_match(self) -> str:
+        return f"no topic that you may see matches {self._pattern}"
+
+    @property
+    def _has_ended(self) -> bool:
+        return self._until_end and all(table.is_done for table in self._tables.values())
+
+    # --- the calling thread ---
+
+    @contextmanager
+    def _threads(self) -> Iterator[None]:
+        threads = [threading.Thread(target=self._work, daemon=True) for _ in range(THREAD_COUNT)]
+        for thread in threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            self._must_stop.set()
+            for _ in threads:
+                self._waiting.put(None)
+            for thread in threads:
+                thread.join()
+
+    def _find_topics(self) -> None:
+        asked_s = time.monotonic()
+        self._ends = self._topics.read()
+        for topic, end in self._ends.items():
+            if topic not in self._tables:
+                self._tables[topic] = _Table(topic)
+            table = self._tables[topic]
+            if not table.has_turn and table.has_all(end):
+                table.delivered_s = asked_s
+        for topic in self._tables.keys() - self._ends.keys():
+            table = self._tables[topic]
+            if not table.has_turn:
+                self._warn(f"the topic {topic} is gone; {table.place} stays as it is")
+                self._forgotten_count += table.copied_count + table.report.copied_count
+                del self._tables[topic]
+
+    def _look_again(self) -> None:
+        try:
+            self._find_topics()
+            self._error = None
+        except ClientError as error:
+            if self._error is None:
+                self._warn(f"{error}; trying again")
+            self._error = str(error)
+
+    def _give_turns(self) -> None:
+        now_s = time.monotonic()
+        for topic, end in self._ends.items() if self._error is None else ():
+            table = self._tables[topic]
+            if table.has_turn or table.is_done or now_s < table.due_s:
+                continue
+            if self._until_end or not table.has_all(end) or now_s >= table.look_s:
+                table.has_turn = True
+                self._waiting.put(_Turn(table, end, now_s))
+
+    def _collect_turns(self, deadline_s: float) -> None:
+        """Wait until the deadline or the end. A table with a backlog gets its next turn at once."""
+        while not self._has_ended and (left_s := deadline_s - time.monotonic()) > 0:
+            try:
+                table = self._finished.get(timeout=left_s)
+            except Empty:
+                return
+            table.has_turn = False
+            if not table.is_done and table.due_s == 0:
+                self._give_turns()
+
+    def _report(self) -> WorkReport:
+        now_s = time.monotonic()
+        tables = list(self._tables.values())
+        working = [table for table in tables if table.failure is None]
+        lags = [table.lag_records(self._ends.get(table.topic)) for table in working]
+        known_lags = [lag for lag in lags if lag is not None]
+        times_s = [table.delivered_s for table in tables if table.delivered_s is not None]
+        is_lag_known = self._error is None and len(known_lags) == len(lags)
+        errors = [error for table in tables if (error := table.error()) is not None]
+        more = f"; {counted(len(errors), 'table')} in all have errors" if len(errors) > 1 else ""
+        copied_counts = (table.copied_count + table.report.copied_count for table in tables)
+        warnings = [text for table in tables for text in table.report.warnings]
+        return WorkReport(
+            copied_count=self._forgotten_count + sum(copied_counts),
+            lag_records=sum(known_lags) if is_lag_known else None,
+            lag_s=now_s - min(times_s) if times_s and len(times_s) == len(tables) else None,
+            is_idle=self._error is None and not any(table.has_turn for table in working),
+            error=self._error or (errors[0] + more if errors else None),
+            losses=tuple(
+                str(each.failure) for each in tables if isinstance(each.failure, PossibleLoss)
+            ),
+            warnings=tuple(warnings if tables else [self._no_match]),
+            differences=tuple(each for table in tables for each in table.differences(now_s)),
+        )
+
+    # --- the other threads ---
+
+    def _work(self) -> None:
+        with closing(self._stores):
+            while (turn := self._waiting.get()) is not None and not self._must_stop.is_set():
+                table = turn.table
+                table.reported_s = time.monotonic()
+                table.is_running = True
+                try:
+                    self._take(turn)
+                except ClientError as error:
+                    self._fail(table, error)
+                except BaseException as error:  # A panic of a Rust library is not an Exception.
+                    self._warn(traceback.format_exc())
+                    self._fail(table, ClientError(f"unexpected {type(error).__name__}: {error}"))
+                table.is_running = False
+                self._finished.put(table)
+
+    def _take(self, turn: _Turn) -> None:
+        table = turn.table
+        if table.sink is None:
+            store = self._stores.store_of(table.topic)
+            table.place = store.place
+            table.sink = self._new_sink(table.topic, store)
+        sink = table.sink
+        copied_count = table.report.copied_count
+        differences = table.report.differences
+        is_at_end = sink.take_turn(
+            self._must_stop.is_set, table.note, duration_s=TURN_S, long_turns=self._long_turns
+        )
+        if table.report.error is not None:
+            table.due_s = time.monotonic() + PAUSE_S
+        else:
+            table.failure = table.failing_since_s = None
+            table.backoff.reset()
+            table.read_end = turn.end
+            # The interval counts from the start of the turn, so that it is over at a later look.
+            table.due_s = turn.began_s + self._interval_s if table.report.is_idle else 0
+            if not table.report.is_idle and table.report.copied_count == copied_count:
+                table.due_s = time.monotonic() + self._pause_s  # It waits for a long turn.
+        table.look_s = time.monotonic() + (DIFFERING_S if table.report.differences else QUIET_S)
+        if (table.report.copied_count, table.report.differences) != (copied_count, differences):
+            self._changed_s = time.monotonic()
+        if not is_at_end:
+            return
+        table.ended_s = turn.began_s
+        if not sink.awaits_other_tables or self._is_settled:
+            self._on_end(table.topic, sink)
+            table.is_done = True
+        else:
+            table.due_s = time.monotonic() + self._pause_s
+
+    @property
+    def _is_settled(self) -> bool:
+        """True if each table has reached its end since the last change of any."""
+        return all(each.is_done or each.ended_s > self._changed_s for each in self._tables.values())
+
+    def _fail(self, table: _Table, error: ClientError) -> None:
+        """Drop the table's sink. The next turn makes a new one, unless the table must stop."""
+        now_s = time.monotonic()
+        if table.failing_since_s is None:
+            table.failing_since_s = now_s
+        may_wait = isinstance(error, Unreachable) and now_s - table.failing_since_s <= RETRY_S_MAX
+        stops = isinstance(error, PossibleLoss) or (self._until_end and not may_wait)
+        if str(error) != str(table.failure) and not (stops and self._until_end):
+            then = "this table has stopped" if stops else "trying again"
+            self._warn(f"{table.topic}: {error}; {then}, and the other tables continue")
+        table.copied_count += table.report.copied_count
+        table.report = WorkReport(differences=table.report.differences)
+        table.sink = None
+        table.failure = error
+        table.due_s = now_s + table.backoff.next_pause_ms() / 1000
+        table.is_done = stops
