@@ -107,11 +107,13 @@ def read_table(servers: str, url: str, topic: str, count: int) -> tuple[float, i
 
 def sink_into(form: str, servers: str, url: str, topic: str, count: int) -> tuple[float, int]:
     """Return the rate, and the largest resident memory."""
-    from raftlog.jobs.sink.appends.builder import AppendSink
-    from raftlog.jobs.sink.sink import Committed, Options
+    from raftlog.jobs.sink.options import Committed, Options
+    from raftlog.jobs.sink.sink import Sink
     from raftlog.tables.client import TableClient
 
-    kind = getattr(importlib.import_module(f"raftlog.jobs.sink.stores.{form.lower()}"), f"{form}Store")
+    kind = getattr(
+        importlib.import_module(f"raftlog.jobs.sink.stores.{form.lower()}"), f"{form}Store"
+    )
     commits: list[Committed] = []
     with (
         tempfile.TemporaryDirectory(prefix="raftlog-") as directory,
@@ -119,7 +121,7 @@ def sink_into(form: str, servers: str, url: str, topic: str, count: int) -> tupl
         watched_memory() as sizes,
     ):
         start_s = time.process_time()
-        AppendSink(
+        Sink(
             client,
             topic,
             kind(f"{directory}/flights"),

@@ -74,7 +74,7 @@ def test_a_sink_that_is_ahead_of_a_standby_skips_nothing(pair: Pair, topic: str,
     lake.notes(topic, "-b", pair.source)
     pair.command("promote", topic, "--force", "--yes")
     produce(pair.target, topic, 4, 5)
-    assert "has the offsets 2 to 2" in lake.refusal(topic, "-b", pair.target)
+    assert "has lost the offsets 2 to 2" in lake.refusal(topic, "-b", pair.target)
     lake.notes(topic, "-b", pair.target, "--accept-loss")
     lake.notes(topic, "-b", pair.target)
     assert sorted(lake.column()) == [1, 2, 3, 4, 5]

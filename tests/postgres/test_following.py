@@ -20,9 +20,10 @@ from psycopg.rows import dict_row
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.jobs.sink.source import missed_deletes
-from raftlog.jobs.sink.changes.builder import ChangeSink
 from raftlog.jobs.sink.bad_records.repair import Repair
+from raftlog.jobs.sink.changes.builder import ChangeBuilder
+from raftlog.jobs.sink.output import Output
+from raftlog.jobs.sink.source import cursor
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone, unreadable
@@ -419,8 +420,8 @@ def test_a_slow_second_sink_does_not_write_older_rows(
     table.follow(change("c", 1, n=1))
     # For a lake, the other sink commits between the last check and the write.
     is_lake = isinstance(table.place, Lake)
-    owner = type(table.place.store()) if isinstance(table.place, Lake) else ChangeSink
-    name = "_replace" if is_lake else "_commit"
+    owner = type(table.place.store()) if isinstance(table.place, Lake) else Output
+    name = "_replace" if is_lake else "commit"
     original = getattr(owner, name)
 
     def late(*arguments: Any) -> None:
@@ -440,7 +441,7 @@ def test_a_crash_after_the_bad_records_still_removes_the_old_value(
 ) -> None:
     table.follow(change("c", 1, n=1), change("c", 2, n=1))
     with monkeypatch.context() as patch:
-        patch.setattr(ChangeSink, "_commit_rows", _crash)
+        patch.setattr(ChangeBuilder, "_commit_rows", _crash)
         table.follow(change("u", 1, n="many"), status=1)
     assert table.follow(status=1).values() == {1: None, 2: 1}
     assert len(table.rows("_errors")) == 1
@@ -506,7 +507,7 @@ def test_an_earlier_copy_of_the_cluster_is_noticed(
         own.restart(1)
         admin.produce(topic, [change("c", key, n=key) for key in (4, 5, 6)])
         for table in tables:
-            assert "at offset 2, was replaced" in table.follow(status=1).notes
+            assert "before offset 3, was replaced" in table.follow(status=1).notes
             assert table.follow(options="--accept-loss").values() == {1: 1, 4: 4, 5: 5, 6: 6}
             assert "replaced" not in table.follow().notes
         assert "was replaced" in run_here(*history, status=1)[1]
@@ -523,8 +524,8 @@ def test_a_long_pause_stops_the_sink_only_if_compaction_has_removed_unread_recor
     config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     cluster.create_topic(table.topic, config=config)
     table.follow(change("c", 1, n=1))
-    later_ms = missed_deletes.wall_ms() + 2 * 86_400_000
-    monkeypatch.setattr(missed_deletes, "wall_ms", lambda: later_ms)
+    later_ms = cursor.wall_ms() + 2 * 86_400_000
+    monkeypatch.setattr(cursor, "wall_ms", lambda: later_ms)
     # The marker of a transaction leaves an offset without a record, as compaction does.
     table.admin.produce(table.topic, [change("c", 2, n=2)], transactional_id=table.topic)
     table.follow(change("c", 3, n=3))

@@ -15,7 +15,7 @@ from psycopg.rows import dict_row
 
 import raftlog
 from raftlog.jobs.capture import rereads
-from raftlog.jobs.sink import retries
+from raftlog.jobs.runtime import retries
 from tests.seeds import seeds
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import eventually

@@ -17,12 +17,12 @@ from raftlog_cli.common_options import Given
 from raftlog import Admin, Record
 from raftlog.jobs.runtime.job_file import read_jobs
 from raftlog.jobs.runtime.work import WorkReport
-from raftlog.jobs.sink.changes import following as copy_sink
 from raftlog.jobs.sink import destinations
-from raftlog.jobs.sink.postgres import locks as postgres_locks
-from raftlog.jobs.sink.patterns import topic_ends
-from raftlog.jobs.sink.changes.following import CopySink
+from raftlog.jobs.sink.changes import following
+from raftlog.jobs.sink.changes.rebuilding import Rebuild
 from raftlog.jobs.sink.destinations import matching, table_name
+from raftlog.jobs.sink.patterns import topic_ends
+from raftlog.jobs.sink.postgres import locks as postgres_locks
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import change, unreadable
@@ -277,15 +277,16 @@ def test_large_rebuilds_hold_up_no_other_table(
     copies.sink()
 
     may_finish = threading.Event()
-    fill = CopySink._fill
+    fill = Rebuild._fill
 
-    def fill_slowly(sink: CopySink, *given):
-        sink._report_lag()  # A real rebuild reports while it reads.
+    def fill_slowly(rebuild: Rebuild, *given):
+        rebuild._cursor.events.polling()  # A real rebuild reports while it reads.
         may_finish.wait()
-        return fill(sink, *given)
+        return fill(rebuild, *given)
 
-    monkeypatch.setattr(CopySink, "_fill", fill_slowly)
-    monkeypatch.setattr(copy_sink, "LONG_REBUILD_RECORDS_MIN", 1)
+    monkeypatch.setattr(Rebuild, "_fill", fill_slowly)
+    monkeypatch.setattr("raftlog.jobs.sink.progress.REPORT_INTERVAL_S", 0)
+    monkeypatch.setattr(following, "LONG_REBUILD_RECORDS_MIN", 1)
     source.run(*(f"ALTER TABLE app.{table} ALTER n TYPE bigint USING 5" for table in "abcd"))
     source.run("UPDATE app.e SET n = 2")
     pipeline.capture(*capturing)

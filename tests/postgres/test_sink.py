@@ -14,7 +14,6 @@ import pytest
 from raftlog import Record
 from raftlog.jobs.sink.postgres import database as postgres_database
 from raftlog.jobs.sink.postgres import writer as postgres_writer
-from raftlog.jobs.sink.postgres.table import PostgresSink
 from raftlog.jobs.sink.postgres.store import Database as Connection
 from raftlog.jobs.sink.postgres.store import PostgresStore
 from raftlog.jobs.sink.postgres.text import as_csv, sql_type
@@ -145,7 +144,7 @@ def test_the_sink_continues_after_a_crash_of_the_database(
     store = PostgresStore(Connection(database.url), "orders")
     with closing(store), TableClient(cluster.bootstrap_servers) as client:
         options = Options(interval_s=0.01)
-        sink = PostgresSink(client, target.topic, store, options, report=crash_once, warn=restart)
+        sink = Sink(client, target.topic, store, options, report=crash_once, warn=restart)
         sink.run(lambda: len(counts) == 2)
     assert counts == [1, 2]
     assert len(notes) == 1
@@ -285,7 +284,9 @@ def test_it_waits_while_the_database_is_read_only(
     setting = f"ALTER DATABASE {database.name} SET default_transaction_read_only"
     admin = Database(database.server, "postgres")
     admin.run(f"{setting} = on")
-    monkeypatch.setattr(Sink, "_pause", lambda _: admin.run(f"{setting} = off"))
+    monkeypatch.setattr(
+        "raftlog.jobs.runtime.retries.pause", lambda *_: admin.run(f"{setting} = off")
+    )
     assert "read-only transaction; trying again" in target.sink('{"n": 1}')
     assert database.run("SELECT n FROM orders") == [(1,)]
 

@@ -8,8 +8,8 @@ from decimal import Decimal
 import pytest
 
 from raftlog import Record
-from raftlog.jobs.sink.postgres import table as postgres_sink
-from raftlog.jobs.sink.postgres.table import BACKLOG_RECORDS_MIN, PostgresSink
+from raftlog.jobs.sink.postgres import table as postgres_table
+from raftlog.jobs.sink.postgres.table import BACKLOG_RECORDS_MIN, PostgresTable
 from raftlog.tables.changes.parsing import ChangeParser
 from tests.seeds import seeds
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
@@ -24,14 +24,14 @@ pytestmark = pytest.mark.long
 def fast_commits(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """For each commit that has tried the fast path, whether it has written its rows."""
     outcomes: list[bool] = []
-    write = PostgresSink._write_converted
+    write = PostgresTable._write_converted
 
-    def watched(sink: PostgresSink, parts: list) -> None:
+    def watched(sink: PostgresTable, parts: list) -> None:
         outcomes.append(False)
         write(sink, parts)
         outcomes[-1] = True
 
-    monkeypatch.setattr(PostgresSink, "_write_converted", watched)
+    monkeypatch.setattr(PostgresTable, "_write_converted", watched)
     return outcomes
 
 
@@ -51,9 +51,9 @@ def test_the_newest_row_of_each_key_stays(
 def test_large_headers_fill_the_buffer(
     target: Target, fast_commits: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
-    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
-    monkeypatch.setattr("raftlog.jobs.sink.sink.BUFFER_BYTES", 10_000)
+    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.output.BUFFER_BYTES", 10_000)
     record = change("c", 1, n=1, big="a")
     headers = dict(record.headers) | {"trace": "x" * 10_000}
     for _ in range(2):
@@ -87,14 +87,14 @@ def test_only_the_refused_row_is_a_bad_record(
 def test_a_column_that_was_narrowed_after_the_conversion_rounds_nothing(
     target: Target, database: Database, fast_commits: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    convert = PostgresSink._convert
+    convert = PostgresTable._convert
 
-    def narrowing(sink: PostgresSink, raw: object) -> object:
+    def narrowing(sink: PostgresTable, raw: object) -> object:
         database.run("ALTER TABLE orders ALTER n TYPE numeric(4, 1)")
         return convert(sink, raw)
 
-    monkeypatch.setattr(PostgresSink, "_convert", narrowing)
-    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    monkeypatch.setattr(PostgresTable, "_convert", narrowing)
+    monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
     columns = {"id": "integer", "n": "numeric"}
     target.sink(*(change("c", 1, columns=columns, n=n) for n in ("1.5", "1.25")))
     assert fast_commits == [False]
@@ -112,8 +112,8 @@ def test_a_record_that_fails_only_on_the_way_back_is_a_bad_record(
         read(parser, found, data, header)
 
     monkeypatch.setattr(ChangeParser, "_read_json", overflowing)
-    monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
-    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
     target.admin.produce(target.topic, [change("c", 1, n=1, big="a")])
     target.admin.produce(target.topic, [change("c", 2, n=1, big="deep")])
     target.sink(change("d", 1))
@@ -167,12 +167,12 @@ def test_the_fast_path_gives_the_same_table(
             records.insert(1, odd_record(chance, chance.randrange(30)))
         target.admin.produce(target.topic, records)
     # Each chunk has one batch, and each commit has a few chunks.
-    monkeypatch.setattr(PostgresSink, "CHUNK_BYTES_MAX", 1)
-    monkeypatch.setattr("raftlog.jobs.sink.sink.BATCHES_MAX", 3)
+    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.output.BATCHES_MAX", 3)
 
     target.sink(options=f"{options} --table expected")
     assert fast_commits == []
-    monkeypatch.setattr(postgres_sink, "BACKLOG_RECORDS_MIN", 1)
+    monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
     target.sink(options=f"{options} --table found")
     assert True in fast_commits
     query = "SELECT * FROM {} ORDER BY _offset"

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from raftlog import Record
+from raftlog.jobs.runtime import retries
 from raftlog.jobs.sink.postgres import store as postgres_store
 from raftlog.jobs.sink.postgres import writer as postgres_writer
-from raftlog.jobs.sink import retries
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import UNCHANGED, change
@@ -177,7 +177,7 @@ def test_a_row_ahead_whose_record_is_lost_stops_the_sink(
     database.run("UPDATE orders SET id = 9, _key = '9' WHERE id = 2")
 
     notes = held.sink(options=UPSERT, status=1)
-    assert f"offset {lost_offset}, but the cluster has lost" in notes
+    assert {1: "before offset 2, was replaced", 3: "was read up to 4"}[lost_offset] in notes
     accept = f"{UPSERT} --accept-loss"
     assert "DROP CONSTRAINT" in held.sink(options=accept, status=1)
     follow_advice(database, notes)

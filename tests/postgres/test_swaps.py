@@ -18,8 +18,7 @@ from raftlog import Record
 from raftlog.jobs.mirror import promotion
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.sink import progress
-from raftlog.jobs.sink.changes.builder import ChangeSink
-from raftlog.jobs.sink.changes.following import CopySink
+from raftlog.jobs.sink.changes.following import Copy
 from raftlog.jobs.sink.changes.lake_stage import LakeStage
 from raftlog.jobs.sink.postgres.stage import PostgresStage
 from raftlog.records.captured.definitions import (
@@ -170,7 +169,7 @@ def test_a_migration_after_the_snapshot_keeps_the_old_copy(source: Source) -> No
 def test_changes_between_the_rows_of_a_snapshot(
     source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ChangeSink, "CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
     columns = COLUMNS | {"n": "numeric"}
     source.begin()
     for op, key, n, big in [
@@ -243,7 +242,7 @@ def test_a_column_that_the_copy_has_lost_gets_its_values_again(
     source: Source, monkeypatch: pytest.MonkeyPatch, is_running: bool
 ) -> None:
     place = source.copy.place
-    take = CopySink._add
+    take = Copy.add
 
     def drop_column() -> None:
         if isinstance(place, Database):
@@ -251,13 +250,13 @@ def test_a_column_that_the_copy_has_lost_gets_its_values_again(
         else:
             place.open().update_schema().delete_column("big").commit()
 
-    def drop_and_take(running: CopySink, raw: Any) -> bool:
-        monkeypatch.setattr(CopySink, "_add", take)
+    def drop_and_take(running: Copy, raw: Any) -> bool:
+        monkeypatch.setattr(Copy, "add", take)
         drop_column()
         return take(running, raw)
 
     if is_running:
-        monkeypatch.setattr(CopySink, "_add", drop_and_take)
+        monkeypatch.setattr(Copy, "add", drop_and_take)
     else:
         drop_column()
     assert "has lost its column big" in source.copy.follow(change("u", 1, big="c")).notes
@@ -375,7 +374,7 @@ def test_a_copy_from_before_definitions_that_has_the_snapshot_is_not_built_again
     table: Table,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.delattr(CopySink, "_rebuild")
+    monkeypatch.delattr(Copy, "_rebuild")
     source = Source(table)
     source.begin()
     table.follow(change("r", 1, n=1, big="a"))

@@ -7,8 +7,8 @@ import pytest
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.capture.state import decode_state
-from raftlog.jobs.sink.source.moves import not_moved
 from raftlog.jobs.sink.postgres.store import Database, PostgresStore
+from raftlog.jobs.sink.source.moves import not_moved
 from raftlog.jobs.sink.stores.store import LastRecord, Moved
 from raftlog.records.captured.definitions import (
     ColumnDefinition,
@@ -91,9 +91,9 @@ def test_a_copy_needs_the_records_of_its_rows_ahead_in_a_mirror():
     store = stored_copy()
     offset = store.state.records_ahead[0].offset
     store.moved = Moved("earlier", {0: offset})
-    assert [each.end_offset for each in not_moved(store, TOPIC)] == [offset]
+    assert [each.resume_offset for each in not_moved(store, TOPIC).values()] == [offset]
     store.moved = Moved("earlier", {0: offset + 1})
-    assert not_moved(store, TOPIC) == []
+    assert not_moved(store, TOPIC) == {}
 
 
 @pytest.mark.parametrize(

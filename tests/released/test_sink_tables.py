@@ -22,10 +22,10 @@ import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
 from raftlog.client.errors import ClientError
+from raftlog.jobs.sink.postgres.store import Database, PostgresStore
 from raftlog.jobs.sink.stores.delta import DeltaStore
 from raftlog.jobs.sink.stores.iceberg import IcebergStore
 from raftlog.jobs.sink.stores.layout import Fields, Layout, Provenance
-from raftlog.jobs.sink.postgres.store import Database, PostgresStore
 from raftlog.jobs.sink.stores.store import State
 from raftlog.records.schemas.codec import Schema
 from raftlog.tables.changes.layout import ChangeLayout, Column

@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 
+from raftlog.jobs.runtime.work import Stopped
 from raftlog.jobs.sink import sink as sinks
 from raftlog.jobs.sink.stores import store as stores
-from raftlog.jobs.sink.appends.builder import AppendSink
 from raftlog.jobs.sink.stores.delta import DeltaStore
 from raftlog.jobs.sink.stores.iceberg import IcebergStore
-from raftlog.jobs.sink.turns import Stopped
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
@@ -43,7 +42,7 @@ def follow(
 
     with TableClient(cluster.bootstrap_servers, timeout_s=30) as client:
         store = STORES[lake.form](str(lake.path))
-        sink = AppendSink(
+        sink = sinks.Sink(
             client,
             topic,
             store,

@@ -25,7 +25,6 @@ from pyiceberg.expressions import EqualTo
 from raftlog import Admin, ClientError, Record, read, write
 from raftlog.client.errors import NotAuthorized
 from raftlog.codes import Code
-from raftlog.jobs.sink import sink as sinks
 from raftlog.jobs.sink.stores import store as stores
 from raftlog.jobs.sink.stores.iceberg_history import KEPT_PROPERTY
 from raftlog.tables.client import TableClient
@@ -380,7 +379,7 @@ def test_retention_stops_it(lake: Lake, topic_with: TopicWith, admin: Admin) -> 
     lake.sink(topic)
     admin.produce(topic, numbered(2, 3, 4))
     admin.delete_records({(topic, 0): 4})
-    assert f"{topic}-0: offsets 2 to 3 were deleted before they were in the table" in lake.refusal(
+    assert f"{topic}-0: the offsets 2 to 3 were deleted before they were read" in lake.refusal(
         topic
     )
     lake.sink(topic, "--accept-loss")
@@ -415,7 +414,7 @@ def test_small_files_and_snapshots_stay_few(
 def test_a_long_backfill_commits_in_parts(
     lake: Lake, topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sinks, "BUFFER_BYTES", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.output.BUFFER_BYTES", 1)
     commits = lake.sink(topic_with(*numbered(*range(40_000))))
     assert len(commits) > 1
     assert lake.column() == list(range(40_000))
@@ -739,7 +738,7 @@ def test_a_wrong_topic_or_cluster_duplicates_nothing(
     assert f"has the records of the topic {topic}, not" in refusal
     assert "--accept-loss" not in refusal
     with monkeypatch.context() as patch:
-        patch.setattr(sinks.Sink, "_topic_id", "that of another cluster")
+        patch.setattr("raftlog.jobs.sink.source.cursor.Cursor.topic_id", "that of another cluster")
         assert "all its records would be added" in lake.refusal(topic)
         lake.sink(topic, "--accept-loss")
     admin.produce(topic, [*numbered(2), "worse"])

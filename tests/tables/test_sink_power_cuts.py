@@ -19,8 +19,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.table import StaticTable
 
 from raftlog import Admin, ClientError, Record
-from raftlog.jobs.sink.stores import delta
-from raftlog.jobs.sink.stores import iceberg
+from raftlog.jobs.sink.stores import delta, iceberg
 from raftlog.jobs.sink.stores import store as stores
 from raftlog.jobs.sink.stores.flushing import flush_files
 from raftlog.jobs.sink.stores.iceberg_recovery import Damage, find_damage, set_back

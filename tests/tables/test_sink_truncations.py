@@ -14,10 +14,10 @@ from raftlog import Admin, ClientError, Record
 from raftlog.client.session import Session
 from raftlog.core.metadata.entities import Partition
 from raftlog.ids import TopicPartition
-from raftlog.jobs.sink.stores import delta
 from raftlog.jobs.sink import sink as sinks
-from raftlog.jobs.sink.source.truncations import Truncations
+from raftlog.jobs.sink.stores import delta
 from raftlog.records.reading.reader import Events, Reader, Selection
+from raftlog.tables.scan import Scanner
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.restored import in_kit
@@ -91,9 +91,7 @@ def test_a_sink_stops_after_a_restore_and_then_writes_all_new_records(
     )
     with in_kit(tmp_path / "new") as new:
         produce(new, 30, 31, "new", 33)
-        assert "orders-0: the table has the offsets 20 to 22, but a restore" in sink(
-            lake, new, status=1
-        )
+        assert "orders-0 has lost the offsets 20 to 22" in sink(lake, new, status=1)
         assert "continuing with the records that exist" in sink(lake, new, "--accept-loss")
         produce(new, 34)
         assert "restore" not in sink(lake, new)
@@ -121,7 +119,7 @@ def test_a_running_sink_notices_a_quick_unclean_election(lake: Lake, election: E
             "60",
             status=1,
         )
-    assert "the table has the offsets 2 to 3" in error
+    assert "has lost the offsets 2 to 3" in error
     assert lake.column() == [1, 2, 3, 4]
 
 
@@ -129,7 +127,7 @@ def test_a_table_without_epochs_continues_and_a_clean_election_is_no_loss(
     lake: Lake, election: Election
 ) -> None:
     cluster = election.cluster
-    with mock.patch.object(Truncations, "epochs_at", return_value={}):
+    with mock.patch.object(Scanner, "epoch_before", return_value=None):
         sink(lake, cluster)
     produce(cluster, 3)
     sink(lake, cluster)

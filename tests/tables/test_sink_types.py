@@ -18,7 +18,6 @@ from deltalake import write_deltalake
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.jobs.sink import sink as sinks
 from raftlog.jobs.sink.stores.delta import DeltaStore
 from raftlog.jobs.sink.stores.layout import Layout
 from raftlog.tables.lake_partitions import parse_partitions, unfit_for_partitions
@@ -155,7 +154,8 @@ def test_a_table_of_an_earlier_release_keeps_its_types(
     topic = topic_with(*numbered(1))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            "raftlog.jobs.sink.appends.reading.Layout", lambda *fields, may_widen=False: Layout(*fields)
+            "raftlog.jobs.sink.appends.reading.Layout",
+            lambda *fields, may_widen=False: Layout(*fields),
         )
         lake.sink(topic)
     admin.produce(topic, numbered(1.5, 2))
@@ -310,7 +310,7 @@ def test_a_repair_in_several_commits_may_empty_the_bad_records(
 ) -> None:
     topic = topic_with(*numbered(1, 1.5, 2.5))
     lake.sink(topic, "--types", "n=long")
-    monkeypatch.setattr(sinks, "BUFFER_BYTES", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.output.BUFFER_BYTES", 1)
     monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 1)
     assert [commit["rows"] for commit in lake.sink(topic, *REPAIR)] == [1, 1]
     assert (lake.column(), lake.errors.column("_offset"), lake.sink(topic, *REPAIR)) == (

@@ -17,8 +17,7 @@ from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work
-from raftlog.jobs.sink import INTERVAL_S_DEFAULT
-from raftlog.jobs.sink import POSTGRES_INTERVAL_S_DEFAULT
+from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.jobs.sink.destinations import Tables, is_pattern, job_name_of, matching, published
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.system.memory import release_large_buffers, share_heap
@@ -34,7 +33,8 @@ from .table_options import TypesOption
 
 if TYPE_CHECKING:
     from raftlog.jobs.sink.bad_records.rows import Reason
-    from raftlog.jobs.sink.sink import Committed, Options, Repaired, Sink
+    from raftlog.jobs.sink.options import Committed, Options, Repaired
+    from raftlog.jobs.sink.sink import Sink
     from raftlog.jobs.sink.stores.store import Store
     from raftlog.tables.client import TableClient
 
@@ -168,8 +168,8 @@ def sink(
 
     # This imports Arrow, which the process that only starts jobs should not load.
     def options_of(topic: str) -> Options:
+        from raftlog.jobs.sink.options import Options
         from raftlog.jobs.sink.patterns.pattern_sink import THREAD_COUNT
-        from raftlog.jobs.sink.sink import Options
         from raftlog.tables.declared import Wanted
         from raftlog.tables.lake_partitions import parse_partitions
 
@@ -271,15 +271,14 @@ def _new_sink(
     json_fields: Mapping[str, str] | None,
 ) -> Sink:
     """Return a sink that prints each commit: as JSON with `json_fields`, or else as text."""
+    from raftlog.jobs.sink.sink import Sink
 
     def print_commit(commit: Committed) -> None:
-        places = (store.place, copier.errors.place)
+        places = (store.place, copier.output.errors.place)
         with _PRINTING:
             _print_commit(commit, *places, upserts=options.upserts, json_fields=json_fields)
 
-    copier = _sink_class(store, options)(
-        client, topic, store, options, report=print_commit, warn=_warn
-    )
+    copier = Sink(client, topic, store, options, report=print_commit, warn=_warn)
     return copier
 
 
@@ -290,22 +289,11 @@ def _warn(text: str) -> None:
 
 def _print_end(topic: str, copier: Sink, *, repairs: bool) -> None:
     with _PRINTING:
-        if not copier.has_table:
-            place = without_passwords(copier.place, copier.place)
+        if copier.output.store.state is None:
+            place = without_passwords(copier.output.store.place, copier.output.store.place)
             print_error(f"{topic} has no committed records, so {place} was not created")
         elif repairs:
-            _print_repaired(copier.repaired, copier.errors.place)
-
-
-def _sink_class(store: Store, options: Options) -> type[Sink]:
-    from raftlog.jobs.sink.appends.builder import AppendSink
-    from raftlog.jobs.sink.changes.lake_table import LakeUpsertSink
-
-    if store.FORMAT == "postgres":
-        from raftlog.jobs.sink.postgres.table import PostgresSink
-
-        return PostgresSink
-    return LakeUpsertSink if options.upserts else AppendSink
+            _print_repaired(copier.output.repaired, copier.output.errors.place)
 
 
 def _check(

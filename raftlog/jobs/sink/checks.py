@@ -17,9 +17,9 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.sampling import sample_of
 from raftlog.tables.scan import Scanner, Topic
 
-from .destinations import ANY_TABLE, Tables
 from .changes.newer_records import has_captured_records
-from .sink import Options
+from .destinations import ANY_TABLE, Tables
+from .options import Options
 from .stores.store import Store
 
 SAMPLE_RECORDS: Final = 10

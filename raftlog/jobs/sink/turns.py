@@ -7,9 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import Semaphore
 
-
-class Stopped(Exception):
-    """The caller has asked the sink to stop."""
+from raftlog.jobs.runtime.work import Stopped
 
 
 class TurnOver(Stopped):

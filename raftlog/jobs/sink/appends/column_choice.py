@@ -22,11 +22,11 @@ from raftlog.tables.formats.misfits import declaration_of
 from raftlog.tables.formats.places import simple_types, type_at
 from raftlog.tables.formats.types import JSON, MIXED, VALUE
 
-from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from ..stores.layout import Layout
+from ..stores.store import Store
+from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types
 from .retyping import changed_partition_column, changes_between, retyped_rows
-from ..stores.store import Store
 from .widening import widened
 
 # The same number of records decides the types, whether they arrive at once or one by one.

@@ -33,10 +33,10 @@ from raftlog.tables.table import Cut, TopicTable
 from raftlog.tables.unpacking import unpack
 
 from ..bad_records.rows import with_errors
-from .late_fields import whole_value_as_field, with_fields
 from ..stores.layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
-from .retyping import changed_partition_column
 from ..stores.store import Store
+from .late_fields import whole_value_as_field, with_fields
+from .retyping import changed_partition_column
 from .widening import renamed, with_same_columns
 
 

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from ..stores.layout import Layout
-from ..stores.store import State, Store
-from ..source.truncations import Truncations, positions_of
+from ..stores.store import TOPIC_ID, State, Store
+
+# The prefix for the topic id of a bad record whose offset is reused.
+REPLACED: Final = "replaced:"
 
 
 def commit_bad(
@@ -17,7 +22,7 @@ def commit_bad(
     bad: pa.Table,
     topic_id: str,
     read_offsets: Mapping[int, int],
-    truncations: Truncations,
+    read_epochs: Mapping[int, int],
 ) -> None:
     """Add the bad records before `read_offsets`, and create the table if needed.
 
@@ -32,18 +37,15 @@ def commit_bad(
     offsets = dict(before.offsets)
     for partition, offset in read_offsets.items():
         offsets[partition] = max(offsets.get(partition, 0), offset)
-    kept_epochs = {
-        partition: each.epoch
-        for partition, each in positions_of(before).items()
-        if each.offset == offsets[partition]
-    }
+    kept_epochs = {n: each for n, each in before.epochs.items() if before.offsets[n] == offsets[n]}
     state = State(
         topic_id,
         offsets,
         Layout(),
         bad_count=before.bad_count + len(bad),
         repaired_count=before.repaired_count,
-        epochs=kept_epochs | truncations.epochs_at(offsets),
+        epochs=kept_epochs
+        | {n: each for n, each in read_epochs.items() if read_offsets[n] == offsets[n]},
     )
     errors.commit(state, bad)
 
@@ -60,3 +62,38 @@ def find_bad_ahead(
             offsets = errors.offsets_from(topic_id, partition=partition, start=start)
             found[partition] = offsets.to_numpy()
     return found
+
+
+def retire_bad_records(errors: Store, topic_id: str, cuts: Mapping[int, int]) -> None:
+    """Give another topic id to the bad records from these offsets on. Raises Overtaken.
+
+    Otherwise the sink would skip the new records with those offsets as already copied.
+    """
+    if errors.state is None:
+        return
+    known = errors.state.offsets
+    if ends := {n: end for n, end in cuts.items() if end < known.get(n, 0)}:
+        epochs = {n: epoch for n, epoch in errors.state.epochs.items() if n not in ends}
+        state = errors.state._replace(topic_id=topic_id, offsets={**known, **ends}, epochs=epochs)
+        reused = {n: range(end, known[n]) for n, end in ends.items()}
+        errors.rewrite(
+            state, partial(_with_id, errors, reused, old=topic_id, new=REPLACED + topic_id)
+        )
+
+
+def move_bad_records(errors: Store) -> None:
+    """Give the new id to the bad records that a mirror has copied. Raises Overtaken."""
+    if (moved := errors.moved) is not None and (state := errors.state) is not None:
+        offsets = {n: min(end, moved.ends.get(n, 0)) for n, end in state.offsets.items()}
+        copied = {n: range(end) for n, end in moved.ends.items()}
+        convert = partial(_with_id, errors, copied, old=moved.topic_id, new=str(state.topic_id))
+        errors.rewrite(state._replace(offsets=offsets), convert)
+
+
+def _with_id(
+    errors: Store, offsets: Mapping[int, range], rows: pa.Table, *, old: str, new: str
+) -> pa.Table:
+    is_chosen = errors.are_at(offsets, rows) & pc.equal(rows[TOPIC_ID], old).to_numpy()
+    ids = pc.if_else(is_chosen, new, rows[TOPIC_ID])
+    field = rows.schema.field(TOPIC_ID)
+    return rows.set_column(rows.schema.get_field_index(TOPIC_ID), field, ids.cast(field.type))

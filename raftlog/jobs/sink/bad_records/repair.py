@@ -6,7 +6,7 @@ No commit covers both tables. So each table stores the number of repaired record
 - The table of bad records takes the same number in the commit that removes the records.
 If the main table's number is higher, a repair is unfinished, and its records are in both tables.
 
-`AppendSink._repair` therefore takes these steps, and may be killed after any of them:
+`AppendBuilder.repair` therefore takes these steps, and may be killed after any of them:
 1. `finish_earlier` removes the records that are in both tables, so that they are not added twice.
 2. The sink decodes `records`, and commits those that fit to the main table.
 3. `remove` deletes them from the table of bad records.
@@ -23,8 +23,8 @@ import pyarrow.compute as pc
 
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 
-from .rows import records_of
 from ..stores.store import TOPIC_ID, Store
+from .rows import records_of
 
 # These columns identify a record. The timestamp distinguishes records of a deleted topic that had
 # the same name.

@@ -15,7 +15,7 @@ one until it is resolved.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
@@ -30,8 +30,8 @@ from raftlog.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.tables.scan import Scanner, Topic
 from raftlog.text.display import counted
 
-from .rows import records_of
 from ..stores.store import TOPIC_ID, Store
+from .rows import records_of
 
 RELOAD_S: Final = 60.0  # The sink notices this soon that the user has deleted bad records.
 REASON_CHARS_MAX: Final = 300
@@ -82,7 +82,11 @@ class UnresolvedRecords:
     """The unresolved records of one sink. The methods raise ClientError."""
 
     def __init__(
-        self, client: TableClient, parser: ChangeParser, errors: Store, retried: tuple[str, ...]
+        self,
+        client: TableClient,
+        parser: ChangeParser,
+        errors: Callable[[], Store],
+        retried: tuple[str, ...],
     ) -> None:
         """The sink tries those records again whose reasons begin with one of `retried`."""
         # Why the table differs. It stays as it is during a search, which may resolve any record.
@@ -108,7 +112,7 @@ class UnresolvedRecords:
         number, key, bad = events[0]
         return (
             f"it lacks {counted(len(events), 'row')} whose newest record is bad, or values of "
-            f"theirs. {self._errors.place} has the records, such as one with the key "
+            f"theirs. {self._errors().place} has the records, such as one with the key "
             f"{key[:KEY_CHARS_MAX]} in partition {number}, offset {bad.offset}: {bad.reason}. "
             "Correct the rows in the source, or the column in the copy and run the sink once with "
             "--repair"
@@ -136,7 +140,7 @@ class UnresolvedRecords:
 
     def update(self, scanner: Scanner, topic: Topic, ends: dict[int, int]) -> None:
         """Search the topic up to the main table's offsets, which are `ends`."""
-        state = self._errors.state
+        state = self._errors().state
         known = (str(topic.id), *((state.bad_count, state.repaired_count) if state else (0, 0)))
         is_rewound = any(each.end > ends.get(n, 0) for n, each in self._partitions.items())
         if known != self._known or is_rewound:
@@ -155,11 +159,11 @@ class UnresolvedRecords:
         self.reason = self._current_reason()
 
     def _rows(self, topic: Topic, columns: list[str] | None) -> Iterable[pa.Table]:
-        if self._errors.state is None:
+        if self._errors().state is None:
             return
-        for rows in self._errors.tables(columns):
+        for rows in self._errors().tables(columns):
             own = rows.filter(pc.equal(rows[TOPIC_ID], str(topic.id)))
-            yield own.rename_columns({self._errors.column_name(PARTITION): PARTITION})
+            yield own.rename_columns({self._errors().column_name(PARTITION): PARTITION})
 
     def _add(self, rows: pa.Table) -> None:
         reasons = rows[ERROR].to_pylist()

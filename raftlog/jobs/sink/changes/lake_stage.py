@@ -22,9 +22,9 @@ from raftlog.tables.changes.arrow_rows import arrow_type, retyped, table_of
 from raftlog.tables.changes.change import Change, NetChanges, Refusal, RowId, completed
 from raftlog.tables.changes.layout import ChangeLayout
 
-from .migrations import Migration
 from ..bad_records.replaced_records import RecordId
 from ..stores.store import LakeStore, State
+from .migrations import Migration
 
 SCHEMA: Final = """
 PRAGMA journal_mode = OFF;

@@ -8,10 +8,10 @@ of each file's keys. It reads the keys of a file only if a changed key is in tha
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import numpy as np
 import pyarrow as pa
@@ -25,17 +25,16 @@ from raftlog.tables.changes.change import (
     NetChanges,
     RowId,
     completed,
-    split_key_warning,
 )
-from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE, Column
+from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.tables.changes.open_decimals import too_narrow, widened
 from raftlog.tables.columns import KEY, PARTITION
 from raftlog.tables.formats.null_words import without_null_words
 
-from .following import CopySink
+from ..stores.store import DataFile, LakeStore, Replacement
 from .lake_stage import LakeStage
 from .migrations import Migration
-from ..stores.store import DataFile, LakeStore, Replacement
+from .table import ChangeTable, Stage
 
 FILE_ROWS_MAX: Final = 100_000
 LENGTH_DIGITS: Final = 10
@@ -54,43 +53,49 @@ def _ranks(keys: pa.Array) -> pa.Array:
     return pc.binary_join_element_wise(lengths, keys, "")
 
 
-class LakeUpsertSink(CopySink):
-    _store: LakeStore
+class LakeTable(ChangeTable):
+    @property
+    def _store(self) -> LakeStore:
+        return cast(LakeStore, self._output.store)
 
     @cached_property
     def _ranges(self) -> dict[str, KeyRange]:
         """The key range of each file, by its path. It stays valid, because files never change."""
         return {}
 
-    def _prepare(self, changes: list[Change]) -> None:
+    def prepare(
+        self, changes: list[Change], stage: Stage | None, adopt: Callable[[ChangeLayout], None]
+    ) -> None:
         with_rows = [each for each in changes if each.error is None and each.op != DELETE]
-        if self._layout.may_widen:
-            self._widen_decimals(with_rows)
-        for change, reason in convert_rows(with_rows, self._changes_layout):
+        if self._output.layout.may_widen:
+            adopt(self._with_wider_decimals(with_rows, stage))
+        for change, reason in convert_rows(with_rows, self._output.changes_layout):
             change.error = reason
 
-    def _widen_decimals(self, changes: list[Change]) -> None:
+    def _with_wider_decimals(self, changes: list[Change], stage: Stage | None) -> ChangeLayout:
         """Give each open decimal a type that holds these values and those of the table."""
-        layout = self._changes_layout
+        layout = self._output.changes_layout
         narrow = too_narrow(layout, changes)
         if not narrow:
-            return
-        self._commit()  # The values in memory count, too.
+            return layout
+        self._output.commit()  # The values in memory count, too.
         wider = {
-            column: widened(column, chain(values, chain.from_iterable(self._values_of(column))))
+            column: widened(
+                column, chain(values, chain.from_iterable(self._values_of(column, stage)))
+            )
             for column, values in narrow.items()
         }
-        self._adopt(layout.replacing(wider))
+        return layout.replacing(wider)
 
-    def _values_of(self, column: Column) -> Iterator[list[Any]]:
-        if isinstance(self._stage, LakeStage):
-            return (rows[column.name].to_pylist() for rows in self._stage.tables())
+    def _values_of(self, column: Column, stage: Stage | None) -> Iterator[list[Any]]:
+        if isinstance(stage, LakeStage):
+            return (rows[column.name].to_pylist() for rows in stage.tables())
         return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
 
-    def _new_stage(self, migration: Migration) -> LakeStage:
-        return LakeStage(self._store, lambda: self._changes_layout, migration)
+    def new_stage(self, migration: Migration) -> LakeStage:
+        return LakeStage(self._store, lambda: self._output.changes_layout, migration)
 
-    def _existing(self, names: Iterable[str]) -> set[str]:
+    def existing(self, names: Iterable[str]) -> set[str]:
         found = set(self._store.schema().names)
         return {name for name in names if self._store.column_name(name) in found}
 
@@ -110,43 +115,47 @@ class LakeUpsertSink(CopySink):
         ours = set(map(self._store.column_name, written.names))
         return [name for name in self._store.schema().names if name not in ours]
 
-    def _protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
-        super()._protect_own_columns(migration, rebuilds=rebuilds)
+    def protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
+        super().protect_own_columns(migration, rebuilds=rebuilds)
         if not rebuilds:
             return
-        written = table_of([], self._changes_layout).schema
+        written = table_of([], self._output.changes_layout).schema
         for name in filter(self._has_values, self._own_columns(written)):
-            self._store.refresh(self._topic_id)
+            self._store.refresh(self._cursor.topic_id)
             raise ClientError(
                 f"{self._store.place} must be built again, which would lose the values in your own "
                 f"column {name}; keep them in another table, and drop the column or set it to null"
             )
 
-    def _commit_layout(self, migration: Migration) -> None:
+    def commit_layout(self, migration: Migration) -> None:
         has_new_types = any(
             arrow_type(old.arrow_kind) != arrow_type(new.arrow_kind)
             for old, new in migration.retyped
         )
         is_new = self._store.state is None
-        empty = table_of([], self._changes_layout)
+        empty = table_of([], self._output.changes_layout)
         if has_new_types or migration.dropped or migration.renamed:
-            self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))
-            self._store.rewrite(self._state(), partial(self._migrated, migration))
+            self._output.layout = self._output.layout._replace(
+                rewrite_count=self._output.layout.rewrite_count + 1
+            )
+            self._store.rewrite(self._output.state(), partial(self._migrated, migration))
         else:
-            self._store.commit(self._state(), empty)
-        if migration.added and self._layout.origin and not is_new:
+            self._store.commit(self._output.state(), empty)
+        if migration.added and self._output.layout.origin and not is_new:
             # Delta adds columns only with the next commit, and the source may write no row.
-            self._store.commit(self._state(), empty)
+            self._store.commit(self._output.state(), empty)
 
-    def _commit_empty(self) -> None:
-        self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))
-        self._store.rewrite(self._state(), lambda rows: rows[:0])
+    def commit_empty(self) -> None:
+        self._output.layout = self._output.layout._replace(
+            rewrite_count=self._output.layout.rewrite_count + 1
+        )
+        self._store.rewrite(self._output.state(), lambda rows: rows[:0])
 
     def _migrated(self, migration: Migration, rows: pa.Table) -> pa.Table:
         name_of = self._store.column_name
         gone = [name_of(old.name) for old in migration.dropped]
         names = {name_of(old.name): name_of(new.name) for old, new in migration.renamed}
-        # A column of the user that has a new name has no values. See `_protect_own_columns`.
+        # A column of the user that has a new name has no values. See `protect_own_columns`.
         gone += [new for old, new in names.items() if old in rows.schema.names and new not in names]
         rows = rows.select([name for name in rows.schema.names if name not in gone])
         rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
@@ -155,7 +164,7 @@ class LakeUpsertSink(CopySink):
             if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 index = rows.schema.get_field_index(name)
                 values = rows[name]
-                if values.type == pa.string() and not self._layout.origin:
+                if values.type == pa.string() and not self._output.layout.origin:
                     kind = pa.list_(arrow_type(column.arrow_kind))
                     texts = without_null_words(values.to_pylist(), kind)
                     values = pa.chunked_array([texts], pa.string())
@@ -163,9 +172,9 @@ class LakeUpsertSink(CopySink):
         return rows
 
     def _commit_changes(self, changes: list[Change]) -> None:
-        net = NetChanges(changes, horizon=self._changes_layout.horizon)
-        schema = table_of([], self._changes_layout).schema
-        self._store.replace_files(self._state(), schema, partial(self._replacement, net))
+        net = NetChanges(changes, horizon=self._output.changes_layout.horizon)
+        schema = table_of([], self._output.changes_layout).schema
+        self._store.replace_files(self._output.state(), schema, partial(self._replacement, net))
 
     def _replacement(self, net: NetChanges, files: Sequence[DataFile]) -> Replacement:
         """Find the files that have rows which these changes remove or replace."""
@@ -185,9 +194,7 @@ class LakeUpsertSink(CopySink):
             changed.note_staying(ids.filter(~is_gone))
             if is_gone.any():
                 removed.append((file, is_gone.all()))
-        if changed.split_key is not None and not self._has_split_keys:
-            self._has_split_keys = True
-            self._events.warn(split_key_warning(self._store.place, changed.split_key))
+        self._note_split_key(changed.split_key)
         return Replacement([file for file, _ in removed], self._new_files(changed, removed))
 
     @property
@@ -204,7 +211,7 @@ class LakeUpsertSink(CopySink):
         """Yield the rows that stay of each file, and then the new rows."""
         rows = dict(changed.net.rows)
         lacking = [key for (_, key), change in rows.items() if change.unavailable]
-        own = self._own_columns(table_of([], self._changes_layout).schema) if rows else []
+        own = self._own_columns(table_of([], self._output.changes_layout).schema) if rows else []
         own_parts = []
         for file, is_all_gone in removed:
             if is_all_gone and not lacking and not own:
@@ -223,7 +230,7 @@ class LakeUpsertSink(CopySink):
 
         if any(change.unavailable for change in rows.values()):
             self._note_lacking_value()
-        new = table_of(list(rows.values()), self._changes_layout)
+        new = table_of(list(rows.values()), self._output.changes_layout)
         new = new.rename_columns(list(map(self._store.column_name, new.column_names)))
         if own_parts:
             new = self._with_own_values(new, pa.concat_tables(own_parts), own)
@@ -241,7 +248,7 @@ class LakeUpsertSink(CopySink):
         self, rows: dict[tuple[int, str], Change], net: NetChanges, earlier: pa.Table
     ) -> None:
         """Give new rows the values that they lack, from the rows that they replace."""
-        columns = self._changes_layout.columns
+        columns = self._output.changes_layout.columns
         for old in earlier.to_pylist():
             row_id = (old[self._partition_name], old[KEY])
             if row_id in rows and row_id not in net.deleted:

@@ -18,16 +18,15 @@ from contextlib import closing, contextmanager
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
 
-from raftlog.backoff import Backoff
 from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.codes import Code
 from raftlog.jobs.runtime.health import STUCK_AFTER_S
+from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import Difference, OnReport, PossibleLoss, WorkReport
 from raftlog.tables.client import TableClient
 from raftlog.text.display import counted, duration_text
 
 from ..destinations import Tables
-from ..retries import RETRY_S_MAX
 from ..sink import PAUSE_S, Sink
 from ..stores.store import Store
 from .topic_ends import TopicEnd, TopicEnds
@@ -37,8 +36,6 @@ TURN_S: Final = 5.0  # A table with a backlog makes way at its next commit after
 # A table without news gets a turn this often, to notice that somebody has changed or deleted it.
 QUIET_S: Final = 600.0
 DIFFERING_S: Final = 60.0  # The same for a table that differs, which somebody may have corrected.
-RETRY_MS_FIRST: Final = 1000
-RETRY_MS_MAX: Final = 60_000
 
 
 class _Turn(NamedTuple):
@@ -50,7 +47,7 @@ class _Turn(NamedTuple):
 class _Table:
     """One topic and its table. During a turn, only the thread that has it changes it."""
 
-    def __init__(self, topic: str) -> None:
+    def __init__(self, topic: str, *, until_end: bool) -> None:
         self.topic = topic
         self.place = topic  # Until its table is known.
         self.sink: Sink | None = None
@@ -66,8 +63,7 @@ class _Table:
         self.ended_s = -math.inf  # When the last turn began that has reached the end.
         self.due_s = 0.0  # It gets no turn before this.
         self.look_s = 0.0  # It gets a turn then, even without news.
-        self.failing_since_s: float | None = None
-        self.backoff = Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
+        self.retries = Retries(until_end=until_end, is_persistent=True)
 
     def note(self, report: WorkReport) -> None:
         self.report = report
@@ -184,7 +180,7 @@ class PatternSink:
         self._ends = self._topics.read()
         for topic, end in self._ends.items():
             if topic not in self._tables:
-                self._tables[topic] = _Table(topic)
+                self._tables[topic] = _Table(topic, until_end=self._until_end)
             table = self._tables[topic]
             if not table.has_turn and table.has_all(end):
                 table.delivered_s = asked_s
@@ -283,8 +279,8 @@ class PatternSink:
         if table.report.error is not None:
             table.due_s = time.monotonic() + PAUSE_S
         else:
-            table.failure = table.failing_since_s = None
-            table.backoff.reset()
+            table.failure = None
+            table.retries.note_progress()
             table.read_end = turn.end
             # The interval counts from the start of the turn, so that it is over at a later look.
             table.due_s = turn.began_s + self._interval_s if table.report.is_idle else 0
@@ -309,11 +305,12 @@ class PatternSink:
 
     def _fail(self, table: _Table, error: ClientError) -> None:
         """Drop the table's sink. The next turn makes a new one, unless the table must stop."""
-        now_s = time.monotonic()
-        if table.failing_since_s is None:
-            table.failing_since_s = now_s
-        may_wait = isinstance(error, Unreachable) and now_s - table.failing_since_s <= RETRY_S_MAX
-        stops = isinstance(error, PossibleLoss) or (self._until_end and not may_wait)
+        # The sink has already retried what stale metadata or another table could explain.
+        is_final = isinstance(error, PossibleLoss) or (
+            self._until_end and not isinstance(error, Unreachable)
+        )
+        pause_s = None if is_final else table.retries.pause_after(error)
+        stops = pause_s is None
         if str(error) != str(table.failure) and not (stops and self._until_end):
             then = "this table has stopped" if stops else "trying again"
             self._warn(f"{table.topic}: {error}; {then}, and the other tables continue")
@@ -321,5 +318,5 @@ class PatternSink:
         table.report = WorkReport(differences=table.report.differences)
         table.sink = None
         table.failure = error
-        table.due_s = now_s + table.backoff.next_pause_ms() / 1000
+        table.due_s = time.monotonic() + (pause_s or 0)
         table.is_done = stops

@@ -15,15 +15,15 @@ from raftlog.tables.changes.change import Change, Refusal
 from raftlog.tables.changes.layout import ChangeLayout
 from raftlog.tables.columns import KEY, PARTITION
 
+from ..bad_records.replaced_records import RecordId
 from ..changes.following import without_snapshot
 from ..changes.migrations import Migration
+from ..stores.store import State
 from .columns import Columns, ensure_index
 from .constraints import advice_for_references, refuse_foreign_keys
 from .rows import wanted_columns
 from .store import PostgresStore, quote
 from .writer import REFERENCES, SAME_ROW, Writer
-from ..bad_records.replaced_records import RecordId
-from ..stores.store import State
 
 TABLE: Final = "pg_temp.raftlog_rebuilt"
 

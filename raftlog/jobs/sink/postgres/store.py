@@ -39,9 +39,9 @@ from raftlog.tables.columns import (
 
 from ..bad_records.rows import ERRORS
 from ..stores.layout import Layout
+from ..stores.store import ERRORS_SUFFIX, TOPIC_ID, LastRecord, State, Store
 from .database import Database as Database
 from .locks import TableLock
-from ..stores.store import ERRORS_SUFFIX, TOPIC_ID, LastRecord, State, Store
 
 VERSION: Final = 1
 STATES: Final = "raftlog_sinks"

@@ -20,7 +20,7 @@ import psycopg
 import pyarrow as pa
 from psycopg.sql import Literal
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Transient
 from raftlog.jobs.capture.connections import reason_of
 from raftlog.tables.changes.arrow_rows import misfit_reason
 from raftlog.tables.changes.change import DELETE, TOMBSTONE, TRUNCATE, Change, NetChanges, Refusal
@@ -31,7 +31,6 @@ from .constraints import advice_for_references, has_cascades, refuse_generated_c
 from .rows import newest_rows, rows_of_changes, wanted_columns
 from .store import PostgresStore, quote
 from .text import Unfit, as_array, as_csv, texts_of, unsized
-from ..retries import OtherTableBehind
 
 # The classes of SQLSTATE that the values of a row cause: wrong data, constraints, check options,
 # limits such as the size of an index entry, and exceptions of triggers.
@@ -52,7 +51,7 @@ COPY_ROWS: Final = 16_384
 SAME_ROW: Final = f"t.{KEY} = s.{KEY} AND t.{PARTITION} = s.{PARTITION}"
 
 
-class StillReferenced(OtherTableBehind):
+class StillReferenced(Transient):
     """A change removes a row that a copy refers to."""
 
     def __init__(self, message: str, change: Change) -> None:

@@ -1,7 +1,7 @@
 """Detects that the records before a table's offsets were replaced under the same leader epoch.
 
-If an earlier copy of a cluster's files is put back, its leaders repeat epochs, and truncations.py
-sees nothing. So a table of changes stores a checksum of the last record of each partition. The sink
+If an earlier copy of a cluster's files is put back, its leaders repeat epochs, and the epochs
+show nothing. So a table of changes stores a checksum of the last record of each partition. The sink
 reads that record again before it reads later ones.
 """
 
@@ -13,7 +13,8 @@ from collections.abc import Mapping
 import numpy as np
 import pyarrow as pa
 
-from raftlog.tables.scan import Offsets, Scanner
+from raftlog.pipeline.positions import Position, Tail
+from raftlog.tables.scan import Scanner, Topic
 
 from ..stores.store import LastRecord
 
@@ -32,20 +33,15 @@ def last_records_of(raw: pa.RecordBatch) -> dict[int, LastRecord]:
     return found
 
 
-def replaced_partitions(
-    scanner: Scanner, last_records: Mapping[int, LastRecord], tails: Offsets
-) -> list[int]:
-    """Return the partitions whose tails do not end with their last records. Raises ClientError.
-
-    A tail has the offsets from the last record to the table's offset. A missing record is no loss
-    if compaction has removed it. A different record always is.
-    """
+def tails_of(scanner: Scanner, topic: Topic, positions: Mapping[int, Position]) -> dict[int, Tail]:
+    """Read from each last record to its position, where the topic has both. Raises ClientError."""
+    tails = {
+        n: range(each.last.offset, each.offset)
+        for n, each in positions.items()
+        if isinstance(each.last, LastRecord) and each.last.offset in topic.offsets.get(n, ())
+        if each.offset <= topic.offsets[n].stop
+    }
     found: dict[int, LastRecord] = {}
-    for raw, _ in scanner.chunks(tails):
+    for raw, _ in scanner.chunks(tails) if tails else ():
         found |= last_records_of(raw)
-    return [
-        partition
-        for partition, tail in tails.items()
-        if found.get(partition) != last_records[partition]
-        and (partition in found or not scanner.is_compacted({partition: tail}))
-    ]
+    return {n: Tail(found.get(n), scanner.is_compacted({n: tail})) for n, tail in tails.items()}

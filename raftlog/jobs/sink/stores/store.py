@@ -22,11 +22,13 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.tables.changes.change import Refusal
+from raftlog.tables.columns import OFFSET, PARTITION
 from raftlog.tables.lake_partitions import PartitionField
 from raftlog.text.passwords import without_passwords
 
@@ -76,12 +78,12 @@ class State(NamedTuple):
     layout: Layout
     topic_name: str | None = None  # It never changes. A table of bad records has none.
     bad_count: int = 0  # The number of bad records ever added, of all topics. Both tables keep it.
-    repaired_count: int = 0  # The number of those that were moved to the main table. See bad_records/repair.py.
-    # The leader epoch of the record before each offset, if it is known. See source/truncations.py.
+    repaired_count: int = 0  # The number of those that were moved to the main table.
+    # The leader epoch of the record before each offset, if it is known. See source/cursor.py.
     epochs: Mapping[int, int] = {}
-    complete_ms: int = 0  # Only a table with upserts has it. See source/missed_deletes.py.
+    complete_ms: int = 0  # Only a table with upserts has it. See source/cursor.py.
     last_records: Mapping[int, LastRecord] = {}  # Only a table of changes has them.
-    # The last record whose row was written ahead of each offset. See postgres/table.py.
+    # The last record whose row was written ahead of each offset. See postgres/conflicts.py.
     records_ahead: Mapping[int, LastRecord] = {}
 
 
@@ -349,6 +351,15 @@ class Store(ABC):
         """Return the offsets of the rows of one partition in a table of bad records."""
         with self._errors():
             return self._offsets_from(topic_id, partition, start).combine_chunks()
+
+    def are_at(self, offsets: Mapping[int, range], rows: pa.Table) -> np.ndarray:
+        """Tell which of these rows of the table have one of these offsets."""
+        partitions = rows[self.column_name(PARTITION)].to_numpy()
+        found = rows[OFFSET].to_numpy()
+        is_chosen = np.zeros(len(rows), bool)
+        for partition, each in offsets.items():
+            is_chosen |= (partitions == partition) & (found >= each.start) & (found < each.stop)
+        return is_chosen
 
     def column_name(self, name: str) -> str:
         """Return the name that a column of the reader has in the table."""

@@ -1,0 +1,160 @@
+"""Stops a sink whose position does not hold, or recovers if the user accepts the loss.
+
+A table with upserts must equal its topic. If the topic has replaced records that were applied, the
+sink empties the table and fills it again. Any other table continues where the logs begin to differ.
+"""
+
+from __future__ import annotations
+
+import time
+
+from raftlog.jobs.runtime import retries
+from raftlog.jobs.runtime.work import stop_at
+from raftlog.pipeline.positions import Loss, Position, Reason
+from raftlog.tables.scan import Offsets
+
+from .bad_records.errors_table import retire_bad_records
+from .changes.following import Copy
+from .output import Output
+from .source.cursor import Losses
+from .stores.store import State, wall_ms
+
+
+class LossGuard:
+    """The methods raise PossibleLoss, other ClientErrors, and Overtaken."""
+
+    def __init__(self, output: Output, copy: Copy | None) -> None:
+        self._output = output
+        self._cursor = output.cursor
+        self._copy = copy
+        self._stale_since_s: float | None = None
+
+    def check_tables(self, state: State) -> None:
+        """Report a loss if the topic was replaced, or if only one table was rolled back."""
+        if self.is_of_other_topic(state):
+            problem = (
+                f"{self._cursor.topic.name} was deleted and created again, "
+                f"or this is not the cluster that {self._output.store.place} was filled from"
+            )
+            added = ", so all its records would be added to the rows that are there"
+            self.accept(Loss(Reason.RECREATED, problem if self._copy else problem + added, 0))
+        if state.bad_count > self._output.bad_count:
+            problem = (
+                f"{self._output.errors.place} was set back or deleted, "
+                f"and has {self._output.bad_count} of {state.bad_count} bad records"
+            )
+            self._output.report_loss(
+                f"{problem}; the sink copies them again only if {self._output.store.place} is "
+                "set back as far"
+            )
+        if self._output.removed_count > state.repaired_count:
+            # A repair may have committed to both tables meanwhile.
+            self._output.store.refresh(self._cursor.topic_id)
+            problem = (
+                f"{self._output.store.place} was set back, "
+                f"and lacks {self._output.removed_count - state.repaired_count} repaired records"
+            )
+            self._output.report_loss(
+                f"{problem}; they are bad records again if {self._output.errors.place} "
+                "is set back as far"
+            )
+
+    def is_of_other_topic(self, state: State) -> bool:
+        """Appended rows of several topics can share a table. Upserts follow only the last one."""
+        return not state.offsets or (self._output.options.upserts and state.topic_id is None)
+
+    def check_read(self) -> None:
+        """Check that the topic has the records which the tables have."""
+        cursor = self._cursor
+        errors = self._output.errors.state
+        # Rows and bad records may be ahead of the offsets. The earliest position decides.
+        ahead = self._output.state().records_ahead
+        losses = cursor.replaced_before(
+            {n: Position(last.offset + 1, last=last) for n, last in ahead.items()}
+        )
+        if errors is not None and not cursor.is_checked:
+            known = errors.epochs.keys() & self._output.bad_ahead
+            losses |= cursor.replaced_before(
+                {n: Position(errors.offsets[n], epoch=errors.epochs[n]) for n in known}
+            )
+        if cursor.replaced_before(cursor.positions_to_check()):
+            cursor.is_checked = False  # The epochs may tell where the logs begin to differ.
+            losses |= cursor.replaced_before(cursor.positions_to_check())
+        self._recover(losses)
+        cursor.is_checked = True
+        self._stale_since_s = None
+
+    def check_unread(self) -> None:
+        """Check that no unread record was deleted."""
+        for partition, loss in self._confirmed(self._cursor.removed_unread()).items():
+            self._output.report_loss(loss.problem)
+            self._cursor.seek(partition, loss.resume_offset)
+
+    def check_chunk(self, covered: Offsets, *, has_holes: bool) -> bool:
+        """Return False if the cursor has moved, so that this chunk no longer follows it."""
+        cursor = self._cursor
+        if losses := cursor.replaced_before(cursor.positions_before_new_epochs(covered)):
+            self._recover(losses)
+            return False
+        if self._copy and has_holes and cursor.scanner.is_compacted(covered):
+            self._copy.builder.has_met_compaction = True
+            for loss in cursor.removed_unread(is_compacted=True).values():
+                self._output.report_loss(loss.problem)
+                cursor.complete_ms = wall_ms()
+        return True
+
+    def _confirmed(self, losses: Losses) -> Losses:
+        """Raise Overtaken if another sink has committed, which may have dealt with the losses."""
+        if losses:
+            self._output.commit()
+            self._output.store.refresh(self._cursor.topic_id)
+        return losses
+
+    def _recover(self, losses: Losses) -> None:
+        for loss in self._confirmed(losses).values():
+            self.accept(loss)
+        self.rewind(losses)
+
+    def accept(self, loss: Loss) -> None:
+        """Warn that the tables have records which the topic lacks, or raise PossibleLoss."""
+        place = self._output.store.place
+        if self._output.options.accepts_loss and not self._may_pass(loss):
+            emptying = f"emptying {place}, and filling it again from the topic"
+            then = emptying if self._copy else "continuing with the records that exist"
+            self._output.warn(f"{loss.problem}; {then}")
+        elif self._copy:
+            advice = (
+                "Choose a new table, "
+                f"or give --accept-loss, which empties {place} and fills it again from the topic"
+            )
+            raise stop_at(
+                loss, ". ".join(filter(None, [advice, self._copy.table.advice_for_emptying()]))
+            )
+        else:
+            raise stop_at(
+                loss,
+                "Choose a new table, or continue with the records that exist with --accept-loss",
+            )
+
+    def _may_pass(self, loss: Loss) -> bool:
+        """True while a former leader may be the cause. That ends before the retries do."""
+        self._stale_since_s = self._stale_since_s or time.monotonic()
+        waited_s = time.monotonic() - self._stale_since_s
+        return loss.may_be_stale and waited_s < retries.RETRY_S_MAX / 2
+
+    def rewind(self, losses: Losses) -> None:
+        """Continue after accepted losses."""
+        if not losses:
+            return
+        if self._copy:
+            self._copy.start_empty()
+            return
+        cuts = {partition: loss.resume_offset for partition, loss in losses.items()}
+        # The bad records go first. After a crash here, the main table still has its old position,
+        # so the next start finds the loss again.
+        with self._output.writing():
+            retire_bad_records(self._output.errors, self._cursor.topic_id, cuts)
+            for partition, cut in cuts.items():
+                self._cursor.seek(partition, min(self._cursor.offsets.get(partition, 0), cut))
+            self._output.find_bad_ahead()
+        self._output.commit()
