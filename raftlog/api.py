@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from functools import partial
 from typing import TYPE_CHECKING
 
 from raftlog.admin.acls import AclAdmin
@@ -80,12 +79,12 @@ class Admin(
         return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
 
     def list_jobs(self) -> list[JobStatus]:
-        """Return the last report of each job, sorted by name, as `raftlog jobs` does.
+        """Return the status of each job, sorted by name, as `raftlog jobs` does.
 
         The result has only the jobs whose topics the user may describe. A job whose report can't be
         read is `dead`, and its `last_error` says why.
         """
-        from raftlog.pipeline.status import list_jobs
+        from raftlog.pipeline.assessment import list_jobs
 
         return list_jobs(self._brokers)
 
@@ -110,9 +109,9 @@ class Admin(
         )
 
     def _samples(self, group: str, interval_s: float) -> Iterator[GroupProgress]:
-        from raftlog.doctor.group_progress import GroupWatch, stable_ends
+        from raftlog.doctor.group_progress import GroupWatch
 
         watch = GroupWatch()
         while True:
-            yield watch.sample(self.describe_group(group), partial(stable_ends, self._brokers))
+            yield watch.look(self._brokers, self.describe_group(group))
             time.sleep(interval_s)

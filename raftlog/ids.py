@@ -6,6 +6,7 @@ The aliases make signatures readable and cost nothing at run time.
 from __future__ import annotations
 
 import base64
+import re
 import uuid
 from typing import Final, NamedTuple, TypeAlias
 
@@ -56,6 +57,7 @@ FIXED_PARTITIONS: Final = {
 
 # Each job reports into the topic that has this prefix and the job's name.
 JOB_TOPIC_PREFIX: Final = "_jobs."
+CAPTURE_TOPIC_PREFIX: Final = "_capture."  # With the name of a capture, it has its position.
 # The topics that keep the losses that were accepted for jobs.
 GAPS_TOPIC_PREFIX: Final = "_gaps."
 MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
@@ -65,6 +67,9 @@ MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
 SINK_MARK: Final = "raftlog sink"
 MIRROR_MARK: Final = "raftlog mirror"
 SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.
+# With the target of a query, these name its group, and the topic of the records that it sets aside.
+SQL_GROUP_PREFIX: Final = "sql-"
+SQL_ERRORS_SUFFIX: Final = "_errors"
 
 # The topic configs of a mirror topic.
 MIRROR_SOURCE_CONFIG: Final = "mirror.source"
@@ -106,6 +111,14 @@ DIRECTORY_LOST: Final = uuid.UUID(int=2)
 CORDON_OF_LEAVING: Final = "*,*"
 # Kafka reserves the first 100 UUIDs. Topics and directories have others.
 RESERVED_UUIDS_MAX: Final = 100
+
+
+def is_throwaway(group: str) -> bool:
+    """True if a group seems to be named for one run: by Kafka's tools, or with a UUID."""
+    if group.startswith((SQL_GROUP_PREFIX, "sink-")):
+        return False
+    pattern = r"^(console|perf)-consumer-|[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}"
+    return re.search(pattern, group) is not None
 
 
 class TopicPartition(NamedTuple):

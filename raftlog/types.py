@@ -39,7 +39,7 @@ from raftlog.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
-from raftlog.jobs.runtime.work import Destination, Difference
+from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.status import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
@@ -81,6 +81,7 @@ __all__ = [
     "LeaderlessPartition",
     "Level",
     "Limit",
+    "Link",
     "LogDirectory",
     "Loss",
     "Member",

@@ -727,7 +727,16 @@ class Settings(ArchiveSettings):
         10080,
         (
             "A committed offset is deleted this long after the group became empty, "
-            "or after the commit if the consumer has no group."
+            "or after the commit if the consumer has no group. "
+            "The files of a new cluster set a year."
+        ),
+        minimum=1,
+    )
+    offsets_throwaway_retention_minutes: int = setting(
+        2**31 - 1,
+        (
+            "A shorter `offsets.retention.minutes` for groups whose names have a UUID, or begin "
+            "with `console-consumer-` or `perf-consumer-`. The files of a new cluster set a week."
         ),
         minimum=1,
     )

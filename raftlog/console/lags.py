@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Final
 
 from raftlog.admin.connected import connect
@@ -14,7 +14,7 @@ from raftlog.admin.groups import GroupAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotFound, Refused
 from raftlog.codes import Code
-from raftlog.doctor.group_progress import GroupProgress, GroupWatch, stable_ends
+from raftlog.doctor.group_progress import GroupProgress, GroupWatch
 
 GROUPS_MAX: Final = 50
 SAMPLES_MAX: Final = 900
@@ -32,9 +32,7 @@ class History:
     def sample(self, brokers: Brokers) -> GroupProgress:
         """Ask the cluster for the group, and add a sample. Raises ClientError."""
         with self._lock:
-            progress = self._watch.sample(
-                described(brokers, self._name), partial(stable_ends, brokers)
-            )
+            progress = self._watch.look(brokers, described(brokers, self._name))
             self._samples.append((time.time(), progress.group.lag_max))
             return progress
 

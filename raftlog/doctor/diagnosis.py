@@ -14,8 +14,9 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
-from .checks.clients import backlog_notes
+from .checks.clients import backlog_notes, marker_notes
 from .checks.damage import repair_notes, scrub_notes
+from .checks.jobs import job_notes
 from .checks.power import power_notes
 from .checks.queues import dead_letter_notes
 from .checks.versions import all_run, version_notes
@@ -82,6 +83,10 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
         notes += archive_notes(facts)
     if "durability" not in ignored:
         notes += power_notes(facts)
+    if "jobs" not in ignored:
+        notes += job_notes(facts)
+    if "lost-records" not in ignored:
+        notes += marker_notes(facts)
     if "lag" not in ignored:
         notes += backlog_notes(facts)
     if "dead-letter-topics" not in ignored:

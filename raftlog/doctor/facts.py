@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.admin.acls import Acl
 from raftlog.admin.dead_letter_topics import DeadLetterProblem
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.positions import Loss, Position, Reason, Source, check
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
@@ -26,6 +27,8 @@ from raftlog.protocol.scrub_report import ScrubReport
 from .findings import Fix
 
 if TYPE_CHECKING:
+    from raftlog.pipeline.gaps import Gap
+    from raftlog.pipeline.owners import Role
     from raftlog.pipeline.status import JobStatus
 
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
@@ -143,6 +146,14 @@ class Reading(NamedTuple):
     recent: int | None = None
     safe: int | None = None
     finished: int = 0
+    has_members: bool = True
+
+    @property
+    def loss(self) -> Reason | None:
+        """Why the group can't continue at its offset, if it can't."""
+        source = Source(self.partition, range(self.start, self.end))
+        verdict = check(Position(self.committed), source)
+        return verdict.reason if isinstance(verdict, Loss) else None
 
     @property
     def lag(self) -> int:
@@ -244,6 +255,8 @@ class Facts:
     clock_reports: Mapping[int, ClockReport] | None = None
     transactions: Sequence[OpenTransaction] | None = None
     jobs: Sequence[JobStatus] | None = None
+    gaps: Sequence[Gap] = ()
+    groups: Mapping[str, Role] = field(default_factory=dict)
     queues: Sequence[Queue] | None = None
     damages: Sequence[Damage] | None = None
     scrubs: Scrubs | None = None
@@ -280,6 +293,9 @@ class Facts:
     def topic_setting(self, topic: str, name: str) -> str | None:
         found = (self.topic_settings or {}).get(topic, {}).get(name)
         return None if found is None else found.value
+
+    def kind_of(self, group: str) -> str:
+        return self.groups[group].kind if group in self.groups else "consumer"
 
     def is_tiered(self, topic: str) -> bool:
         return self.topic_setting(topic, "remote.storage.enable") == "true"

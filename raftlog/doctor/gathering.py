@@ -14,8 +14,9 @@ import socket
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.admin.acls import Acl, AclAdmin
 from raftlog.admin.connected import connect
@@ -48,13 +49,13 @@ from raftlog.client.wire import WireClient
 from raftlog.codes import ApiKey
 from raftlog.errors import RaftlogError
 from raftlog.ids import (
-    GROUP_METADATA_TOPIC,
-    JOB_TOPIC_PREFIX,
     MACHINE_SETTING,
     SCHEMAS_TOPIC,
     TRANSACTION_STATE_TOPIC,
     TopicPartition,
 )
+from raftlog.pipeline.assessment import assess_jobs
+from raftlog.pipeline.owners import Pipeline
 
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
@@ -81,10 +82,9 @@ from .health import health_reports
 from .queues import queues_of
 from .reading import (
     active_groups,
+    all_readings,
     growing_backlogs,
-    lasting_groups,
     offsets_beyond_end,
-    readings_of,
     rebalances_of,
     stopped_groups,
 )
@@ -125,13 +125,18 @@ class AnsweringBrokers(Brokers):
         return [node_id for node_id in super().node_ids() if node_id not in self.silent]
 
 
-class Look(NamedTuple):
+@dataclass(frozen=True)
+class Look:
     """One examination: its connections, what is known so far, and the metadata of all topics."""
 
     session: Session
     brokers: AnsweringBrokers
     facts: Facts
     metadata: Any
+
+    @cached_property
+    def pipeline(self) -> Pipeline:
+        return Pipeline(self.brokers, self.metadata)
 
 
 def gather(session: Session) -> Facts:
@@ -492,12 +497,15 @@ def schema_acls_of(look: Look) -> list[Acl]:
 
 def jobs_of(look: Look) -> list[JobStatus]:
     """Return the jobs that have a readable report. Any other job makes the check incomplete."""
-    # Most clusters have no jobs, and need neither the import nor the requests.
-    if not any(topic.name.startswith(JOB_TOPIC_PREFIX) for topic in look.metadata.topics):
-        return []
-    from raftlog.pipeline.status import list_jobs
-
-    jobs = list_jobs(look.brokers)
+    pipeline = look.pipeline
+    look.facts.gaps = pipeline.gaps
+    for topic, problem in pipeline.unreadable_gaps.items():
+        look.facts.unknown.setdefault("jobs", f"topic {topic}: {problem}")
+    try:
+        jobs = assess_jobs(pipeline)
+    except ClientError as error:
+        look.facts.unknown["jobs"] = str(error)
+        jobs = pipeline.reports
     # A job whose report can't be read may be well. Perhaps the user only lacks the right.
     for job in jobs:
         if not job.reported_ms:
@@ -530,21 +538,13 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "transactions": transactions_of,
     "jobs": jobs_of,
     "queues": lambda look: queues_of(look.brokers, look.facts, now_ms=now_ms()),
-    "readings": lambda look: readings_of(
-        look.brokers, groups_of(look), look.facts, now_ms=now_ms()
-    ),
-    "beyond_end": lambda look: offsets_beyond_end(look.brokers, groups_of(look, lasting_groups)),
+    "groups": lambda look: look.pipeline.groups,
+    "readings": lambda look: all_readings(look.pipeline, look.facts, now_ms=now_ms()),
+    "beyond_end": lambda look: offsets_beyond_end(look.pipeline),
     "rebalances": lambda look: rebalances_of(
-        look.brokers, groups_of(look), look.facts, now_ms=now_ms()
+        look.brokers, active_groups(look.pipeline), look.facts, now_ms=now_ms()
     ),
     "backlogs": lambda look: growing_backlogs(
-        look.brokers, groups_of(look, stopped_groups), now_ms=now_ms()
+        look.brokers, stopped_groups(look.pipeline, "consumer"), now_ms=now_ms()
     ),
 }
-
-
-def groups_of(look: Look, find: Callable[[Brokers], list[str]] = active_groups) -> Sequence[str]:
-    """Return the groups that `find` lists, without those in which a job chooses its machine."""
-    has_groups = any(topic.name == GROUP_METADATA_TOPIC for topic in look.metadata.topics)
-    groups = find(look.brokers) if has_groups else ()
-    return [group for group in groups if not group.startswith(JOB_TOPIC_PREFIX)]

@@ -6,13 +6,15 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.group_results import GroupDescription, GroupPartition
-from raftlog.admin.queries.groups import SHARE
+from raftlog.admin.queries.groups import SHARE, commits_of
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.owners import GroupKind, group_kind
 from raftlog.text.display import counted, duration_text
 
 from .findings import listed, some
@@ -43,6 +45,16 @@ class LagReason:
     advice: str
     next_records: tuple[tuple[TopicPartition, int], ...] = ()
     is_transaction: bool = False
+
+
+JOB_ADVICE: Final = "It lags between two commits. If the lag stays, see `raftlog jobs` or its log."
+NO_MEMBERS: Final[Mapping[GroupKind, LagReason]] = {
+    "sink": LagReason("The group shows the position of a sink, and needs no members.", JOB_ADVICE),
+    "sql": LagReason("The group has the position of a query, and needs no members.", JOB_ADVICE),
+    "copy": LagReason(
+        "A mirror has copied these offsets.", "Start its consumers here only after the promotion."
+    ),
+}
 
 
 @dataclass(frozen=True)
@@ -94,7 +106,16 @@ class GroupWatch:
         self._ended = 0  # Members that were not replaced yet.
         self._restarts_s: deque[float] = deque(maxlen=RESTARTS_KEPT_MAX)
 
-    def sample(self, group: GroupDescription, ends_of: StableEnds) -> GroupProgress:
+    def look(self, brokers: Brokers, group: GroupDescription) -> GroupProgress:
+        """Call `sample` with what the cluster says about the group. Raises ClientError."""
+        may_be_job = group.lag_max and not group.members and group.type != SHARE
+        commits = commits_of(brokers, group.name) if may_be_job else {}
+        kind = group_kind(group.name, group.type, commits.values())
+        return self.sample(group, partial(stable_ends, brokers), kind)
+
+    def sample(
+        self, group: GroupDescription, ends_of: StableEnds, kind: GroupKind = "consumer"
+    ) -> GroupProgress:
         """Add a description of the group.
 
         `ends_of` works like `stable_ends`, and is called only for partitions in which a member is
@@ -110,6 +131,8 @@ class GroupWatch:
         }
         if not group.lag_max:
             return GroupProgress(group, pace, ())
+        if not group.members and kind in NO_MEMBERS:
+            return GroupProgress(group, pace, (NO_MEMBERS[kind],))
         is_pace_reliable = now_s - self._started_s >= STUCK_S
         found = reasons(group, pace if is_pace_reliable else Pace(), still, ends_of)
         return GroupProgress(group, pace, tuple(found))
@@ -148,10 +171,13 @@ def reasons(
     behind = {
         TopicPartition(row.topic, row.partition): row for row in group.partitions if row.lag_max
     }
+    # A queue finishes jobs in any order, and its offset stays while one job waits for a retry.
+    is_queue = group.type == SHARE
     times = max((still[key].restarts for key in behind), default=0)
     if times >= RESTARTS_MIN:
         # In the other partitions, the group has committed after one of these restarts.
         failing = [key for key in behind if still[key].restarts == times]
+        blamed = [] if is_queue else failing[:NAMES_SHOWN_MAX]
         clients = {member.client_id for member in group.members}
         for_s = max(still[key].seconds for key in failing)
         yield LagReason(
@@ -159,11 +185,13 @@ def reasons(
             f"{counted(times, 'restart')} in {duration_text(for_s)}, "
             "and nothing was committed.",
             "It probably fails at one of its next records. Its own log says why.",
-            tuple((key, next_offset(behind[key])) for key in failing[:NAMES_SHOWN_MAX]),
+            tuple((key, next_offset(behind[key])) for key in blamed),
         )
         return
     if not group.members:
-        yield LagReason("The group has no members.", "Start its consumers.")
+        yield LagReason(
+            "The group has no members.", f"Start its {'workers' if is_queue else 'consumers'}."
+        )
         return
     if group.state in REBALANCING:
         yield LagReason(
@@ -184,7 +212,9 @@ def reasons(
         key: row for key, row in behind.items() if row.members and still[key].seconds >= STUCK_S
     }
     ends = ends_of(list(stuck)) if stuck else {}
-    yield from standing_still(stuck, still, ends)
+    yield from (
+        each for each in standing_still(stuck, still, ends) if each.is_transaction or not is_queue
+    )
     moving = {
         key: row.lag_max or 0 for key, row in behind.items() if key not in stuck and row.members
     }

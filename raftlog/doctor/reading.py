@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import cache
 from typing import Final, TypeAlias
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
@@ -13,26 +12,21 @@ from raftlog.admin.queries.groups import (
     GROUPS_PER_REQUEST_MAX,
     SHARE,
     WITHOUT_MEMBERS,
-    commits_of,
     committed_by_group,
     describe_groups,
-    is_copy,
-    list_groups,
 )
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.client.errors import ClientError
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
-    MIRROR_MARK,
     MIRROR_SOURCE_CONFIG,
-    SINK_MARK,
-    SQL_MARK,
     TopicPartition,
 )
+from raftlog.pipeline.positions import Reason
+from raftlog.pipeline.owners import GroupKind, Pipeline
 from raftlog.protocol.batches import iterate_batches
-from raftlog.records.identity import mirror_configs
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
 from .checks.queues import UNATTENDED_MS_MAX
@@ -40,8 +34,6 @@ from .facts import Clock, Facts, Reading
 
 _GroupPartition: TypeAlias = tuple[str, TopicPartition]
 
-# Kafka's tools invent such a group for each run.
-THROWAWAY_PREFIXES: Final = ("console-consumer-", "perf-consumer-")
 LATELY_MS: Final = 600_000  # Rebalances are counted over this time.
 # For reading the recent records of coordinators.
 FETCH_LIMITS: Final = FetchLimits(
@@ -49,77 +41,56 @@ FETCH_LIMITS: Final = FetchLimits(
 )
 
 
-def active_groups(brokers: Brokers) -> list[str]:
-    """Return the groups that have members. Raises ClientError."""
-    return [group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS]
-
-
-def stopped_groups(brokers: Brokers) -> list[str]:
-    """Return the consumer groups without members, except throwaway ones. Raises ClientError."""
+def active_groups(pipeline: Pipeline) -> list[str]:
+    """Return the groups of programs that have members. Raises ClientError."""
     return [
-        group.name
-        for group in list_groups(brokers)
-        if group.state in WITHOUT_MEMBERS
-        and group.type != SHARE
-        and not group.name.startswith(THROWAWAY_PREFIXES)
+        name
+        for name, role in pipeline.groups.items()
+        if role.kind != "internal" and pipeline.listed[name].state not in WITHOUT_MEMBERS
     ]
 
 
-def lasting_groups(brokers: Brokers) -> list[str]:
-    """Return all groups except throwaway ones. Raises ClientError."""
-    names = (group.name for group in list_groups(brokers))
-    return [name for name in names if not name.startswith(THROWAWAY_PREFIXES)]
+def stopped_groups(pipeline: Pipeline, *kinds: GroupKind) -> list[str]:
+    """Return the groups of these kinds that have offsets, but no members. Raises ClientError.
+
+    The groups of jobs are left out, because the check of jobs covers them.
+    """
+    return [
+        name
+        for name, role in pipeline.groups.items()
+        if role.kind in kinds and role.reads and role.job is None
+        if pipeline.listed[name].state in WITHOUT_MEMBERS
+    ]
 
 
-def offsets_beyond_end(brokers: Brokers, groups: Sequence[str]) -> list[Reading]:
+def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Reading]:
+    """Return how far the groups have read, with or without members. Raises ClientError."""
+    stopped = set(stopped_groups(pipeline, "consumer", "queue", "sink", "sql", "copy"))
+    groups = [*active_groups(pipeline), *stopped]
+    return [
+        one._replace(has_members=one.group not in stopped)
+        for one in readings_of(pipeline.brokers, groups, facts, now_ms=now_ms)
+        # Until the promotion, a mirror would undo any change to the offsets that it copies.
+        if pipeline.groups[one.group].kind != "copy"
+        or not pipeline.mirror_config(one.partition.topic, MIRROR_SOURCE_CONFIG)
+    ]
+
+
+def offsets_beyond_end(pipeline: Pipeline) -> list[Reading]:
     """Return the offsets that are beyond the end of their partition. Raises ClientError."""
-    committed = _visible_positions(brokers, groups)
+    # A user with Describe on the cluster also gets groups listed whose offsets are hidden.
+    groups = [name for name in active_groups(pipeline) if pipeline.groups[name].reads]
+    groups += stopped_groups(pipeline, "consumer", "queue", "sink", "sql")
+    committed, _ = _positions_of(pipeline.brokers, groups)
     # Ask for the ends last, because both grow.
     partitions = sorted({partition for _, partition in committed})
-    ends = known_offsets(brokers, partitions, LATEST) if partitions else {}
-    found = [
+    ends = known_offsets(pipeline.brokers, partitions, LATEST)
+    readings = (
         Reading(group, partition, offset, start=0, end=ends[partition])
         for (group, partition), offset in committed.items()
-        if offset > ends.get(partition, offset)
-    ]
-    return _of_consumers(brokers, found)
-
-
-def _visible_positions(brokers: Brokers, groups: Sequence[str]) -> dict[_GroupPartition, int]:
-    """Return the committed offsets of the groups that this user may describe.
-
-    A user with Describe on the cluster gets the other groups listed, too. Raises ClientError.
-    """
-    try:
-        committed, _ = _positions_of(brokers, groups)
-    except NotAuthorized:
-        committed = {}
-        for group in groups:
-            with suppress(NotAuthorized):
-                offsets, _ = _positions_of(brokers, [group])
-                committed |= offsets
-    return committed
-
-
-def _of_consumers(brokers: Brokers, readings: Sequence[Reading]) -> list[Reading]:
-    """Leave out the offsets that a sink, a mirror or a query has committed. Raises ClientError.
-
-    A reset would not help there. A sink reads its position from its table, a mirror overwrites the
-    offset, a query stores its types with it, and all of them report a loss themselves.
-    """
-    listed = {group.name: group for group in list_groups(brokers)} if readings else {}
-    is_mirror = cache(lambda topic: bool(mirror_configs(brokers, topic).get(MIRROR_SOURCE_CONFIG)))
-    of_jobs: set[_GroupPartition] = set()
-    for group in {one.group for one in readings}:
-        with suppress(ClientError):  # A share group has no commits.
-            of_jobs |= {
-                (group, key)
-                for key, commit in commits_of(brokers, group).items()
-                if commit.metadata in (SINK_MARK, MIRROR_MARK)
-                or commit.metadata.startswith(SQL_MARK)
-                or (is_copy(commit, listed.get(group)) and is_mirror(key.topic))
-            }
-    return [one for one in readings if (one.group, one.partition) not in of_jobs]
+        if partition in ends
+    )
+    return [one for one in readings if one.loss is Reason.SHORT]
 
 
 def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) -> dict[str, int]:
@@ -135,10 +106,10 @@ def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) ->
     ends = {one.partition: one.end for one in growing}
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
-    # The groups of these jobs never have members, and lag between two commits.
     backlogs: Counter[str] = Counter()
-    for one in _of_consumers(brokers, [one for one in growing if one.group in late]):
-        backlogs[one.group] += one.lag
+    for one in growing:
+        if one.group in late:
+            backlogs[one.group] += one.lag
     return backlogs
 
 

@@ -1,8 +1,8 @@
 """Stores the losses that the user has accepted, so that they stay reported.
 
 The gaps of a sink or a query are in the topic `_gaps.GROUP`, and those of all mirrors in
-`_gaps.mirror`. The key of a record is the JSON array of its `Link`, and the value is the JSON of
-`Gap`. A rebuild writes a tombstone. The user clears the gaps by deleting their topic.
+`_gaps.mirror`. The key of a record is `[SOURCE, TARGET, GROUP]`, and the value is a `Gap`, both in
+JSON. A rebuild writes a tombstone. The user clears the gaps by deleting their topic.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import astuple
 from typing import Final
 
 import msgspec
@@ -87,5 +86,6 @@ def read_gaps(brokers: Brokers, topic: str) -> list[Gap]:
 
 
 def _write(brokers: Brokers, link: Link, value: bytes | None) -> None:
-    record = Record(0, int(time.time() * 1000), msgspec.json.encode(astuple(link)), value)
+    key = msgspec.json.encode([link.source, link.target, link.group])
+    record = Record(0, int(time.time() * 1000), key, value)
     PartitionClient(brokers, TopicPartition(gaps_topic(link), 0)).write([record], Compression.NONE)

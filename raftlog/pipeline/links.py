@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
@@ -11,11 +11,13 @@ class Link:
 
     A capture reads a table, and a mirror a topic of another cluster. A sink writes a table. All
     others are topics of the job's cluster. `group` has the position of a sink or a query.
+    `source_id` is the id that their source had at the time of the report.
     """
 
     source: str
     target: str
     group: str | None = None
+    source_id: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)

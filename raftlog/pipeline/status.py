@@ -14,16 +14,21 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
+from itertools import accumulate
 from typing import Any, Final, Literal, TypeAlias, get_args
 
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
+from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
-from raftlog.protocol.batches import Compression, Record
+from raftlog.protocol.batches import Compression, Record, iterate_batches
+from raftlog.text.passwords import without_passwords
 
 from .links import Destination, Difference, Link
 from .own_topics import ensure_topic, has_topic, records_in
@@ -38,6 +43,9 @@ DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the top
 FINAL_STATES: Final = ("stopped", "ended")
 LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
+LIMITS: Final = FetchLimits(256 * 1024, 8 * 1024 * 1024)
+LINKS_BYTES_MAX: Final = 400_000  # A report must fit into a record.
+PLAIN_BYTES_MAX: Final = 4096  # A longer report is compressed.
 UNKNOWN: Final = "unknown"
 
 
@@ -93,6 +101,7 @@ class StatusWriter:
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
         self._partition: PartitionClient | None = None
+        self._stored_links: tuple[Link, ...] | None = None
 
     def write(self, status: JobStatus) -> None:
         """Append a report. Raises ClientError."""
@@ -102,18 +111,42 @@ class StatusWriter:
         if partition is None:
             ensure_job_topic(self._brokers, status.name)
             partition = PartitionClient(self._brokers, TopicPartition(job_topic(status.name), 0))
-        partition.write([Record(0, status.reported_ms, KEY, encode(status))], Compression.NONE)
+        value = encode(replace(status, links=self._links_of(status)))
+        compression = Compression.GZIP if len(value) > PLAIN_BYTES_MAX else Compression.NONE
+        partition.write([Record(0, status.reported_ms, KEY, value)], compression)
         self._partition = partition
 
+    def _links_of(self, status: JobStatus) -> tuple[Link, ...]:
+        """Return the links that fit into a report. Work that fails at its start keeps its last."""
+        if not status.links:
+            if self._stored_links is None:
+                last = read_status(self._brokers, status.name)
+                is_same = (last.kind, last.destination) == (status.kind, status.destination)
+                self._stored_links = last.links if is_same else ()
+            return self._stored_links
+        sizes = accumulate(len(json.dumps(vars(link))) for link in status.links)
+        links = status.links[: sum(size <= LINKS_BYTES_MAX for size in sizes)]
+        sources = sorted({link.source for link in links if link.group is not None})
+        topics = self._brokers.retry(lambda: self._brokers.metadata(sources)).topics
+        ids = {each.name: str(each.topic_id) for each in topics if each.topic_id}
+        return tuple(
+            replace(link, target=without_passwords(link.target), source_id=ids.get(link.source))
+            for link in links
+        )
 
-def list_jobs(brokers: Brokers) -> list[JobStatus]:
-    """Return the jobs that the user may see, sorted by name. Raises ClientError."""
-    topics = sorted(topic.name for topic in brokers.retry(brokers.metadata).topics)
-    return [
-        read_status(brokers, topic.removeprefix(JOB_TOPIC_PREFIX))
-        for topic in topics
-        if topic.startswith(JOB_TOPIC_PREFIX)
-    ]
+
+def read_statuses(brokers: Brokers, names: Sequence[str]) -> list[JobStatus]:
+    """Do what `read_status` does for many jobs, with one fetch for all that are readable."""
+    keys = {TopicPartition(job_topic(name), 0): name for name in names}
+    found = {}
+    with suppress(ClientError, RaftlogError):
+        ends = known_offsets(brokers, list(keys), LATEST)
+        offsets = {key: end - 1 for key, end in ends.items() if end}
+        for key, fetched in fetch_partitions(brokers, offsets, LIMITS, retry_s=0).items():
+            data = b"" if isinstance(fetched, ClientError) else fetched.data
+            if status := _last_in(keys[key], records_in(iterate_batches(data))):
+                found[status.name] = as_seen_at(status, now_ms=int(time.time() * 1000))
+    return [found.get(name) or read_status(brokers, name) for name in names]
 
 
 def read_status(brokers: Brokers, name: str) -> JobStatus:
@@ -193,7 +226,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
 
 def _links(value: Any) -> tuple[Link, ...]:
     return tuple(
-        Link(source, target, _text(each.get("group")))
+        Link(source, target, _text(each.get("group")), _text(each.get("source_id")))
         for each in (value if isinstance(value, list) else ())
         if isinstance(each, dict)
         and (source := _text(each.get("source")))
@@ -221,11 +254,12 @@ def _differences(value: Any) -> tuple[Difference, ...]:
 
 def _last_report(brokers: Brokers, name: str) -> JobStatus | None:
     partition = PartitionClient(brokers, TopicPartition(job_topic(name), 0))
-    last = None
-    for record in records_in(partition.batches(partition.offsets()[-LAST_RECORDS_MAX:])):
-        if record.key == KEY:
-            last = decode(name, record) or last
-    return last
+    return _last_in(name, records_in(partition.batches(partition.offsets()[-LAST_RECORDS_MAX:])))
+
+
+def _last_in(name: str, records: Iterable[Record]) -> JobStatus | None:
+    statuses = (decode(name, record) for record in reversed([*records]) if record.key == KEY)
+    return next(filter(None, statuses), None)
 
 
 def _unknown(name: str, reason: str) -> JobStatus:

@@ -109,13 +109,13 @@ def describe(
         admin = connect(GroupAdmin, brokers)
         if not watch:
             return show_all(session, names, describe_all(admin, names), {}, with_members=members)
-        from raftlog.doctor.group_progress import GroupWatch, stable_ends
+        from raftlog.doctor.group_progress import GroupWatch
 
         watches = {name: GroupWatch() for name in names}
         while True:
             found = describe_all(admin, names)
             progress = {
-                name: watches[name].sample(one, partial(stable_ends, brokers))
+                name: watches[name].look(brokers, one)
                 for name, one in found.items()
                 if isinstance(one, GroupDescription)
             }

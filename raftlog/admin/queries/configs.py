@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.client.brokers import Brokers, is_retriable
@@ -31,6 +31,7 @@ ALL_TYPES_VERSION: Final = 1  # Version 0 of ListConfigResources lists only clie
 # Requests about these kinds must go to the broker itself.
 OF_ONE_BROKER: Final = frozenset({BROKER, "broker-logger"})
 # The user's name for the configs of all brokers; in the protocol it is "".
+RESOURCES_PER_REQUEST_MAX: Final = 1000
 ALL_BROKERS: Final = "default"
 
 # Sources and types of values, by the numbers of the protocol.
@@ -171,6 +172,20 @@ def config_values(
 ) -> dict[str, str]:
     """Return only the values of `describe_configs`, by name. Raises ClientError."""
     return {each.name: each.value or "" for each in describe_configs(brokers, resource, names)}
+
+
+def visible_configs(
+    brokers: Brokers, kind: str, resources: Iterable[str], names: Sequence[str]
+) -> dict[str, dict[str, str]]:
+    """Return the values of some topics or groups. One with an error has none. Raises ClientError."""
+    wanted = [Resource(kind, name) for name in resources]
+    values = {}
+    for first in range(0, len(wanted), RESOURCES_PER_REQUEST_MAX):
+        some = wanted[first : first + RESOURCES_PER_REQUEST_MAX]
+        for resource, found in describe_several(brokers, some, names, with_synonyms=False).items():
+            configs = () if isinstance(found, ClientError) else found
+            values[resource.name] = {each.name: each.value for each in configs if each.value}
+    return values
 
 
 def describe_several(

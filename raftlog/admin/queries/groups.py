@@ -403,6 +403,13 @@ def committed_by_group(
     return {name: _offsets(group) for name, group in groups.items()}
 
 
+def commits_by_group(
+    brokers: Brokers, coordinators: Mapping[str, int]
+) -> dict[str, dict[TopicPartition, Commit]]:
+    """Return what `committed_by_group` does, with the metadata. Raises ClientError."""
+    return {name: _commits(each) for name, each in _fetched_together(brokers, coordinators).items()}
+
+
 def _fetched_together(brokers: Brokers, coordinators: Mapping[str, int]) -> dict[str, Fields]:
     found: dict[str, Fields] = {}
     for node_id, coordinated in by_coordinator(coordinators).items():

@@ -8,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.pipeline.status import list_jobs
+from raftlog.pipeline.assessment import list_jobs
 
 from ..lists import Column, listed
 from ..page import cluster_of, render

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from raftlog.admin.queries.partitions import partitions_text
+from raftlog.ids import TRANSACTION_STATE_TOPIC
+from raftlog.pipeline.positions import Reason
 from raftlog.text.display import counted, duration_text, printable
 from raftlog.text.shell import shell_command, with_options
 
@@ -17,18 +20,20 @@ DANGER_SHARE: Final = 0.8  # Records older than this part of the retention will 
 REBALANCES_MIN: Final = 5
 REBALANCING_MS_MIN: Final = 180_000  # Shorter than this, it may be a deployment.
 OPEN_MS_MAX: Final = 300_000
+# What starts the owner of a group of these kinds.
+COMMANDS: Final = {"sink": "raftlog sink TOPIC", "sql": "raftlog sql QUERY --into TOPIC"}
 
 
 def check_lost_records(facts: Facts) -> Iterator[Finding]:
     """Report groups whose next records were deleted before they were read, or will be soon."""
     for group, readings in _by_group(facts).items():
-        lost = [reading for reading in readings if reading.committed < reading.start]
+        sure = [one for one in readings if not _may_be_marker(facts, one)]
+        lost = [one for one in sure if one.loss is Reason.DELETED]
         endangered = [
-            reading
-            for reading in readings
-            if reading not in lost and reading.safe is not None and reading.committed < reading.safe
+            one for one in sure if one.loss is None and one.lag and one.committed < (one.safe or 0)
         ]
-        if lost:
+        # The check of queues reports what a queue without workers has lost.
+        if lost and (lost[0].has_members or facts.kind_of(group) != "queue"):
             # A share group may have finished some of the deleted records.
             most = "up to " if any(one.finished for one in lost) else ""
             count = sum(one.start - one.committed for one in lost)
@@ -39,6 +44,65 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
             text = f"group {group} will soon lose records"
             meaning = "They are deleted before the group reads them."
             yield _loss_finding(facts, Level.WARNING, endangered, text=text, meaning=meaning)
+
+
+def _may_be_marker(facts: Facts, one: Reading) -> bool:
+    """True if a stopped consumer lacks only one old offset, which may be a transaction's marker.
+
+    Many clients commit the offset after their last record, so they stop before that marker.
+    """
+    is_known_record = one.start <= one.committed == one.end - 1
+    return (
+        max(one.start, one.safe or 0) == one.committed + 1
+        and not (one.has_members or is_known_record)
+        and facts.kind_of(one.group) not in COMMANDS
+        and any(each.name.topic == TRANSACTION_STATE_TOPIC for each in facts.partitions or ())
+    )
+
+
+def marker_notes(facts: Facts) -> Iterator[str]:
+    """Name the losses that are no findings, because they may be only transaction markers."""
+    for group, readings in _by_group(facts).items():
+        if names := [one.partition for one in readings if one.loss and _may_be_marker(facts, one)]:
+            yield (
+                f"group {printable(group)} has not read one deleted offset of "
+                f"{some(names, 'partition')}: a record, or only the marker of a transaction"
+            )
+
+
+def job_fixes(facts: Facts, group: str) -> list[Fix]:
+    """Return the fixes for the group of a sink or a query, whose offsets must not be reset."""
+    command = COMMANDS.get(facts.kind_of(group))
+    if command is None:
+        return []
+    when = "with all its options: it continues, or says what --accept-loss would do"
+    return [Fix(command, when), retire([group])]
+
+
+def retire(groups: Sequence[str]) -> Fix:
+    command = shell_command("raftlog", "groups", "delete", names=groups)
+    return Fix(command, "only if it will never run again")
+
+
+def reset_command(readings: Sequence[Reading], *options: str) -> str:
+    """Return the command that resets these partitions of one group."""
+    texts = partitions_text([one.partition for one in readings]).split()
+    chosen = [word for text in texts for word in ("--topic", text)]
+    words = with_options([readings[0].group], *chosen, *options, "--execute")
+    return shell_command("raftlog", "groups", "reset-offsets", *words)
+
+
+def _stopped_fixes(facts: Facts, readings: list[Reading]) -> Iterator[Fix]:
+    group = readings[0].group
+    if readings[0].loss:
+        when = "accepts the loss: it continues with the oldest record that is left"
+        yield Fix(reset_command(readings, "--to-current"), when)
+    topics = sorted({one.partition.topic for one in readings})
+    if group in facts.groups and len(facts.groups[group].reads) > len(topics):
+        options = with_options([group], *(word for each in topics for word in ("--topic", each)))
+        command = shell_command("raftlog", "groups", "delete-offsets", *options)
+        yield Fix(command, "only if it now reads other topics instead")
+    yield retire([group])
 
 
 def _loss_finding(
@@ -54,7 +118,13 @@ def _loss_finding(
         options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
         alter = shell_command("raftlog", "topics", "alter", *options)
         fixes.append(Fix(alter, "keeps records for twice as long"))
-    fixes.append(_look(group))
+    if readings[0].has_members:
+        fixes.append(_look(group))
+    elif of_job := job_fixes(facts, group):
+        fixes += of_job
+    else:
+        meaning += " It has no members."
+        fixes += _stopped_fixes(facts, readings)
     return Finding(
         level,
         f"{text} of {some(names, 'partition')}",
@@ -70,6 +140,7 @@ def check_lag(facts: Facts) -> Iterator[Finding]:
         behind = [
             reading
             for reading in readings
+            if reading.has_members  # A program that runs on a schedule lags between its runs.
             if reading.recent is not None and reading.start <= reading.committed < reading.recent
         ]
         if behind:
@@ -184,15 +255,3 @@ def check_transactions(facts: Facts) -> Iterator[Finding]:
                 ),
                 (one.name,),
             )
-
-
-__all__ = [
-    "DANGER_SHARE",
-    "FAR_BEHIND_MS",
-    "backlog_notes",
-    "check_lag",
-    "check_lost_records",
-    "check_rebalances",
-    "check_transactions",
-    "listed",
-]

@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.jobs.mirror.losses import Stop
+from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS
+from raftlog.pipeline.gaps import Gap, gaps_topic
+from raftlog.pipeline.links import Difference
+from raftlog.pipeline.status import LIVE_STATES, JobState, JobStatus
 from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
-
-if TYPE_CHECKING:
-    from raftlog.pipeline.status import JobState, JobStatus
+from .clients import retire
 
 RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
+# The warnings which say that a job does not copy something. A status has only their text.
+NOT_COPYING: Final = re.compile(r"(is|are) not copied|are held back|no topic matches")
 CHECK: Final = Fix("raftlog jobs check FILE", "on its machine: tests its addresses and rights")
 
 
@@ -72,10 +77,13 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
             meaning = f"{trouble.meaning} {_last_report(job)}"
             text = f"{subject} {trouble.text}"
             yield Finding(trouble.level, text, meaning, trouble.fixes, (subject,))
-        yield from _difference_findings(job, subject)
-        yield from _retention_findings(job, subject)
+        yield from _difference_findings(facts, job, subject)
+        yield from _retention_findings(facts, job, subject)
         if job.kind == "capture":
             yield from _capture_findings(job, subject)
+        else:
+            yield from _warning_findings(job, subject)
+    yield from _gaps_without_job(facts)
     yield from _stopped_mirror_topics(facts)
 
 
@@ -96,19 +104,80 @@ def _stopped_mirror_topics(facts: Facts) -> Iterator[Finding]:
         )
 
 
-def _difference_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+def _difference_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
     if job.kind == "sql":
         fix = Fix("raftlog docs continuous-sql", "says what to do about records that it lacks")
     else:
         fix = Fix("raftlog docs copy-a-database", "says how to correct a copy")
+    gaps = {gap.difference: gap for gap in facts.gaps}
     for difference in job.differences:
-        yield Finding(
-            Level.PROBLEM,
-            printable(f"{subject}: {difference.table} differs from its source"),
-            printable(f"The reason: {difference.reason}."),
-            (fix,),
-            (subject,),
-        )
+        fixes: tuple[Fix, ...] = (fix,)
+        if difference in gaps:
+            fixes = _gap_fixes(gaps[difference])
+        elif difference.reason.endswith(AT_NEXT_START):
+            fixes = _start_or_retire(facts, job) or (CHECK,)
+        elif difference.reason.startswith(FOLLOWS):
+            fixes = (Fix("raftlog jobs", "shows the job before it: correct that one first"),)
+        yield _difference_finding(subject, difference, fixes)
+
+
+def _difference_finding(subject: str, difference: Difference, fixes: tuple[Fix, ...]) -> Finding:
+    return Finding(
+        Level.PROBLEM,
+        printable(f"{subject}: {difference.table} differs from its source"),
+        printable(f"The reason: {difference.reason}."),
+        fixes,
+        (subject,),
+    )
+
+
+def _gaps_without_job(facts: Facts) -> Iterator[Finding]:
+    reported = {each for job in facts.jobs or () for each in job.differences}
+    for gap in facts.gaps:
+        if gap.difference not in reported:
+            link = gap.link
+            subject = f"topic {link.target}" if link.group is None else f"group {link.group}"
+            yield _difference_finding(subject, gap.difference, _gap_fixes(gap))
+
+
+def _gap_fixes(gap: Gap) -> tuple[Fix, ...]:
+    clear = shell_command("raftlog", "topics", "delete", gaps_topic(gap.link))
+    whose = "all mirrors" if gap.link.group is None else "this copy"
+    return (Fix(clear, f"if it may stay as it is: forgets the accepted losses of {whose}"),)
+
+
+def _start_or_retire(facts: Facts, job: JobStatus) -> tuple[Fix, ...]:
+    """Return the fixes for a job that does not run."""
+    if job.state in LIVE_STATES:
+        return ()
+    remove = shell_command("raftlog", "jobs", "remove", names=[job.name])
+    groups = [name for name, role in facts.groups.items() if role.job == job.name]
+    return (
+        Fix("raftlog jobs run FILE", "or its own command: starts it again"),
+        Fix(remove, "only if it will never run again"),
+        *([retire(groups)] if groups else ()),
+    )
+
+
+def _is_finding(job: JobStatus, warning: str) -> bool:
+    return job.state in LIVE_STATES and NOT_COPYING.search(warning) is not None
+
+
+def _warning_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+    for warning in job.warnings:
+        if _is_finding(job, warning):
+            text = printable(f"{subject}: {warning}")
+            yield Finding(Level.WARNING, text, _last_report(job), (CHECK,), (subject,))
+
+
+def job_notes(facts: Facts) -> list[str]:
+    """Return the warnings that a healthy job can have, such as that of a dropped table."""
+    return [
+        printable(f"job {job.name}: {warning}")
+        for job in facts.jobs or ()
+        for warning in job.warnings
+        if job.kind != "capture" and not _is_finding(job, warning)
+    ]
 
 
 def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
@@ -147,7 +216,7 @@ def _last_report(job: JobStatus) -> str:
     return printable(text)
 
 
-def _retention_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+def _retention_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
     left_s = job.retention_left_s
     if left_s is None or left_s >= RETENTION_LEFT_S_MIN:
         return
@@ -155,6 +224,8 @@ def _retention_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
     if job.lag_s is not None and job.lag_s < left_s:
         return
     is_overtaken = left_s <= 0
+    if is_overtaken and any(each.reason.endswith(AT_NEXT_START) for each in job.differences):
+        return
     when = "now" if is_overtaken else f"in {duration_text(left_s)}"
     yield Finding(
         Level.PROBLEM if is_overtaken else Level.WARNING,
@@ -165,6 +236,7 @@ def _retention_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
                 "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
                 "keeps the records longer",
             ),
+            *_start_or_retire(facts, job),
         ),
         (subject,),
     )

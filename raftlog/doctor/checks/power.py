@@ -6,14 +6,13 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from raftlog.admin.queries.partitions import partitions_text
 from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.text.addresses import is_loopback, is_one_machine
 from raftlog.text.display import counted
-from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Reading
 from ..findings import Finding, Fix, Level, some
+from .clients import job_fixes, reset_command
 from .settings import TOPIC, for_topics
 
 POWER_NOTE: Final = "a power cut can lose"  # The note begins with these words.
@@ -64,7 +63,6 @@ def check_offsets_beyond_end(facts: Facts) -> Iterator[Finding]:
     for group, readings in by_group.items():
         names = [reading.partition for reading in readings]
         count = sum(reading.committed - reading.end for reading in readings)
-        chosen = [word for text in partitions_text(names).split() for word in ("--topic", text)]
         yield Finding(
             Level.WARNING,
             (
@@ -72,24 +70,20 @@ def check_offsets_beyond_end(facts: Facts) -> Iterator[Finding]:
                 f"{some(names, 'partition')}"
             ),
             (
-                "The log has lost its last records, as in a power cut, or a program has committed "
-                "a wrong offset. The group may skip that many new records."
+                "The log has lost its last records, as in a power cut, or the topic was created "
+                "again, or a program has committed a wrong offset. "
+                "The group may skip that many new records."
             ),
-            (
+            tuple(job_fixes(facts, group))
+            or (
                 Fix(
-                    _reset(group, *chosen, "--to-current"),
+                    reset_command(readings, "--to-current"),
                     "with the group stopped, if nothing was produced since the loss",
                 ),
                 Fix(
-                    _reset(group, *chosen, "--to-timestamp", "TIME"),
+                    reset_command(readings, "--to-timestamp", "TIME"),
                     "otherwise, with the time of the loss",
                 ),
             ),
             (f"group {group}", *map(str, names)),
         )
-
-
-def _reset(group: str, *options: str) -> str:
-    return shell_command(
-        "raftlog", "groups", "reset-offsets", *with_options([group], *options, "--execute")
-    )

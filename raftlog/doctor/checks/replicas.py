@@ -8,6 +8,7 @@ from math import sqrt
 from typing import Final
 
 from raftlog.ids import (
+    GAPS_TOPIC_PREFIX,
     GROUP_METADATA_TOPIC,
     JOB_TOPIC_PREFIX,
     REMOTE_METADATA_TOPIC,
@@ -341,7 +342,7 @@ def replica_counts(facts: Facts) -> dict[str, int]:
     counts: dict[str, int] = {}
     for partition in facts.partitions or ():
         topic = partition.name.topic
-        if topic.startswith(JOB_TOPIC_PREFIX):
+        if topic.startswith((JOB_TOPIC_PREFIX, GAPS_TOPIC_PREFIX)):
             continue
         counts[topic] = min(counts.get(topic, len(partition.replicas)), len(partition.replicas))
     return dict(sorted(counts.items()))

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftlog.ids import (
+    GAPS_TOPIC_PREFIX,
     GROUP_METADATA_TOPIC,
     JOB_TOPIC_PREFIX,
     MIRROR_SOURCE_CONFIG,
@@ -135,7 +136,7 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
     topics = [
         topic
         for topic in sorted(facts.topic_settings or {})
-        if not topic.startswith(JOB_TOPIC_PREFIX)
+        if not topic.startswith((JOB_TOPIC_PREFIX, GAPS_TOPIC_PREFIX))
         and facts.topic_setting(topic, "unclean.leader.election.enable") == "true"
         and int(facts.topic_setting(topic, "min.insync.replicas") or 1) > 1
     ]

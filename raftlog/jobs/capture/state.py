@@ -16,7 +16,7 @@ from typing import Any, Final, Literal
 import msgspec
 from msgspec import Struct
 
-from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.ids import CAPTURE_TOPIC_PREFIX, Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.captured.definitions import (
     ColumnDefinition,
@@ -31,7 +31,7 @@ from .options import distinct_topic, usual_topic
 from .pgoutput import Lsn, Transaction
 
 VERSION: Final = 1
-TOPIC_PREFIX: Final = "_capture."
+TOPIC_PREFIX: Final = CAPTURE_TOPIC_PREFIX
 WARNINGS_MAX: Final = 3  # For one table. They all have the same fix.
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from raftlog.ids import SQL_ERRORS_SUFFIX, SQL_GROUP_PREFIX
 from raftlog.tables import SAMPLE_DEFAULT
 
 WINDOW_START: Final = "window_start"  # Each row of a window gets this column.
@@ -28,11 +29,11 @@ class Options:
 
 def group_of(target: str) -> str:
     """Return the group that has a query's offsets. It is also the transactional id."""
-    return f"sql-{target}"
+    return SQL_GROUP_PREFIX + target
 
 
 def errors_topic_of(target: str) -> str:
-    return f"{target}_errors"
+    return target + SQL_ERRORS_SUFFIX
 
 
 def rights_text(source: str, target: str) -> str:

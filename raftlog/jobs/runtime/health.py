@@ -26,6 +26,7 @@ class Health:
         # The last known figure. It stays after the work has ended, because the slot does.
         self.retained_wal_bytes: int | None = None
         self.links: tuple[Link, ...] = ()
+        self._overtaken_s: float | None = None  # When retention may overtake the work.
         self._report = WorkReport()
         self._reported_s = now_s
         self._progress_s = now_s
@@ -44,6 +45,10 @@ class Health:
         if report.retained_wal_bytes is not None:
             self.retained_wal_bytes = report.retained_wal_bytes
         self.links = report.links or self.links
+        if report.retention_left_s is not None:
+            self._overtaken_s = now_s + report.retention_left_s
+        elif report.error is None:
+            self._overtaken_s = None
         self._report = report
         self._reported_s = now_s
 
@@ -84,9 +89,9 @@ class Health:
         return "differs" if self._report.differences else "running", self._last_error
 
     def report(self, *, now_s: float) -> WorkReport:
-        """Return the last report, without the numbers if they are out of date."""
+        """Return the last report, without the lag if it is out of date. The margin counts down."""
+        left_s = None if self._overtaken_s is None else max(self._overtaken_s - now_s, 0)
+        report = replace(self._report, retention_left_s=left_s)
         if now_s - self._reported_s <= FRESH_S:
-            return self._report
-        return replace(
-            self._report, lag_records=None, lag_s=None, retention_left_s=None, moment_age_s=None
-        )
+            return report
+        return replace(report, lag_records=None, lag_s=None, moment_age_s=None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.pipeline.status import has_job_topic, read_status
 from raftlog.records.captured.definitions import Definition
 
 from ..client import TableClient
@@ -31,6 +32,13 @@ def checked_definition(
         return None
     for problem in _problems(definition, topic):
         warn(f"{topic.name}: {problem}")
+    if definition.status == "followed" and has_job_topic(client.brokers, definition.capture):
+        job = read_status(client.brokers, definition.capture)
+        if (job.kind, job.state) == ("capture", "stopped"):
+            warn(
+                f"{topic.name}: the capture {job.name} has stopped at a possible loss, so rows may "
+                "be missing or outdated; `raftlog jobs` says why"
+            )
     return definition
 
 

@@ -24,7 +24,7 @@ from raftlog.core.coordinators.groups.records import (
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
-from raftlog.ids import Offset, ProducerId, TopicId
+from raftlog.ids import Offset, ProducerId, TopicId, is_throwaway
 
 # Members of the consumer protocol need at least this version of OffsetCommit.
 MEMBER_EPOCHS_FROM: Final = 9
@@ -201,7 +201,10 @@ class Offsets:
 
         Source: KIP-211.
         """
-        retention_ms = context.settings.offsets_retention_minutes * 60_000
+        minutes = context.settings.offsets_retention_minutes
+        if is_throwaway(group.group_id):
+            minutes = min(minutes, context.settings.offsets_throwaway_retention_minutes)
+        retention_ms = minutes * 60_000
         now_ms = context.now.trusted_wall_ms(retention_ms)
         places = []
         pending = self.pending.of_group(group.group_id)

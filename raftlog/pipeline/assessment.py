@@ -1,0 +1,190 @@
+"""Completes the reports of jobs with what the cluster stores, so that no job needs to run for it.
+
+A report gets the lag, the margin and the losses of the job's stored position, its accepted gaps,
+and the troubles of the jobs before it.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
+from .links import Difference, Link
+from .owners import Pipeline
+from .status import LIVE_STATES, JobStatus
+
+from .positions import Loss, Position, Reason, Source, check, is_same_topic
+from .sources import sources_of
+
+# In these states, a job checks its own position, which is ahead of the stored one.
+WORKING_STATES: Final = ("running", "differs")
+# The start of the reason for an inherited difference, and the end of that for a lost position.
+FOLLOWS: Final = "it follows"
+AT_NEXT_START: Final = ". Its next start builds it again, or says what --accept-loss would do"
+
+
+def list_jobs(brokers: Brokers) -> list[JobStatus]:
+    """Return the jobs that the user may see, sorted by name. Raises ClientError."""
+    pipeline = Pipeline(brokers)
+    try:
+        return assess_jobs(pipeline)
+    except ClientError as error:
+        warning = f"its position and its sources can't be checked: {error}"
+        return [replace(job, warnings=(*job.warnings, warning)) for job in pipeline.reports]
+
+
+def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
+    """Return the completed reports. Raises ClientError."""
+    if not any(job.links for job in pipeline.reports):
+        return pipeline.reports
+    now_ms = int(time.time() * 1000)
+    positions = [dict(_positions_of(pipeline, job)) for job in pipeline.reports]
+    sources = _sources_of_all(pipeline.brokers, positions)
+    jobs = []
+    for report, own in zip(pipeline.reports, positions, strict=True):
+        if report.kind == "mirror":
+            job = _with_pause(pipeline, report, now_ms)
+        else:
+            job = _with_positions(report, own, sources, now_ms)
+        gaps = (gap.difference for gap in pipeline.gaps if gap.link in job.links)
+        jobs.append(_with_differences(job, gaps))
+    causes = _wrong_topics(pipeline, jobs)
+    return [_with_differences(job, _inherited(job, causes)) for job in jobs]
+
+
+def _positions_of(pipeline: Pipeline, job: JobStatus) -> Iterator[tuple[TopicPartition, Position]]:
+    """Yield the stored positions of a sink or a query, unless it says that it lacks nothing."""
+    if job.state in WORKING_STATES and job.lag_records == 0:
+        return
+    for link in job.links:
+        topic = pipeline.metadata.get(link.source)
+        if link.group is None or topic is None:
+            continue
+        role = pipeline.groups.get(link.group)
+        keys = [TopicPartition(link.source, number) for number in range(len(topic.partitions))]
+        if role is not None and role.kind == job.kind and link.source in role.reads:
+            for key in keys:
+                # A partition without a commit was added later, and is read from its start.
+                offset, _, epoch = pipeline.commits[link.group].get(key, (0, "", -1))
+                yield key, Position(offset, epoch=None if epoch < 0 else epoch)
+        elif not is_same_topic(link.source_id, str(topic.topic_id)):
+            # The cluster has deleted the offsets together with the earlier topic.
+            yield from ((key, Position(0, link.source_id)) for key in keys)
+
+
+def _sources_of_all(
+    brokers: Brokers, positions: Iterable[Mapping[TopicPartition, Position]]
+) -> dict[tuple[TopicPartition, Position], Source]:
+    """Ask for all jobs together. Each round has one position of each partition."""
+    pending = {pair for each in positions for pair in each.items()}
+    sources = {}
+    while asked := dict(pending):
+        sources |= {(key, asked[key]): each for key, each in sources_of(brokers, asked).items()}
+        pending -= asked.items()
+    return sources
+
+
+def _with_positions(
+    job: JobStatus,
+    positions: Mapping[TopicPartition, Position],
+    sources: Mapping[tuple[TopicPartition, Position], Source],
+    now_ms: int,
+) -> JobStatus:
+    known = [
+        (each, sources[key, each]) for key, each in positions.items() if (key, each) in sources
+    ]
+    is_working = job.state in WORKING_STATES
+    margins_s = []
+    losses: dict[str, str] = {}
+    for position, source in known:
+        unread_ms = source.unread_ms
+        if unread_ms is not None and job.lag_s is not None:
+            # A record with an old timestamp does not put a job that keeps up in danger.
+            unread_ms = max(unread_ms, now_ms - int(job.lag_s * 1000))
+        verdict = check(position, source._replace(unread_ms=unread_ms), now_ms=now_ms)
+        if not isinstance(verdict, Loss):
+            margins_s.append(verdict.retention_left_s)
+        elif not is_working and job.state != "stopped":
+            losses.setdefault(source.key.topic, verdict.problem + AT_NEXT_START)
+            margins_s.append(0.0 if verdict.reason is Reason.DELETED else None)
+
+    left_s = min((each for each in margins_s if each is not None), default=None)
+    job = replace(job, retention_left_s=left_s) if known else job
+    if known and len(known) == len(positions) and job.state not in LIVE_STATES:
+        job = _with_lag(job, known, now_ms)
+    lost = (
+        Difference(each.target, losses[each.source]) for each in job.links if each.source in losses
+    )
+    return _with_differences(job, lost)
+
+
+def _with_lag(job: JobStatus, known: Sequence[tuple[Position, Source]], now_ms: int) -> JobStatus:
+    lag = sum(
+        len(range(max(position.offset, source.offsets.start), source.offsets.stop))
+        for position, source in known
+    )
+    ages_s = (max(now_ms - each.unread_ms, 0) / 1000 for _, each in known if each.unread_ms)
+    return replace(job, lag_records=lag, lag_s=max(ages_s, default=None if lag else 0.0))
+
+
+def _with_pause(pipeline: Pipeline, mirror: JobStatus, now_ms: int) -> JobStatus:
+    """The source of a mirror is in another cluster, so only the time since its report is known."""
+    if mirror.state in LIVE_STATES or mirror.retention_left_s is None:
+        return mirror
+    if mirror.links and not pipeline.topic_links(mirror):
+        return replace(mirror, retention_left_s=None)
+    return replace(mirror, lag_s=max(now_ms - mirror.reported_ms, 0) / 1000)
+
+
+def _wrong_topics(pipeline: Pipeline, jobs: Iterable[JobStatus]) -> dict[str, str]:
+    """Return the topics that differ from their sources, each with the first cause in its chain."""
+    causes = {
+        topic: f"the mirror of {topic} has stopped at a possible loss"
+        for topic, configs in pipeline.mirror_configs.items()
+        if configs.get(MIRROR_STOP_CONFIG) and configs.get(MIRROR_SOURCE_CONFIG)
+    }
+    causes |= {
+        gap.link.target: f"a loss was accepted for {gap.link.target}" for gap in pipeline.gaps
+    }
+    for job in jobs:
+        tables = {each.table for each in job.differences}
+        for link in pipeline.topic_links(job):
+            if _has_stopped(job, link):
+                causes[link.target] = f"job {job.name} has stopped at a possible loss"
+            elif link.source in tables or link.target in tables:
+                causes[link.target] = f"job {job.name} reports a difference in {link.target}"
+    while later := {
+        topic: causes[source]
+        for topic, role in (pipeline.topics.items() if causes else ())
+        for source in role.reads
+        if role.kind == "sql" and source in causes and topic not in causes
+    }:
+        causes |= later
+    return causes
+
+
+def _has_stopped(job: JobStatus, link: Link) -> bool:
+    """A mirror stops only the topics that its error names, and continues with the others."""
+    named = rf"(?<![\w.-]){re.escape(link.source)}(-\d+)?:"
+    return job.state == "stopped" and (
+        job.kind != "mirror" or re.search(named, job.last_error or "") is not None
+    )
+
+
+def _inherited(job: JobStatus, causes: Mapping[str, str]) -> Iterator[Difference]:
+    tables = {each.table for each in job.differences}
+    for link in job.links:
+        if link.group is not None and link.source in causes and link.target not in tables:
+            yield Difference(link.target, f"{FOLLOWS} {link.source}, and {causes[link.source]}")
+
+
+def _with_differences(job: JobStatus, more: Iterable[Difference]) -> JobStatus:
+    added = tuple(more)
+    state = "differs" if added and job.state == "running" else job.state
+    return replace(job, state=state, differences=job.differences + added)

@@ -1,0 +1,244 @@
+"""Says what each topic and group is, which job owns it, and what it reads and writes.
+
+All of it comes from ordinary requests, so it has only what the user may see. A plain command writes
+no status, so its topics and groups have a kind, but no job. The text of a query is stored nowhere.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
+
+from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.queries.configs import TOPIC, visible_configs
+from raftlog.admin.queries.groups import SHARE, Commit, commits_by_group, is_copy, list_groups
+from raftlog.admin.queries.shares import share_offsets
+from raftlog.admin.retry_topics import retry_prefix
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.errors import RaftlogError
+from raftlog.ids import (
+    BROKERS_TOPICS,
+    CAPTURE_TOPIC_PREFIX,
+    GAPS_TOPIC_PREFIX,
+    JOB_TOPIC_PREFIX,
+    MIRROR_CONFIGS,
+    MIRROR_MARK,
+    MIRROR_ORIGIN_CONFIG,
+    MIRROR_POSITIONS_PREFIX,
+    MIRROR_SOURCE_CONFIG,
+    SCHEMAS_TOPIC,
+    SINK_MARK,
+    SQL_ERRORS_SUFFIX,
+    SQL_GROUP_PREFIX,
+    SQL_MARK,
+    TopicPartition,
+    is_throwaway,
+)
+from raftlog.records.captured.definition_reader import DefinitionReader
+from raftlog.records.captured.definitions import is_definitions_topic, places_of
+from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
+from raftlog.records.identity import Origin
+
+from .gaps import Gap, read_gaps
+from .links import Link
+from .status import JobStatus, read_statuses
+
+# A `copy` is a group whose offsets a mirror has committed.
+GroupKind: TypeAlias = Literal["consumer", "throwaway", "queue", "sink", "sql", "copy", "internal"]
+
+NAMED_BY_JOB: Final = (JOB_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
+INTERNAL_PREFIXES: Final = (*NAMED_BY_JOB, GAPS_TOPIC_PREFIX, MIRROR_POSITIONS_PREFIX)
+
+
+class Role(NamedTuple):
+    """What a topic or a group is.
+
+    A group has a `GroupKind`. A topic has the kind of job that writes it (`capture`, `mirror`,
+    `sql`), or is `errors`, `dead-letters`, `retries`, `internal` or `plain`. What a topic `reads`
+    are the tables, topics or queues that its records come from.
+    """
+
+    kind: str
+    job: str | None = None
+    reads: tuple[str, ...] = ()
+    writes: tuple[str, ...] = ()
+
+
+def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> GroupKind:
+    """Return what a group's name, type and commits say about it."""
+    if group_type == SHARE:
+        return "internal" if name.endswith(POSITION_GROUP_SUFFIX) else "queue"
+    if name.startswith(JOB_TOPIC_PREFIX):
+        return "internal"
+    marks = {commit.metadata for commit in commits}
+    if any(mark.startswith(SQL_MARK) for mark in marks):
+        return "sql"
+    if marks == {SINK_MARK}:
+        return "sink"
+    if is_throwaway(name):
+        return "throwaway"
+    return "copy" if marks == {MIRROR_MARK} else "consumer"
+
+
+class Pipeline:
+    """One look at a cluster. `topics` and `groups` have the roles, and the rest is their evidence.
+
+    Each part is requested at its first use, for all names together, and may raise ClientError.
+    """
+
+    def __init__(self, brokers: Brokers, metadata: Any = None) -> None:
+        """`metadata` is the response for all topics, if the caller has it."""
+        metadata = metadata or brokers.retry(brokers.metadata)
+        self.brokers = brokers
+        self.metadata = {each.name: each for each in metadata.topics}
+        self.unreadable_gaps: dict[str, str] = {}  # The error of each topic that `gaps` lacks.
+
+    @cached_property
+    def topics(self) -> dict[str, Role]:
+        roles = {name: self._role_by_name(name) for name in self.metadata}
+        for topic, role in self._writers():
+            if (known := roles.get(topic)) is not None:
+                reads = tuple(dict.fromkeys((*known.reads, *role.reads)))
+                roles[topic] = role._replace(reads=reads)
+        return roles
+
+    @cached_property
+    def groups(self) -> dict[str, Role]:
+        roles = {name: self._role_by_commits(group) for name, group in self.listed.items()}
+        roles |= self._queues([name for name, role in roles.items() if role.kind == "queue"])
+        for job in self.reports:
+            for link in job.links:
+                # A sink may be given a group of another program, which it then leaves alone.
+                if link.group in roles and (role := roles[link.group]).kind == job.kind:
+                    table = (link.target,) if job.kind == "sink" else ()
+                    roles[link.group] = role._replace(job=job.name, writes=role.writes + table)
+        return roles
+
+    @cached_property
+    def reports(self) -> list[JobStatus]:
+        """The last report of each job, sorted by name."""
+        names = [each.removeprefix(JOB_TOPIC_PREFIX) for each in self._named(JOB_TOPIC_PREFIX)]
+        return [
+            replace(job, links=tuple(self._captured_by(job.name)))
+            if job.kind == "capture" and not job.links
+            else job
+            for job in read_statuses(self.brokers, names)
+        ]
+
+    @cached_property
+    def gaps(self) -> list[Gap]:
+        gaps = []
+        for topic in self._named(GAPS_TOPIC_PREFIX):
+            try:
+                gaps += read_gaps(self.brokers, topic)
+            except (ClientError, RaftlogError) as error:
+                self.unreadable_gaps[topic] = str(error)
+        return gaps
+
+    @cached_property
+    def listed(self) -> dict[str, GroupSummary]:
+        return {group.name: group for group in list_groups(self.brokers)}
+
+    @cached_property
+    def commits(self) -> dict[str, dict[TopicPartition, Commit]]:
+        """The commits of the groups that the user may describe, except share groups."""
+        groups = (group for group in self.listed.values() if group.type != SHARE)
+        return commits_by_group(self.brokers, {each.name: each.coordinator for each in groups})
+
+    @cached_property
+    def mirror_configs(self) -> dict[str, dict[str, str]]:
+        return visible_configs(self.brokers, TOPIC, self.metadata, MIRROR_CONFIGS)
+
+    def mirror_config(self, topic: str, name: str) -> str:
+        return self.mirror_configs.get(topic, {}).get(name, "")
+
+    def _named(self, prefix: str) -> list[str]:
+        return sorted(name for name in self.metadata if name.startswith(prefix))
+
+    def _visible(self, *topics: str) -> tuple[str, ...]:
+        return tuple(name for name in topics if name in self.metadata)
+
+    def _role_by_name(self, topic: str) -> Role:
+        if topic.startswith(NAMED_BY_JOB):
+            return Role("internal", topic.partition(".")[2])
+        is_own = topic.startswith(INTERNAL_PREFIXES) or is_definitions_topic(topic)
+        return Role("internal" if is_own or topic in (*BROKERS_TOPICS, SCHEMAS_TOPIC) else "plain")
+
+    def _role_by_commits(self, group: GroupSummary) -> Role:
+        commits = self.commits.get(group.name, {})
+        kind = group_kind(group.name, group.type, commits.values())
+        if (
+            kind == "consumer"
+            and commits
+            and all(
+                is_copy(commit, group) and self.mirror_config(key.topic, MIRROR_SOURCE_CONFIG)
+                for key, commit in commits.items()
+            )
+        ):
+            kind = "copy"
+        writes = self._visible(group.name.removeprefix(SQL_GROUP_PREFIX)) if kind == "sql" else ()
+        return Role(kind, reads=_topics_of(commits), writes=writes)
+
+    def _queues(self, names: list[str]) -> Iterator[tuple[str, Role]]:
+        configs = visible_configs(self.brokers, "group", names, [TOPIC_NAME])
+        for name in names:
+            with suppress(NotAuthorized):
+                topics = _topics_of(share_offsets(self.brokers, [name])[name])
+                letters = self._visible(configs[name].get(TOPIC_NAME, ""))
+                yield name, Role("queue", reads=topics, writes=letters)
+
+    def _writers(self) -> Iterator[tuple[str, Role]]:
+        """Yield what each writer says about its topics. Later ones know better."""
+        mirrors = {
+            topic: Role("mirror", reads=(origin.topic,))
+            for topic in self.metadata
+            if (origin := Origin.parse(self.mirror_config(topic, MIRROR_SOURCE_CONFIG)))
+        }
+        for name, group in self.groups.items():
+            # A standby has the groups of queries and queues, but they write nothing there.
+            targets = [topic for topic in group.writes if topic not in mirrors]
+            if group.kind == "sql" and targets:
+                yield targets[0], Role("sql", group.job, group.reads)
+                yield targets[0] + SQL_ERRORS_SUFFIX, Role("errors", group.job, group.reads)
+            elif group.kind == "queue":
+                yield from ((topic, Role("dead-letters", reads=(name,))) for topic in targets)
+                retries = self._named(retry_prefix(name))
+                yield from ((topic, Role("retries", reads=(name,))) for topic in retries)
+        yield from mirrors.items()
+        for job in self.reports:
+            for link in self.topic_links(job):
+                reads = self._visible(link.source) if job.kind == "sql" else (link.source,)
+                yield link.target, Role(job.kind, job.name, reads)
+
+    def topic_links(self, job: JobStatus) -> list[Link]:
+        """Return the links whose targets are topics that the job may still write."""
+        return [
+            link
+            for link in job.links
+            if job.kind != "sink" and link.target in self.metadata
+            if job.kind != "mirror" or not self._is_promoted(link.target)
+        ]
+
+    def _is_promoted(self, topic: str) -> bool:
+        was_mirror = bool(self.mirror_config(topic, MIRROR_ORIGIN_CONFIG))
+        return was_mirror and not self.mirror_config(topic, MIRROR_SOURCE_CONFIG)
+
+    def _captured_by(self, capture: str) -> Iterator[Link]:
+        """Yield the links of a capture that has stopped before it could report them."""
+        reader = DefinitionReader(self.brokers)
+        for topic in self.metadata:
+            if any(name in self.metadata for name, _ in places_of(topic)):
+                with suppress(ClientError):
+                    found = reader.of(topic, age_s_max=math.inf)
+                    if found and found.capture == capture and found.status == "followed":
+                        yield Link(found.name, topic)
+
+
+def _topics_of(partitions: Iterable[TopicPartition]) -> tuple[str, ...]:
+    return tuple(sorted({key.topic for key in partitions}))

@@ -1,0 +1,233 @@
+"""The health of groups and jobs that do not run, from what the cluster stores about them."""
+
+from __future__ import annotations
+
+import shlex
+import time
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from raftlog import Admin, Record
+from raftlog.admin.queries.groups import commit_offsets
+from raftlog.admin.queries.offsets import delete_records
+from raftlog.admin.queries.shares import set_share_offsets
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.ids import SINK_MARK, SQL_MARK, TopicPartition
+from raftlog.jobs.runtime.health import Health
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.pipeline import status
+from raftlog.pipeline.gaps import note_gap
+from raftlog.pipeline.owners import Pipeline, Role
+from raftlog.testing import Cluster
+from raftlog.types import Difference, Finding, JobStatus, Link
+from tests.in_process import run_here
+from tests.waiting import eventually
+
+HOUR_S = 3600
+WEEK_S = 7 * 24 * HOUR_S
+SINK = Link("orders", "/lake/orders", "sink-delta-orders")
+SETTINGS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "allow.everyone.if.no.acl.found": "true",
+}
+
+
+class Site:
+    """A cluster, into which a test writes what groups and jobs would leave there."""
+
+    def __init__(self, cluster: Cluster, admin: Admin, brokers: Brokers) -> None:
+        self.cluster = cluster
+        self.admin = admin
+        self.brokers = brokers
+
+    def fill(self, topic: str, *, age_s: int = 0) -> None:
+        self.admin.create_topic(topic, partitions=1)
+        time_ms = int(time.time() - age_s) * 1000
+        self.admin.produce(topic, [Record(value=b"1", timestamp_ms=time_ms)] * 10)
+
+    def commit(self, group: str, topic: str, offset: int, mark: str = "") -> None:
+        errors = commit_offsets(self.brokers, group, {TopicPartition(topic, 0): offset}, mark)
+        assert not any(errors.values())
+
+    def delete_before(self, topic: str, offset: int) -> None:
+        delete_records(self.brokers, {TopicPartition(topic, 0): offset})
+
+    def report(self, name: str, kind: str, state: Any, *links: Link, **more: Any) -> None:
+        fields = {"host": "a", "reported_ms": 1, "links": links, **more}
+        status.StatusWriter(self.brokers).write(JobStatus(name=name, kind=kind, state=state, **fields))
+
+    def job(self, name: str) -> JobStatus:
+        return next(job for job in self.admin.list_jobs() if job.name == name)
+
+    def findings(self) -> list[Finding]:
+        found = self.admin.diagnose()
+        checks = ("jobs", "lost-records", "beyond-end", "lag")
+        assert not [each for each in found.skipped if each.check in checks]
+        return [each for each in found if each.check in checks]
+
+    def follow(self, finding: Finding, words: str, *more: str) -> None:
+        (command,) = (fix.command for fix in finding.fixes if words in fix.command)
+        run_here("-b", self.cluster.bootstrap_servers, *shlex.split(command)[1:], *more)
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(status, "DEAD_AFTER_S", HOUR_S)
+    with (
+        Cluster(1, SETTINGS) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=60) as admin,
+        Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers,
+    ):
+        yield Site(cluster, admin, brokers)
+
+
+def test_a_group_outlives_its_records_unless_it_is_a_throwaway(site: Site) -> None:
+    site.fill("orders", age_s=WEEK_S - HOUR_S)
+    for group in ("billing", "console-consumer-7", f"test-{uuid.UUID(int=5)}"):
+        site.commit(group, "orders", 2)
+    site.commit("finished", "orders", 10)
+    (soon,) = site.findings()
+    assert soon.text == "group billing will soon lose records of partition orders-0"
+
+    site.cluster.clock.advance(days=10)
+    eventually(lambda: [each.name for each in site.admin.list_groups()] == ["billing", "finished"])
+    (lost,) = site.findings()
+    assert lost.text == "group billing has lost 8 records of partition orders-0"
+
+
+@pytest.mark.parametrize("advice", [("reset-offsets",), ("delete-offsets", "-y"), ("delete ", "-y")])
+def test_each_advice_ends_the_loss_of_a_group(site: Site, advice: tuple[str, ...]) -> None:
+    for topic in ("orders", "refunds"):
+        site.fill(topic, age_s=12 * HOUR_S)
+        site.commit("nightly", topic, 2)
+    assert site.findings() == []
+    site.delete_before("orders", 3)
+    site.follow(*site.findings(), *advice)
+    assert site.findings() == []
+
+
+def test_a_deleted_transaction_marker_is_only_a_note(site: Site) -> None:
+    site.admin.create_topic("orders", partitions=1)
+    site.admin.produce("orders", ["a", "b"], transactional_id="shop")
+    site.commit("billing", "orders", 2)
+    eventually(lambda: site.admin.describe_group("billing").lag == 1)
+    site.delete_before("orders", 3)
+    assert site.findings() == []
+    assert any("billing has not read one" in note for note in site.admin.diagnose().notes)
+
+
+def test_a_job_that_has_ended_has_a_lag_a_margin_and_then_a_loss(site: Site) -> None:
+    site.fill("orders", age_s=WEEK_S - HOUR_S)
+    site.commit(SINK.group, "orders", 2, SINK_MARK)
+    site.report("lake", "sink", "running", SINK, lag_records=8, lag_s=5.0)
+    assert site.findings() == []
+    (reason,) = next(site.admin.watch_group(SINK.group)).reasons
+    assert "position of a sink" in reason.text
+
+    site.report("lake", "sink", "ended")
+    job = site.job("lake")
+    assert job.lag_records == 8
+    assert 0 < job.retention_left_s <= HOUR_S
+    (soon,) = site.findings()
+    assert soon.text.startswith("retention may overtake job lake in")
+
+    site.delete_before("orders", 5)
+    (lost,) = site.findings()
+    assert "were deleted before they were read" in lost.meaning
+    site.follow(lost, "jobs remove")
+    (of_group,) = site.findings()
+    assert not any("reset-offsets" in fix.command for fix in of_group.fixes)
+    site.follow(lost, "groups delete", "-y")
+    assert site.findings() == []
+
+
+def test_a_job_that_has_ended_notices_a_shorter_topic_and_a_new_one(site: Site) -> None:
+    site.fill("orders")
+    site.commit(SINK.group, "orders", 12, SINK_MARK)
+    site.report("lake", "sink", "ended", SINK)
+    assert "ends at offset 10" in site.job("lake").differences[0].reason
+    site.admin.delete_topic("orders")
+    site.fill("orders")
+    eventually(lambda: "created again" in str(site.job("lake").differences))
+
+
+def test_a_gap_is_reported_until_the_user_clears_it(site: Site) -> None:
+    note_gap(site.brokers, SINK, "3 records are missing", warn=pytest.fail)
+    assert [each.subjects for each in site.findings()] == [("group sink-delta-orders",)]
+    site.report("lake", "sink", "running", SINK)
+    assert site.job("lake").state == "differs"
+    site.follow(*site.findings(), "topics delete", "-y")
+    assert site.findings() == []
+
+    warnings: list[str] = []
+    site.admin.create_acls("other", operations="read", topics="_gaps.sink-delta-orders")
+    note_gap(site.brokers, SINK, "more are missing", warn=warnings.append)
+    assert "needs CREATE and WRITE" in warnings[0]
+
+
+def test_a_job_differs_if_one_before_it_does(site: Site) -> None:
+    for topic in ("raw", "raw2", "orders"):
+        site.fill(topic)
+    site.commit("sql-orders", "raw", 10, SQL_MARK)  # A plain command, which has no status.
+    site.report("lake", "sink", "running", SINK, lag_records=0)
+    links = (Link("a", "raw"), Link("a2", "raw2"))
+    for kind, state, more, expected in (
+        ("capture", "stopped", {}, "differs"),
+        ("capture", "running", {}, "running"),
+        ("capture", "differs", {"differences": (Difference("a", "why"),)}, "differs"),
+        ("capture", "differs", {"differences": (Difference("a2", "why"),)}, "running"),
+        ("mirror", "stopped", {"last_error": "a-0: records were deleted"}, "differs"),
+        ("mirror", "stopped", {"last_error": "a2-0: a record was deleted"}, "running"),
+    ):
+        site.report("first", kind, state, *links, **more)
+        assert site.job("lake").state == expected, (kind, state, more)
+
+
+def test_a_warning_is_a_finding_only_if_something_is_not_copied(site: Site) -> None:
+    warnings = ("no topic that you may see matches a.*", "the table b was dropped")
+    site.report("lake", "sink", "running", warnings=warnings)
+    assert [each.text for each in site.findings()] == [f"job lake: {warnings[0]}"]
+    assert f"job lake: {warnings[1]}" in site.admin.diagnose().notes
+
+
+def test_the_margin_of_a_mirror_counts_down_after_its_end() -> None:
+    health = Health(now_s=0)
+    health.note_report(WorkReport(retention_left_s=100), now_s=0)
+    health.note_end()
+    assert health.report(now_s=60).retention_left_s == 40
+
+
+def test_roles_have_only_what_the_user_may_see(site: Site) -> None:
+    for topic in ("raw", "orders", "orders_errors", "dlq.mail", "retry.mail.raw"):
+        site.admin.create_topic(topic, partitions=1)
+    site.commit("sql-orders", "raw", 0, SQL_MARK)
+    site.commit("copy", "orders", 0, SINK_MARK)
+    set_share_offsets(site.brokers, "mail", {TopicPartition("raw", 0): 0})
+    letters = "errors.deadletterqueue.topic.name=dlq.mail"
+    run_here("-b", site.cluster.bootstrap_servers, "configs", "set", "group", "mail", letters)
+    site.report("filter", "sql", "running", Link("raw", "orders", "sql-orders"))
+    site.report("lake", "sink", "running", Link("orders", "postgresql://a:secret@db/b", "copy"))
+
+    pipeline = Pipeline(site.brokers)
+    assert pipeline.groups == {
+        "copy": Role("sink", "lake", ("orders",), ("postgresql://a:***@db/b",)),
+        "mail": Role("queue", None, ("raw",), ("dlq.mail",)),
+        "sql-orders": Role("sql", "filter", ("raw",), ("orders",)),
+    }
+    assert {name: role for name, role in pipeline.topics.items() if role.kind != "internal"} == {
+        "raw": Role("plain"),
+        "orders": Role("sql", "filter", ("raw",)),
+        "orders_errors": Role("errors", "filter", ("raw",)),
+        "dlq.mail": Role("dead-letters", None, ("mail",)),
+        "retry.mail.raw": Role("retries", None, ("mail",)),
+    }
+
+    site.admin.create_acls("other", operations="read", topics=["raw", "_jobs.lake"], groups="mail")
+    pipeline = Pipeline(site.brokers)
+    assert pipeline.topics["orders"] == Role("sql", "filter")
+    assert pipeline.groups["copy"] == Role("sink", None, ("orders",))
+    assert site.findings() == []
