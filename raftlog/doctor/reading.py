@@ -24,8 +24,8 @@ from raftlog.ids import (
     MIRROR_SOURCE_CONFIG,
     TopicPartition,
 )
-from raftlog.pipeline.positions import Reason
 from raftlog.pipeline.owners import GroupKind, Pipeline
+from raftlog.pipeline.positions import Reason
 from raftlog.protocol.batches import iterate_batches
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
@@ -47,6 +47,8 @@ def active_groups(pipeline: Pipeline) -> list[str]:
         name
         for name, role in pipeline.groups.items()
         if role.kind != "internal" and pipeline.listed[name].state not in WITHOUT_MEMBERS
+        # A user with Describe on the cluster also gets groups listed whose offsets are hidden.
+        if role.reads or name in pipeline.commits
     ]
 
 
@@ -78,9 +80,7 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
 
 def offsets_beyond_end(pipeline: Pipeline) -> list[Reading]:
     """Return the offsets that are beyond the end of their partition. Raises ClientError."""
-    # A user with Describe on the cluster also gets groups listed whose offsets are hidden.
-    groups = [name for name in active_groups(pipeline) if pipeline.groups[name].reads]
-    groups += stopped_groups(pipeline, "consumer", "queue", "sink", "sql")
+    groups = active_groups(pipeline) + stopped_groups(pipeline, "consumer", "queue", "sink", "sql")
     committed, _ = _positions_of(pipeline.brokers, groups)
     # Ask for the ends last, because both grow.
     partitions = sorted({partition for _, partition in committed})

@@ -15,12 +15,12 @@ from typing import Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
+
 from .links import Difference, Link
 from .owners import Pipeline
-from .status import LIVE_STATES, JobStatus
-
 from .positions import Loss, Position, Reason, Source, check, is_same_topic
 from .sources import sources_of
+from .status import LIVE_STATES, JobStatus
 
 # In these states, a job checks its own position, which is ahead of the stored one.
 WORKING_STATES: Final = ("running", "differs")
@@ -83,7 +83,7 @@ def _sources_of_all(
 ) -> dict[tuple[TopicPartition, Position], Source]:
     """Ask for all jobs together. Each round has one position of each partition."""
     pending = {pair for each in positions for pair in each.items()}
-    sources = {}
+    sources: dict[tuple[TopicPartition, Position], Source] = {}
     while asked := dict(pending):
         sources |= {(key, asked[key]): each for key, each in sources_of(brokers, asked).items()}
         pending -= asked.items()
@@ -171,7 +171,7 @@ def _wrong_topics(pipeline: Pipeline, jobs: Iterable[JobStatus]) -> dict[str, st
 
 def _has_stopped(job: JobStatus, link: Link) -> bool:
     """A mirror stops only the topics that its error names, and continues with the others."""
-    named = rf"(?<![\w.-]){re.escape(link.source)}(-\d+)?:"
+    named = rf"(?<![\w.-]){re.escape(link.source)}(-\d+\b|:| was )"
     return job.state == "stopped" and (
         job.kind != "mirror" or re.search(named, job.last_error or "") is not None
     )

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from raftlog.admin.queries.configs import TOPIC, Resource, describe_several
+from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, EpochEnd, epoch_ends, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.ids import MIRROR_CONFIGS, TopicName, TopicPartition
+from raftlog.ids import MIRROR_CONFIGS, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.identity import shared_ends
 
@@ -39,7 +39,7 @@ def sources_of(
     names = sorted({key.topic for key in starts})
     topics = brokers.retry(lambda: brokers.metadata(names)).topics
     ids = {each.name: str(each.topic_id) for each in topics if getattr(each, "topic_id", None)}
-    configs = _configs_of(brokers, names)
+    configs = visible_configs(brokers, TOPIC, names, CONFIGS)
     epochs = {
         key: each.epoch
         for key, each in positions.items()
@@ -66,19 +66,6 @@ def sources_of(
             unread_ms=times_ms.get(key),
         )
         for key, start in starts.items()
-    }
-
-
-def _configs_of(brokers: Brokers, names: list[TopicName]) -> dict[TopicName, dict[str, str]]:
-    resources = [Resource(TOPIC, name) for name in names]
-    found = describe_several(brokers, resources, CONFIGS, with_synonyms=False)
-    return {
-        resource.name: {
-            each.name: each.value
-            for each in (() if isinstance(configs, ClientError) else configs)
-            if each.value is not None
-        }
-        for resource, configs in found.items()
     }
 
 

@@ -34,6 +34,7 @@ from raftlog.local.files.node_files import (
     node_numbers,
     voters_of,
 )
+from raftlog.local.files.offsets_retention import OFFSETS_RETENTION
 from raftlog.local.monitoring.prometheus import ALERTS_FILE
 from raftlog.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE
 from raftlog.local.nodes.new_node import (
@@ -245,7 +246,11 @@ def _up_options(
         advertise=options.advertise,
         secure=is_secure,
         insecure=options.insecure,
-        settings={name: settings[name] for name in FLUSH_SETTINGS if name in settings},
+        settings={
+            name: settings[name]
+            for name in (*FLUSH_SETTINGS, *OFFSETS_RETENTION)
+            if name in settings
+        },
     )
 
 

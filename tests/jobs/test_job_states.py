@@ -12,13 +12,13 @@ from raftlog_cli import work
 
 from raftlog import Admin, Record
 from raftlog.client.brokers import Brokers
-from raftlog.pipeline.assessment import list_jobs
 from raftlog.jobs.runtime.health import STUCK_AFTER_S, Health
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction
 from raftlog.jobs.runtime.work import Difference, WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.pipeline import status
+from raftlog.pipeline.assessment import list_jobs
 from raftlog.pipeline.status import JobStatus, StatusWriter, as_seen_at, read_status
 from raftlog.testing import Cluster
 

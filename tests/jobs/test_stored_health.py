@@ -58,7 +58,9 @@ class Site:
 
     def report(self, name: str, kind: str, state: Any, *links: Link, **more: Any) -> None:
         fields = {"host": "a", "reported_ms": 1, "links": links, **more}
-        status.StatusWriter(self.brokers).write(JobStatus(name=name, kind=kind, state=state, **fields))
+        status.StatusWriter(self.brokers).write(
+            JobStatus(name=name, kind=kind, state=state, **fields)
+        )
 
     def job(self, name: str) -> JobStatus:
         return next(job for job in self.admin.list_jobs() if job.name == name)
@@ -99,7 +101,9 @@ def test_a_group_outlives_its_records_unless_it_is_a_throwaway(site: Site) -> No
     assert lost.text == "group billing has lost 8 records of partition orders-0"
 
 
-@pytest.mark.parametrize("advice", [("reset-offsets",), ("delete-offsets", "-y"), ("delete ", "-y")])
+@pytest.mark.parametrize(
+    "advice", [("reset-offsets",), ("delete-offsets", "-y"), ("delete ", "-y")]
+)
 def test_each_advice_ends_the_loss_of_a_group(site: Site, advice: tuple[str, ...]) -> None:
     for topic in ("orders", "refunds"):
         site.fill(topic, age_s=12 * HOUR_S)

@@ -177,7 +177,7 @@ def config_values(
 def visible_configs(
     brokers: Brokers, kind: str, resources: Iterable[str], names: Sequence[str]
 ) -> dict[str, dict[str, str]]:
-    """Return the values of some topics or groups. One with an error has none. Raises ClientError."""
+    """Return the values of topics or groups. One with an error has none. Raises ClientError."""
     wanted = [Resource(kind, name) for name in resources]
     values = {}
     for first in range(0, len(wanted), RESOURCES_PER_REQUEST_MAX):

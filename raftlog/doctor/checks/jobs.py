@@ -22,7 +22,7 @@ from .clients import retire
 RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
 # The warnings which say that a job does not copy something. A status has only their text.
-NOT_COPYING: Final = re.compile(r"(is|are) not copied|are held back|no topic matches")
+NOT_COPYING: Final = re.compile(r"(is|are) not copied|are held back|^no topic ")
 CHECK: Final = Fix("raftlog jobs check FILE", "on its machine: tests its addresses and rights")
 
 

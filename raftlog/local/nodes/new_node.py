@@ -58,6 +58,7 @@ from raftlog.local.files.node_files import (
     voters_of,
     write_properties,
 )
+from raftlog.local.files.offsets_retention import OFFSETS_RETENTION, default_offsets_retention
 from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.local.security.protection import CLUSTER_ID_FILE, LISTENER, Protection
 from raftlog.text.shell import shell_command
@@ -274,6 +275,7 @@ def _configure(request: _Request, addresses: _Addresses, cluster_id: str) -> _Co
     if request.archive is not None:
         overrides |= store_settings(request.archive, request.overrides, tell=notes.append)
     chosen = _durability(request, cluster_id) | _with_defaults(request, addresses, overrides)
+    chosen = _offsets_retention(request, cluster_id) | chosen
     if request.archive is not None and not request.is_joining:
         begin_archive(chosen, home=directory, cluster_id=found_cluster_id(data))
 
@@ -313,6 +315,16 @@ def _durability(request: _Request, cluster_id: str) -> dict[str, str]:
         return {FLUSH: settings[FLUSH]} if FLUSH in settings else {}
     voters = voters_of({"controller.quorum.voters": request.voters})
     return default_durability(map(host_of, voters.values()), request.overrides)
+
+
+def _offsets_retention(request: _Request, cluster_id: str) -> dict[str, str]:
+    """Return how long a node keeps offsets. A cluster that exists keeps its settings."""
+    if request.running is not None:
+        return {}
+    if neighbours := find_neighbours(request.directory, cluster_id):
+        settings = read_properties(neighbours[0].directory / CONFIG_FILE)
+        return {name: settings[name] for name in OFFSETS_RETENTION if name in settings}
+    return default_offsets_retention(request.overrides)
 
 
 def _with_defaults(

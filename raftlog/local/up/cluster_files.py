@@ -37,6 +37,7 @@ from raftlog.local.files.node_files import (
     read_properties,
     write_properties,
 )
+from raftlog.local.files.offsets_retention import default_offsets_retention
 from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.local.security.protection import LISTENER, Protection
 from raftlog.registry.embedded import PORT_DEFAULT as REGISTRY_PORT_DEFAULT
@@ -106,6 +107,8 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     if former is None and found:
         former = describe(directory, found, base_port_of(directory, found, expected=base_port))
     numbers = _prepare_nodes(options, found, protection)
+    for number in () if found else numbers:
+        edit_properties(config_of(directory, number), default_offsets_retention(options.settings))
     archive.write([config_of(directory, number) for number in numbers])
     if options.durable is not None:
         set_durable(directory, numbers, options.durable)

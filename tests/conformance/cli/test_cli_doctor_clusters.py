@@ -123,7 +123,10 @@ def test_only_a_consumer_beyond_the_end_is_told_to_reset(
         for group, mark in marks.items():
             assert not any(commit_offsets(brokers, group, offsets, mark).values())
 
-    (finding,) = cli.json("doctor", *OF_THIS_MACHINE, status=4)["findings"]
+    finding, of_sink = cli.json("doctor", *OF_THIS_MACHINE, status=4)["findings"]
+    start, retire = (fix["command"] for fix in of_sink["cures"])
+    assert start == "raftlog sink TOPIC"
+    cli(*shlex.split(retire)[1:], "--yes")
     command = finding["cures"][0]["command"]
     assert "reset-offsets billing --topic orders:0,1 " in command
     cli(*shlex.split(command)[1:])

@@ -62,6 +62,11 @@ def test_nobody_reads() -> None:
     assert reason.text == "The group has no members."
 
 
+def test_no_job_of_a_queue_is_blamed_for_an_offset_that_stays() -> None:
+    group = GroupDescription("g", "stable", "share", members=MEMBERS)
+    assert looks(group, *[[row(0, 5, 9)]] * 3)[0] == ()
+
+
 def test_members_join_again_and_again() -> None:
     ((reason,), _) = looks(
         GroupDescription("g", "preparing rebalance", members=MEMBERS), [row(0, 5, 9, None)]
