@@ -15,6 +15,7 @@ from mirror_helpers import Pair
 from raftlog import Admin, ClientError, InvalidArgument
 from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.admin.queries.offsets import delete_records
+from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
@@ -23,6 +24,7 @@ from raftlog.jobs.mirror.checks import check_mirror
 from raftlog.jobs.mirror.mirror import Mirror
 from raftlog.jobs.mirror.options import MirrorOptions
 from raftlog.jobs.mirror.promotion import promote
+from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.testing import Cluster
@@ -218,6 +220,48 @@ def test_the_rights_that_the_check_asks_for_are_enough(source: Side, target: Sid
         assert promotion.ends == {key: 2}
         assert commits_of(second, "billing")[key].offset == 1
         assert second.leaders(["_schemas"])
+
+
+def test_groups_and_queues_follow_without_the_optional_rights(source: Side, target: Side) -> None:
+    def copy_at(offset: int) -> None:
+        with Brokers(source.root) as brokers:
+            commit_offsets(brokers, "billing", {key: offset})
+            for name in ("queue", "secret"):
+                set_share_offsets(brokers, name, {key: offset})
+        sessions = source.session("mirror"), target.session("mirror")
+        Mirror(*sessions, options, say=said.append).run(lambda: False, reports.append)
+
+    said, reports = [], []
+    key = TopicPartition("orders", 0)
+    options = MirrorOptions(patterns=("*",), copies_groups=True, until_end=True)
+    for name in ("orders", "figures"):
+        source.admin.create_topic(name, partitions=1)
+        source.admin.produce(name, ["a", "b"])
+    source.allow("mirror", "read describe-configs", topics="*")
+    source.allow("mirror", "describe", groups=["billing", "queue"], cluster=True)
+    target.allow("mirror", "create write alter read describe-configs alter-configs", topics="*")
+    target.allow("mirror", "read", groups=["billing", "queue"])
+    copy_at(1)
+    assert not reports[-1].warnings
+    assert "settings of the share group queue are not copied" in str(said)
+    assert "the share group secret is not copied" in str(said)
+
+    source.admin.delete_topic("figures")
+    source.admin.create_topic("figures", partitions=1)
+    with pytest.raises(PossibleLoss, match="lacks Delete on the topic figures"):
+        copy_at(2)
+    with Brokers(target.root) as brokers:
+        assert commits_of(brokers, "billing")[key].offset == 2
+        assert share_offsets(brokers, ["queue"])["queue"][key].start == 2
+    assert "reset those" in target.admin.describe_configs("topic", "figures")["mirror.stop"].value
+
+    target.allow("mirror", "delete", topics="figures")
+    target.allow("mirror", "alter-configs", groups="queue")
+    source.allow("mirror", "describe-configs", groups="queue")
+    said.clear()
+    copy_at(2)
+    assert "_deleted.figures." in str(said)
+    assert "settings" not in str(said)
 
 
 def test_a_promotion_needs_no_right_for_other_groups(source: Side, target: Side) -> None:

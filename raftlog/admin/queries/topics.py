@@ -11,7 +11,7 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, NotFound, Refused, errors_about
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import FIXED_PARTITIONS, TopicPartition
+from raftlog.ids import FIXED_PARTITIONS, TopicId, TopicPartition
 from raftlog.text.shell import shell_command
 
 from .configs import BROKER, Resource, config_values, describe_configs
@@ -128,6 +128,16 @@ def delete_topics(brokers: Brokers, names: Sequence[str]) -> dict[str, Refused |
         {"topics": [{"name": name} for name in names], "topic_names": names},
         is_shown=lambda count: count == 0,
     )
+
+
+def delete_topic_by_id(brokers: Brokers, topic_id: TopicId) -> None:
+    """Delete a topic, but no later one of the same name. Raises ClientError."""
+    request = {"topics": [{"name": None, "topic_id": topic_id}]}
+    (error,) = _change(
+        brokers, ApiKey.DELETE_TOPICS, request, is_shown=lambda count: count == 0
+    ).values()
+    if error is not None:
+        raise error
 
 
 def _change(

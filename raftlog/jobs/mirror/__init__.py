@@ -8,6 +8,7 @@ and may be killed at any time.
     topics.py        the in-memory state of each mirrored topic and partition
     copier.py        the loop that fetches from the source, checks, and writes to the target
     losses.py        the reasons for which a topic stops
+    old_copies.py    moves the copy of a deleted topic to another name
     reporting.py     the lag, and the warnings
     promotion.py     ends a mirror, and opens its topics for producers
     differences.py   what the copies lack: configs, replicas, and what was left behind

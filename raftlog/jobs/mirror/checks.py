@@ -86,7 +86,7 @@ class _Checks:
     def _source_topics(self) -> Iterator[str]:
         with asking("source"):
             found = describe_topics(self._source, self._options.matches)
-            lacking = _lacking(self._source, found, SOURCE_RIGHTS)
+            lacking = lacking_rights(self._source, found, SOURCE_RIGHTS)
         if not found:
             patterns = ", ".join(self._options.patterns)
             yield f"no topic of the source matches {patterns}, or the user may not describe it"
@@ -109,10 +109,12 @@ class _Checks:
             rights = [*(SHARED_TOPIC_RIGHTS if options.into else TARGET_RIGHTS)]
             if options.follows_deletions:
                 rights.append(Operation.DELETE)
-            lacking = _lacking(self._target, names, rights)
+            lacking = lacking_rights(self._target, names, rights)
             if reason is not None:
                 positions = positions_topic(cluster_id_of(self._source))
-                lacking |= _lacking(self._target, [positions], (Operation.READ, Operation.WRITE))
+                lacking |= lacking_rights(
+                    self._target, [positions], (Operation.READ, Operation.WRITE)
+                )
             yield from (f"target: {text}" for text in lacking.values())
 
             existing = {key.topic for key in self._target.leaders(names)}
@@ -182,7 +184,7 @@ class _Checks:
         with closing(copier):
             if copier.writes_to_topic:
                 rights = (Operation.READ, Operation.WRITE)
-                lacking = _lacking(self._target, [SCHEMAS_TOPIC], rights)
+                lacking = lacking_rights(self._target, [SCHEMAS_TOPIC], rights)
                 yield from (f"target: {text}" for text in lacking.values())
                 if not self._target.leaders([SCHEMAS_TOPIC]):
                     yield from self._creation(SCHEMAS_TOPIC, 1, {})
@@ -228,7 +230,7 @@ def _may_commit(brokers: Brokers, group: GroupId) -> bool:
     return all(each.error_code != Code.GROUP_AUTHORIZATION_FAILED for each in topic.partitions)
 
 
-def _lacking(
+def lacking_rights(
     brokers: Brokers, topics: Collection[TopicName], needed: Sequence[Operation]
 ) -> dict[TopicName, str]:
     """Describe the missing rights of each topic that has any. The topics need not exist."""

@@ -49,6 +49,7 @@ class Copier:
         options: MirrorOptions,
         *,
         warn: Callable[[str], object],
+        note_gap: Callable[[TopicName, str], None],
         before_write: Callable[[], None],
     ) -> None:
         self.copied_count = 0
@@ -56,6 +57,7 @@ class Copier:
         self._target = target
         self._options = options
         self._warn = warn
+        self._note_gap = note_gap
         self._before_write = before_write
         self._started: SimpleQueue[MirroredPartition] = SimpleQueue()
         self._partitions: dict[TopicPartition, MirroredPartition] = {}
@@ -249,7 +251,7 @@ class Copier:
         """Raise Stop if compaction may have removed the tombstone of a copied record."""
         topic = partition.topic
         verdict = partition.check(now_ms=wall_ms(), is_unread_compacted=partition.has_records)
-        if not isinstance(verdict, Loss) or self._options.accepts_loss:
+        if not isinstance(verdict, Loss):
             return
         behind_ms = wall_ms() - max(topic.caught_up_ms, partition.complete_ms or 0)
         lag = f"the mirror was {duration_text(behind_ms / 1000)} behind, which is"
@@ -259,7 +261,9 @@ class Copier:
             f"{partition.key}: {lag} more than the source's delete.retention.ms, and compaction "
             "has removed records meanwhile. Keys that were deleted could stay on the target"
         )
-        raise Stop(Reason.TOMBSTONES, partition.key.partition, problem)
+        if not self._options.accepts_loss:
+            raise Stop(Reason.TOMBSTONES, partition.key.partition, problem)
+        self._note_gap(partition.key.topic, verdict.problem)
 
     # --- writing ---
 

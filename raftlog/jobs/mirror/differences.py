@@ -10,7 +10,14 @@ from raftlog.admin.queries.groups import may_list_all_groups
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.config.successors import with_successors
-from raftlog.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX, MIRROR_CONFIGS, SCHEMAS_TOPIC, TopicName
+from raftlog.ids import (
+    BROKERS_TOPICS,
+    GAPS_TOPIC_PREFIX,
+    JOB_TOPIC_PREFIX,
+    MIRROR_CONFIGS,
+    SCHEMAS_TOPIC,
+    TopicName,
+)
 from raftlog.text.display import counted
 
 from .groups import MAY_BE_HIDDEN
@@ -61,10 +68,13 @@ def other_settings(
 
 def positions_left_out(names: Collection[TopicName], options: MirrorOptions) -> Iterator[str]:
     """Yield the topics among `names` that jobs need on the target, as programs need groups."""
-    for name in sorted(name for name in names if name.startswith(STATE_PREFIXES)):
+    for name in sorted(
+        name for name in names if name.startswith((*STATE_PREFIXES, GAPS_TOPIC_PREFIX))
+    ):
         if not options.matches(name) and not options.excludes(name):
+            what = "position" if name.startswith(STATE_PREFIXES) else "accepted losses"
             yield (
-                f"{name} is not copied. It has the position of a job: if that job is to continue "
+                f"{name} is not copied. It has the {what} of a job: if that job is to continue "
                 "on the target, add this topic to the mirror"
             )
 

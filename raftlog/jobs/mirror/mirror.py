@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
@@ -31,19 +32,24 @@ from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import Fenced, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline import positions as rule
+from raftlog.pipeline.gaps import note_gap
+from raftlog.pipeline.links import Link
+from raftlog.protocol.acls import Operation
 from raftlog.records.captured.definitions import places_of
 from raftlog.records.fetching.leaders import DOUBT_S
 from raftlog.text.display import offsets_text
 
+from .checks import lacking_rights
 from .copier import Copier
 from .differences import other_settings, positions_left_out
 from .followers import Followers
 from .groups import ends_of
 from .losses import Reason, Stop, diverged
+from .old_copies import OldCopies, is_side_topic
 from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
-from .target import Position, Promoted, Target, TargetTopic
+from .target import Position, Promoted, Recreated, Target, TargetTopic
 from .target_configs import ADVICE
 from .targets import open_target
 from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, State, believed_ms, wall_ms
@@ -90,6 +96,10 @@ class Mirror:
         self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.
         self._ended = threading.Event()
+        copy = partial(copy_within, is_stopped=self._ended.is_set)
+        self._old_copies = OldCopies(target, options, copy, say)
+        self._replaced: set[TopicName] = set()  # Their old copies are being set aside.
+        self._gaps: set[tuple[TopicName, str]] = set()
         self._is_done = False
         self._observed_s = 0.0
         self._survey_numbers = itertools.count()
@@ -117,6 +127,7 @@ class Mirror:
                 target,
                 self._options,
                 warn=self._say_once,
+                note_gap=self._note_gap,
                 before_write=followers.before_write,
             )
             self._survey()
@@ -126,6 +137,8 @@ class Mirror:
 
     def _check_start(self) -> None:
         """Raise ClientError if there is nothing to copy, which is most likely a mistake."""
+        if self._replaced:
+            return
         if not self.topics and self._refusals:
             errors = list(self._refusals.values())
             errors[0].args = ("; ".join(map(str, errors)),)  # Its type decides the exit status.
@@ -191,7 +204,11 @@ class Mirror:
         warnings = [*self._held_back.warnings, *self._followers.warnings]
         # A source also hides a topic from a user who has lost the right to see it.
         unseen = "is deleted, misspelled, or hidden from this user"
-        warnings += (f"{name} is not copied: it {unseen}" for name in self._unseen)
+        warnings += (
+            f"{name} is not copied: it {unseen}"
+            for name in self._unseen
+            if not is_side_topic(name, self.topics)
+        )
         warnings += (
             f"{name} is not copied, so sinks on the target can't follow the migrations of "
             "captured tables; add it to the topics of one mirror"
@@ -206,7 +223,20 @@ class Mirror:
             copied_count=self._copier.copied_count,
             keeps_offsets=self._target.keeps_offsets,
         )
-        return replace(report, moment_age_s=self._followers.moment_age_s())
+        if self._replaced:
+            report = replace(report, lag_records=None, lag_s=None, retention_left_s=None)
+        links = tuple(map(self._link, sorted({*self.topics, *self._refusals, *self._replaced})))
+        return replace(report, links=links, moment_age_s=self._followers.moment_age_s())
+
+    def _link(self, name: TopicName) -> Link:
+        return Link(name, self._options.target_name(name))
+
+    def _note_gap(self, name: TopicName, problem: str) -> None:
+        """Keep a loss reported. Any thread calls this before it copies on. Raises ClientError."""
+        if (name, problem) not in self._gaps:
+            with Brokers(self._target_session) as brokers:
+                note_gap(brokers, self._link(name), problem, warn=self._say_once)
+            self._gaps.add((name, problem))
 
     def _say_once(self, text: str) -> None:
         if text not in self._said:
@@ -221,7 +251,11 @@ class Mirror:
             try:
                 self._start_waiting()
                 is_last = self._is_at_end()
-                is_urgent = is_last or any(map(_must_store, self.topics.values()))
+                is_urgent = (
+                    is_last
+                    or self._old_copies.has_news
+                    or any(map(_must_store, self.topics.values()))
+                )
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
@@ -243,7 +277,7 @@ class Mirror:
         """True if no topic has anything left to do."""
         if any(not isinstance(error, PossibleLoss) for error in self._refusals.values()):
             return False
-        if any(topic.state is State.STOPPING for topic in self.topics.values()):
+        if self._replaced or any(topic.state is State.STOPPING for topic in self.topics.values()):
             return False
         if self._options.until_end:
             has_records = all(each.has_reached(each.goal_offset) for each in self._partitions())
@@ -257,6 +291,7 @@ class Mirror:
 
     def _survey(self) -> None:
         """Follow the changes of the source. Raises ClientError."""
+        self._old_copies.has_news = False
         self._store_stops()
         names: set[TopicName] = set()
 
@@ -286,8 +321,13 @@ class Mirror:
                 if topic.is_active:
                     self._store_progress(topic)
         active = {name: topic for name, topic in self.topics.items() if topic.is_active}
-        promoted = {name for name, error in self._refusals.items() if isinstance(error, Promoted)}
-        stopped = {*self.topics, *self._refusals} - {*active, *promoted}
+        # Groups can't wait for a topic that will never continue.
+        ended = {
+            name
+            for name, error in self._refusals.items()
+            if isinstance(error, Promoted | Recreated)
+        }
+        stopped = {*self.topics, *self._refusals, *self._replaced} - {*active, *ended}
         self._followers.after_records(list(active.values()), stopped)
         # The moment may just have moved, and with `until_end` no further survey may come.
         if self._options.follows_deletions and self._options.copies_groups:
@@ -335,6 +375,9 @@ class Mirror:
             if isinstance(target, Promoted) and name in self.topics:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
+            elif isinstance(target, Recreated):
+                if refusal := self._old_copies.replace(name, target):
+                    refusals[name] = refusal
             elif isinstance(target, ClientError) and self._stays_stopped(name, target):
                 topics[name] = self.topics[name]
             elif isinstance(target, ClientError):
@@ -350,6 +393,7 @@ class Mirror:
                 self._say(f"the source no longer has {name}; the target keeps {topic.target_name}")
         self._unseen = self._unseen_among({*found, *self._promoted})
         self._refusals = refusals
+        self._replaced = found.keys() - {*topics, *refusals, *self._promoted}
         new = {name: each.target_name for name, each in topics.items() if name not in self.topics}
         self.topics = topics
         # Copies with new offsets have no promotion, which would say this.
@@ -373,6 +417,8 @@ class Mirror:
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic. It is reset after a new topic id or a cleared stop."""
         topic = self.topics.get(source.name)
+        if target.stop and self._accepts(target.stop):
+            self._note_gap(source.name, str(target.stop))
         if target.stop and target.stop.reason is Reason.DIVERGED and self._accepts(target.stop):
             self._go_back(source, target.stop)
             target = target._replace(caught_up_ms=None, stop=None)
@@ -577,11 +623,16 @@ class Mirror:
         if isinstance(verdict, rule.Loss) and not is_first and not topic.source.is_purged:
             offsets = offsets_text(position.offset, bounds.start)
             problem = f"{partition.key}: the source has deleted the offsets {offsets}"
-            if not self._options.accepts_loss:
+            is_early = partition.is_first_copy and partition.complete_ms is None
+            if is_early and bounds.start <= (partition.goal_offset or 0):
+                self._begin_later(partition, position, bounds.start, problem)
+            elif self._options.accepts_loss:
+                self._note_gap(topic.source.name, problem)
+                self._say(f"{problem}; continuing at offset {bounds.start}, after a loss")
+            else:
                 problem += " before they were copied"
                 topic.stop_at(Stop(Reason.DELETED, partition.key.partition, problem))
                 return
-            self._say(f"{problem}; continuing at offset {bounds.start}, after a loss")
 
         if topic.stored_ms is None and last is not None and not partition.has_records:
             # An earlier run has ended before it stored its time. It ran after this record's time.
@@ -594,10 +645,32 @@ class Mirror:
         partition.note_last_timestamp(-1 if last is None else last.timestamp_ms)
         partition.skip_offset = bounds.start
         partition.first_offset = bounds.start if is_first else partition.first_offset
+        partition.is_first_copy |= is_first
         partition.short_s = None
         partition.is_target_short = False
         partition.offset = position.offset
         self._copier.start(partition)
+
+    def _begin_later(
+        self, partition: MirroredPartition, position: Position, start: Offset, problem: str
+    ) -> None:
+        """Continue a first copy as if it had begun after this deletion. Raises ClientError.
+
+        The records before it follow the source's retention. If they must stay, they leave a gap.
+        """
+        topic = partition.topic
+        problem += " during the first copy"
+        if position.last is None or (
+            self._target.keeps_offsets
+            and topic.follows_retention
+            and not lacking_rights(self._target_brokers, [topic.target_name], [Operation.DELETE])
+        ):
+            self._target.delete_before({partition.key: position.offset})
+            partition.first_offset = start
+            self._say(f"{problem}; the copy now begins at offset {start}, like its source")
+        else:
+            self._note_gap(topic.source.name, problem)
+            self._say(f"{problem}; the target keeps the earlier records, and lacks these")
 
     def _note_short_source(self, partition: MirroredPartition, bounds: Bounds) -> None:
         """Stop a topic whose source has ended before the target for DOUBT_S.
@@ -610,6 +683,13 @@ class Mirror:
             partition.fail(ClientError(f"it {problem}"), "source")
         else:
             partition.topic.stop_at(diverged(partition.key, problem))
+
+
+def copy_within(
+    cluster: Session, options: MirrorOptions, is_stopped: Callable[[], bool] = lambda: False
+) -> None:
+    """Run a quiet mirror from a cluster into itself. Raises like `Mirror.run`."""
+    Mirror(cluster, cluster, options, say=lambda _text: None).run(is_stopped, lambda _report: None)
 
 
 def _offsets_at(

@@ -27,6 +27,8 @@ from raftlog.ids import (
 )
 from raftlog.jobs.runtime.work import Fenced, PossibleLoss
 from raftlog.jobs.runtime.writer import BATCH_BYTES_MAX
+from raftlog.pipeline.gaps import note_gap
+from raftlog.pipeline.links import Link
 from raftlog.records.fetching.request_size import RequestSize
 from raftlog.records.identity import Move, Origin, moves_in
 
@@ -214,13 +216,18 @@ class NewOffsets:
                     f"{name} has records on the target, and a mirror begins only in a new topic. "
                     "Choose another name with --as or --prefix, or add to them with --into"
                 )
-        is_recreated = claim is not None and claim.ids.source_topic_id != topic.topic_id.hex
-        if is_recreated and not self._options.accepts_loss:
-            raise PossibleLoss(
+        if claim is not None and claim.ids.source_topic_id != topic.topic_id.hex:
+            problem = (
                 f"{topic.name} was deleted and created again on the source, so its last records "
-                f"may be missing in {name}. To add the records of the new topic, "
-                f"{accepting(topic.name)}"
+                f"may be missing in {name}"
             )
+            self._accept(Link(topic.name, name), problem, "To add the records of the new topic")
+
+    def _accept(self, link: Link, problem: str, purpose: str) -> None:
+        """Store a loss that the user accepts. Raises PossibleLoss without --accept-loss."""
+        if not self._options.accepts_loss:
+            raise PossibleLoss(f"{problem}. {purpose}, {accepting(link.source)}")
+        note_gap(self._brokers, link, problem, warn=self._say)
 
     def _moved_copy(
         self, topic: SourceTopic, target: Fields, moves: Sequence[Move]
@@ -237,8 +244,6 @@ class NewOffsets:
         ):
             self._say(f"{target.name} has moved here; if that was by --force, records may repeat")
             return found
-        if self._options.accepts_loss:
-            return None
         positions = (self._stored, *self._earlier.values())
         if found is not None:
             problem = f"{self._stored.topic} is ahead of it"
@@ -249,10 +254,12 @@ class NewOffsets:
         else:
             self._say(f"{target.name} has moved here; no position names {topic.name}, so it is new")
             return None
-        raise PossibleLoss(
-            f"{target.name} has moved here, but {problem}. To copy all that the source has, "
-            f"which repeats records unless this source is new, {accepting(topic.name)}"
+        self._accept(
+            Link(topic.name, target.name),
+            f"{target.name} has moved here, but {problem}",
+            "To copy all that the source has, which repeats records unless this source is new",
         )
+        return None
 
     def _has_positions_from(self, cluster_id: str) -> bool:
         """True if the positions of any site have moved here from that cluster, and are promoted."""

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.ids import BROKERS_TOPICS, MIRROR_CONFIGS, TopicName
+from raftlog.ids import BROKERS_TOPICS, MIRROR_CONFIGS, MIRROR_GAPS_TOPIC, TopicName
 
 INTERVAL_S_DEFAULT: Final = 5.0
 
@@ -54,7 +54,10 @@ class MirrorOptions:
         return matches(name, self.patterns) and not self.excludes(name)
 
     def excludes(self, name: TopicName) -> bool:
-        return any(fnmatchcase(name, pattern) for pattern in self.excluded)
+        """The gaps of mirrors always stay, because the target writes its own."""
+        return name == MIRROR_GAPS_TOPIC or any(
+            fnmatchcase(name, pattern) for pattern in self.excluded
+        )
 
     def target_name(self, name: TopicName) -> TopicName:
         return self.into or self.names.get(name, self.prefix + name)

@@ -65,7 +65,8 @@ from .groups import (
     remove_marks,
 )
 from .last_records import last_records
-from .mirror import Mirror
+from .mirror import Mirror, copy_within
+from .old_copies import PREFIX, is_side_topic, set_aside
 from .options import MirrorOptions, matches
 from .queues import Queues, copy_queues, jobs_left, queue_differences
 from .same_offsets import closed_moves
@@ -139,7 +140,15 @@ def promote(
         advice = "If it is lost, --force promotes the topics without the records that only it has"
         raise Unreachable(f"{error}. {advice}") from None
     mirrors, staying, notes = _mirrors(target, options, cluster_id=cluster_id)
-    if gone := _without_source(source, mirrors):
+    gone = _without_source(source, mirrors)
+    # As mirrors, these would refuse the next bad record or dead letter.
+    sides = {
+        name: mirrors[name]
+        for name in gone
+        if is_side_topic(name, mirrors) and len(gone) < len(mirrors)
+    }
+    mirrors = {name: origin for name, origin in mirrors.items() if name not in sides}
+    if gone := [name for name in gone if name not in sides]:
         advice = shell_command("raftlog", "mirror", "promote", *gone, "--to", "TARGET", "--force")
         problem = f"the source has deleted the topics of these mirrors: {', '.join(gone)}"
         if len(gone) == len(mirrors):
@@ -170,6 +179,7 @@ def promote(
         _require_same_ends(source, target, before, names)  # The answer may have taken long.
     notes += doubts or (f"the share group {name} continues where it was" for name in queues)
     notes += _groups_ahead(target, before, ends)
+    notes += (_free_name(target, name, origin, options) for name, origin in sides.items())
     opened = mirrors.keys() - staying
     _open_topics(target, opened)
     say(f"promoted {counted(len(opened), 'topic')}; watching the source for {QUIET_S:g} s")
@@ -194,6 +204,15 @@ def promote(
         missing=tuple(missing),
         notes=tuple(notes),
     )
+
+
+def _free_name(target: Brokers, name: TopicName, origin: Origin, options: MirrorOptions) -> str:
+    """Let programs write a topic that the source has deleted. Return a note."""
+    try:
+        return set_aside(target, name, origin, options, copy_within)
+    except ClientError as error:
+        _open_topics(target, [name])
+        return f"{name} is promoted with the records that its source has deleted, because {error}"
 
 
 def _catch_up(
@@ -285,6 +304,7 @@ def _mirrors(target: Brokers, options: MirrorOptions, *, cluster_id: str | None)
         if options.patterns == ("*",)
         or options.matches(name)
         or matches(origin.topic, of_source_names)
+        if not name.startswith(PREFIX) or name in options.patterns
         if not options.excludes(name) and not options.excludes(origin.topic)
     }
     if not found:

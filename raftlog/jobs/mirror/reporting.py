@@ -57,6 +57,10 @@ def summarize(
         if (margin := _margin(each, now_ms).retention_left_s) is not None
     ]
     is_whole = not (losses or problems)  # The lag of a stopped or refused topic is unknown.
+    if is_whole and set(ages_s) == {0}:  # This margin counts down if the mirror ends now.
+        margins_s = [
+            limit_ms / 1000 for each in active for limit_ms in each.source.retention if limit_ms
+        ]
     return WorkReport(
         copied_count=copied_count,
         lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,

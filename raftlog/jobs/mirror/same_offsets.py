@@ -52,7 +52,7 @@ from .source import (
     topic_configs,
     values_of,
 )
-from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
+from .target import Chunk, LastRecord, Overtaken, Position, Promoted, Recreated, TargetTopic
 from .target_configs import TargetConfigs
 from .target_topics import (
     add_partitions,
@@ -170,7 +170,7 @@ class SameOffsets:
         for move in moves_in(values):
             if not topic.continues(move.origin):
                 yield Move(
-                    move.origin, move.ends or _ends(self._brokers, [target.name])[target.name]
+                    move.origin, move.ends or end_offsets(self._brokers, [target.name])[target.name]
                 )
 
     def _require_prefix(self, topic: SourceTopic, target: Fields) -> None:
@@ -356,7 +356,7 @@ class _Sent(NamedTuple):
     time_s: float
 
 
-def _ends(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Offset]]:
+def end_offsets(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Offset]]:
     bounds = bounds_in(target, target.leaders(topics), retry_s=target.retry_s)
     ends: dict[TopicName, list[Offset]] = {name: [] for name in topics}
     for key, each in sorted(bounds.items()):
@@ -368,7 +368,7 @@ def _ends(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, lis
 
 def closed_moves(target: Brokers, topics: Collection[TopicName]) -> dict[TopicName, list[Change]]:
     """Return the changes that store where the mirrored records end. Raises ClientError."""
-    ends = _ends(target, topics)
+    ends = end_offsets(target, topics)
     changes: dict[TopicName, list[Change]] = {name: [] for name in topics}
     for name, configs in topic_configs(target, topics, MIRROR_CONFIGS).items():
         values = values_of(or_raise(configs))
@@ -400,7 +400,7 @@ def check_origin(topic: SourceTopic, name: TopicName, configs: Mapping[str, str]
         return origin != topic.origin
     if (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
         problem = f"{topic.name} was deleted and created again on the source"
-        raise PossibleLoss(f"{problem}. {new_copy(name)}")
+        raise Recreated(f"{problem}. {new_copy(name)}", origin)
     # These are the records of another site, so deleting them is no advice.
     problem = f"{name} is a mirror of {origin.topic} in the cluster {origin.cluster_id}"
     raise PossibleLoss(f"{problem}. Choose another name with --as or --prefix")

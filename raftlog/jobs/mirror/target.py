@@ -10,6 +10,7 @@ from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.protocol.batches import BatchHeader
+from raftlog.records.identity import Origin
 from raftlog.records.text.lines import Consumed
 
 from .losses import Stop
@@ -22,6 +23,14 @@ NO_TOPIC_IDS: Final = "a mirror needs Kafka 2.8 or later as its target, with top
 
 class Promoted(PossibleLoss):
     """The target's topic was a mirror, and has been promoted."""
+
+
+class Recreated(PossibleLoss):
+    """The target's topic mirrors `origin`, which the source has replaced by a new topic."""
+
+    def __init__(self, problem: str, origin: Origin) -> None:
+        super().__init__(problem)
+        self.origin = origin
 
 
 class LastRecord(NamedTuple):

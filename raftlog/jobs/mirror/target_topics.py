@@ -15,6 +15,8 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused
 from raftlog.ids import MIRROR_CONFIGS, TopicName
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.gaps import clear_gap
+from raftlog.pipeline.links import Link
 
 from .options import MirrorOptions
 from .source import (
@@ -85,6 +87,9 @@ def ensure_targets(
     firsts = {names[topic.name]: topic for topic in reversed(topics)}
     existing = existing_topics(brokers, firsts)
     errors = {name: create(firsts[name], name) for name in sorted(firsts) if name not in existing}
+    for source, name in names.items():
+        if name in errors and errors[name] is None:
+            clear_gap(brokers, Link(source, name))
     if errors:
         existing = existing_topics(brokers, firsts)
 

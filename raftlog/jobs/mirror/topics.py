@@ -96,6 +96,7 @@ class MirroredPartition:
     # The source no longer has the offsets below this one, and the target is to skip them.
     skip_offset: Offset = 0
     first_offset: Offset = 0  # The start of the source when the mirror began.
+    is_first_copy: bool = False  # True if the mirror began in this run.
     deleted_offset: Offset = 0  # The target has deleted the records below it.
     target_start: Offset = 0  # Where the target began at the last look, in its own offsets.
 

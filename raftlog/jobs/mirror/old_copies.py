@@ -1,0 +1,132 @@
+"""Frees the name of a mirror topic whose source was deleted, and keeps its records.
+
+They may be the only copy, and a topic can't be renamed. So the target mirrors the topic into
+`_deleted.NAME.ID`, and only then deletes it. After an interruption, all steps can be repeated.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from raftlog.admin.queries.topics import delete_topic_by_id
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
+from raftlog.ids import GAPS_TOPIC_PREFIX, MIRROR_STOP_CONFIG, TopicName
+from raftlog.protocol.acls import Operation
+from raftlog.records.identity import Origin
+
+from .checks import lacking_rights
+from .losses import Reason, Stop
+from .options import MirrorOptions
+from .same_offsets import end_offsets
+from .source import SourceTopic, describe_topics
+from .target import Recreated
+from .target_topics import set_configs
+
+PREFIX: Final = "_deleted."  # The pattern `*` does not match it.
+NAME_CHARS_MAX: Final = 200
+RETRY_S: Final = 60.0
+
+# Runs a mirror from a cluster into itself. Raises ClientError.
+Copy: TypeAlias = Callable[[Session, MirrorOptions], object]
+
+
+def is_side_topic(name: TopicName, others: Collection[TopicName]) -> bool:
+    """True for a topic that users delete when they have dealt with it, and that comes back."""
+    has_bad_records = name.endswith("_errors") and name.removesuffix("_errors") in others
+    return has_bad_records or name.startswith((GAPS_TOPIC_PREFIX, "dlq.", "retry."))
+
+
+def set_aside(
+    target: Brokers, name: TopicName, origin: Origin, options: MirrorOptions, copy: Copy
+) -> str:
+    """Move the mirror of `origin` to another name, and return a note. Raises ClientError."""
+    if lacking := lacking_rights(target, [name], [Operation.DELETE]):
+        raise ClientError(lacking[name])
+    old = _mirror_of(target, name, origin)
+    kept = f"{PREFIX}{name[:NAME_CHARS_MAX]}.{old.topic_id.hex[:8]}"
+    once = MirrorOptions(
+        patterns=(name,), names={name: kept}, topic_configs=options.topic_configs, until_end=True
+    )
+    copy(target.session, once)
+    ends = end_offsets(target, [name, kept])
+    if ends[name] != ends[kept]:
+        raise ClientError(f"{kept} does not have all its records yet")
+    _mirror_of(target, name, origin)  # A failover may have promoted it meanwhile.
+    delete_topic_by_id(target, old.topic_id)
+    return f"the source has deleted {origin.topic}; the target now keeps its records in {kept}"
+
+
+def _mirror_of(target: Brokers, name: TopicName, origin: Origin) -> SourceTopic:
+    topic = describe_topics(target, lambda each: each == name).get(name)
+    if not isinstance(topic, SourceTopic) or topic.mirrored_from != origin:
+        raise ClientError(f"{name} is no longer the mirror of the deleted topic")
+    return topic
+
+
+@dataclass
+class _Attempts:
+    """The attempts to set one topic aside."""
+
+    due_s: float = 0.0
+    error: ClientError | None = None
+
+
+class OldCopies:
+    """Sets aside a standby's copies of recreated topics, one at a time and in the background."""
+
+    def __init__(
+        self, target: Session, options: MirrorOptions, copy: Copy, say: Callable[[str], object]
+    ) -> None:
+        self.has_news = False  # True if an attempt has ended. The next survey resets it.
+        self._target = target
+        self._options = options
+        self._copy = copy
+        self._say = say
+        self._is_busy = False
+        self._attempts: dict[Origin, _Attempts] = {}
+
+    def replace(self, name: TopicName, found: Recreated) -> Recreated | None:
+        """Return None while the old copy is being set aside, or else why the topic is refused."""
+        if not self._options.copies_groups:
+            return found
+        attempts = self._attempts.setdefault(found.origin, _Attempts())
+        if not self._is_busy and attempts.due_s <= time.monotonic():
+            self._is_busy = True
+            arguments = (name, found.origin, attempts)
+            threading.Thread(target=self._attempt, args=arguments, daemon=True).start()
+        if attempts.error is None:
+            return None
+        return Recreated(f"{found}. It was not set aside: {attempts.error}", found.origin)
+
+    def _attempt(self, source: TopicName, origin: Origin, attempts: _Attempts) -> None:
+        name = self._options.target_name(source)
+        with Brokers(self._target) as target:
+            try:
+                if name != source:  # The readers of a centre expect its history under this name.
+                    raise ClientError("the mirror has --as or --prefix")
+                self._say(set_aside(target, name, origin, self._options, self._copy))
+            except ClientError as error:
+                _note_left_out(target, name, origin)
+                attempts.error = error
+            finally:
+                attempts.due_s = time.monotonic() + RETRY_S
+                self._is_busy = False
+                self.has_news = True
+
+
+def _note_left_out(target: Brokers, name: TopicName, origin: Origin) -> None:
+    """Store a stop, so that `doctor` and a forced promotion say what the groups lack."""
+    problem = (
+        f"{origin.topic} was deleted and created again on the source. The groups follow without "
+        "it, so after a failover, reset those whose programs write it"
+    )
+    with suppress(ClientError):  # The next attempt stores it.
+        _mirror_of(target, name, origin)
+        set_configs(target, name, {MIRROR_STOP_CONFIG: Stop(Reason.DIVERGED, 0, problem).encode()})
