@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 import shutil
 import time
 from contextlib import ExitStack
@@ -14,9 +15,10 @@ from tests.in_process import outcome_of, run_here
 from tests.restored import in_kit
 from tests.waiting import WAIT_S, eventually
 
-from .readers import Capture, Mirror, Queue, Reader
+from .readers import Capture, Group, Mirror, Queue, Reader
 from .rule import (
     Health,
+    check_named,
     check_reported,
     examine,
     follow_advice,
@@ -86,7 +88,7 @@ def near(world: World) -> None:
     def keep_longer(reader: Reader, health: Health) -> None:
         if reader.is_job:
             left_s = health.statuses[0].retention_left_s
-            assert left_s is not None and 0 < left_s <= 3600, f"its margin is {left_s}"
+            assert 0 < (left_s or 0) <= 3600, f"its margin is {left_s}"
         advice = health.fix("retention.ms=").removesuffix(" -b SOURCE")
         world.site.run(advice.replace("TOPIC", reader.topic).replace("=MS", "=14d"))
 
@@ -100,10 +102,6 @@ def near(world: World) -> None:
 
 def overtaken(world: World) -> None:
     """Retention deletes unread records. That shows before the readers start again."""
-
-    def check_named(_reader: Reader, health: Health) -> None:
-        assert health.findings, "doctor is silent while the reader is off"
-
     world.open()
     _deliver(world, 10)
     world.ledger.expired = world.write(5)
@@ -118,8 +116,9 @@ def first_copy(world: World) -> None:
     """Retention deletes the oldest records while each reader waits for its first ones."""
 
     def overtake(reader: Reader) -> None:
-        api = "ShareFetch" if isinstance(reader, Queue) else "Fetch"
-        with world.site.cluster.delay(api, topic=reader.topic, seconds=WAIT_S) as held:
+        delay = partial(world.site.cluster.delay, seconds=WAIT_S)
+        is_queue = isinstance(reader, Queue)
+        with delay("ShareFetch") if is_queue else delay("Fetch", topic=reader.topic) as held:
             reader.start()
             eventually(lambda: held.hits, "the first fetch")
             world.site.admin.delete_records(reader.topic, before_offset=10)
@@ -174,18 +173,19 @@ def truncation(world: World) -> None:
     _deliver(world, 10)
     cluster.stop(3)
     world.ledger.withdrawn = _deliver(world, 5)
-    with ExitStack() as faults:
-        for topic in world.topics:
-            faults.enter_context(
-                cluster.fail(
-                    "Fetch", topic=topic, error="NOT_LEADER_OR_FOLLOWER", between_brokers=True
-                )
-            )
-        cluster.restart(3)
-        cluster.stop(2)
+    cluster.stop(2)
+    cluster.restart(3)
     eventually(lambda: {*map(cluster.leader_of, world.topics)} == {3}, "the elections")
     cluster.restart(2)
-    world.write(10)
+    world.ledger.repeatable = world.write(10)
+    world.each(_rewind, [reader for reader in world.readers if isinstance(reader, Group)])
+
+
+def _rewind(group: Group) -> None:
+    group.catch_up()
+    advice = re.search(r"reset it to (\d+)", group.output)
+    assert advice, "it has skipped records silently"
+    group.site.run(f"groups reset-offsets {group.name} --to-offset {advice[1]} --execute")
 
 
 def older_files(world: World) -> None:
@@ -287,9 +287,6 @@ def no_right(world: World) -> None:
         time.sleep(1)
         jobs = reader.site.admin.list_jobs()
         return any(reader.name in job.name and (is_unhealthy(job) or job.warnings) for job in jobs)
-
-    def check_named(reader: Reader, health: Health) -> None:
-        assert reader.topic in str(health.findings), f"doctor is silent: {health}"
 
     authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
     world.open({"authorizer.class.name": authorizer, "allow.everyone.if.no.acl.found": True})

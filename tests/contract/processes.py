@@ -22,27 +22,11 @@ from tests.waiting import WAIT_S, eventually
 Program: TypeAlias = Callable[[], int | None]  # Returns its exit status. It must be picklable.
 
 FORKS: Final = multiprocessing.get_context("forkserver")
-PRELOADED: Final = [
-    "confluent_kafka",
-    "duckdb",
-    "pandas",
-    "psycopg",
-    "pyarrow.dataset",
-    "pytest",
-    "raftlog.jobs.sink.delta",
-    "raftlog.jobs.sink.iceberg",
-    "raftlog.jobs.query.query",
-    "pyiceberg.catalog.sql",
-    "raftlog_cli.main",
-    "raftlog_cli.commands.records.sink",
-    "raftlog_cli.commands.records.sql",
-    "tests.contract.programs",
-]
 
 
 class Process:
     def __init__(self) -> None:
-        FORKS.set_forkserver_preload(PRELOADED)
+        FORKS.set_forkserver_preload(["tests.contract.preloaded"])
         self._pipe, far_end = FORKS.Pipe()
         self._process = FORKS.Process(target=_serve, args=(far_end,), daemon=True)
         self._process.start()
@@ -88,7 +72,6 @@ class Process:
 
 
 def _serve(pipe: Connection) -> None:
-    gc.freeze()
     sys.stdout.reconfigure(line_buffering=True)
     status = 0
     while True:

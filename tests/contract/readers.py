@@ -1,4 +1,4 @@
-"""The rows of the contract. A new kind of job needs its `keys`, its `answer`, and a row in table.py.
+"""The rows of the contract. A new kind of job needs `keys`, `answer`, and a row in table.py.
 
 Each reader has its own topic of records such as `{"id": 7}`. Its name is part of the names of its
 topics, groups, jobs and tables, so a finding of `doctor` shows which reader it is about.
@@ -223,7 +223,7 @@ class Sink(Job):
             found = self.world.copies.run(f"select to_jsonb(t) from {self.name} t")
             return _ids(row for (row,) in found)
         table = Lake(self._form, self._path).open()
-        rows = table.to_pyarrow_table() if self._form == "delta" else table.scan().to_arrow()
+        rows = table.to_pyarrow_dataset().to_table() if self._form == "delta" else table.scan().to_arrow()
         return _ids(rows.to_pylist())
 
 

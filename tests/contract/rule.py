@@ -123,8 +123,12 @@ def check_quiet(reader: Reader, health: Health) -> None:
         assert lag == 0, f"its lag is {lag}"
 
 
-def check_reported(reader: Reader, health: Health) -> None:
+def check_named(reader: Reader, health: Health) -> None:
     assert health.findings, f"doctor is silent, and the answer has {errors_of(reader)}"
+
+
+def check_reported(reader: Reader, health: Health) -> None:
+    check_named(reader, health)
     if isinstance(reader, Job):  # In a chain, what follows a harmed job is harmed too.
         names = [status.name for status in health.unhealthy]
         assert names == sorted(reader.jobs()), f"a status is healthy: {health.statuses}"

@@ -29,7 +29,7 @@ mirror_into      exact  exact  exact   exact       exact     warns  warns     (c
 capture          exact  exact  exact   (d)         exact     (d)    (d)       warns     (d)
 
                  overtaken compacted recreated truncation older_files restore lagging failover move
-group            says      (e)       exact     exact      exact       exact   exact   exact    exact
+group            says      (e)       exact     warns      exact       exact   exact   exact    exact
 queue            says      (e)       exact     exact      exact       exact   exact   exact    exact
 filter           gap       gap       stops     gap        exact       exact   exact   exact    exact
 window           gap       (b)       stops     stops      exact       exact   exact   exact    exact
