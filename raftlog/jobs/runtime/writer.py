@@ -83,6 +83,8 @@ class TransactionalWriter:
             "queue.buffering.max.kbytes": QUEUE_KIB_MAX,
             "queue.buffering.max.messages": 0,
             "allow.auto.create.topics": False,
+            # Otherwise `send_offsets` hangs after all brokers were down. A new writer bootstraps.
+            "metadata.recovery.strategy": "none",
             "delivery.report.only.error": True,
             "on_delivery": self.on_delivery,
         }
