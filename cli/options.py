@@ -34,7 +34,8 @@ DurableOption = Annotated[
         show_default=False,
         help=(
             "Acknowledge records only when they are on disk, so that they survive a power cut. "
-            "It is remembered. Default: on for a new cluster on one machine."
+            "It is remembered. Default: on for a new cluster on one machine. "
+            "With --durable, each replica flushes, even if they share a disk."
         ),
     ),
 ]

@@ -564,6 +564,15 @@ class Settings(ArchiveSettings):
         CLUSTER_WIDE,
         minimum=1,
     )
+    log_flush_shared_disk: str | None = setting(
+        None,
+        (
+            "The name of this broker's disk. If all replicas of a partition have the same name, "
+            "only the leader flushes each record. After a power cut, the partition waits for all "
+            "of them. `raftlog up` sets it. All controllers must have a release with this setting."
+        ),
+        check=_machine_problem,
+    )
     log_segment_delete_delay_ms: Long = setting(
         60000,
         "The files of a deleted segment are removed after this time.",

@@ -59,6 +59,7 @@ from raftlog.pipeline.owners import Pipeline
 
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
+from .checks.leaderless import SHARED_DISK
 from .checks.nodes import SILENT_MS_MAX
 from .checks.queues import WINDOW_CAP
 from .checks.schemas import has_protected_schemas
@@ -367,7 +368,7 @@ def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
     """Return the settings of the answering brokers. Also sets `is_raftlog` and `machines`."""
-    names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, RAFTLOG_ONLY, WINDOW_CAP)
+    names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, SHARED_DISK, RAFTLOG_ONLY, WINDOW_CAP)
     found = {
         node: settings_of(describe_configs(look.brokers, Resource(BROKER, str(node)), names))
         for node in look.brokers.node_ids()

@@ -47,6 +47,7 @@ from raftlog.config.node import Endpoint, Settings
 from raftlog.core.metadata.features import (
     ARCHIVE_FEATURE,
     CASELESS_FEATURE,
+    DISK_FEATURE_PREFIX,
     LOG_REPORTS_FEATURE,
     MACHINE_FEATURE_PREFIX,
     MIRROR_FEATURE,
@@ -514,6 +515,9 @@ class BrokerRole:
                 names.append(TIERS_NEW_TOPICS_FEATURE)
         if machine := self._dynamic.static.broker_machine:
             names.append(MACHINE_FEATURE_PREFIX + machine)
+        static = self._dynamic.static
+        if static.log_flush_shared_disk and static.log_flush_interval_messages == 1:
+            names.append(DISK_FEATURE_PREFIX + static.log_flush_shared_disk)
         return {**NODE_FEATURES, **dict.fromkeys(names, (0, 1))}
 
     def _must_stop(self, reason: str) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftlog.testing.simulation.shrink import shrink
-from tests.simulation.cluster import mirror_runs
+from tests.simulation.cluster import mirror_runs, shared_disk_runs
 from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.mutants import MUTANTS, SEEDS_MAX, Caught, hunt
 from tests.simulation.cluster.operating import run as operating
@@ -67,6 +67,7 @@ def name_of(outcome: Outcome) -> str:
     options = {
         "--operator": isinstance(plan, OperatorPlan),
         "--mirrors": plan.mirrors,
+        "--shared-disk": plan.shared_disk,
         "--tiered": plan.local_bytes is not None,
         "--windows": plan.windows,
     }
@@ -122,6 +123,9 @@ def main() -> int:
         "--mirrors", action="store_true", help="only the runs with a mirror topic, for each seed"
     )
     parser.add_argument(
+        "--shared-disk", action="store_true", help="the nodes share one disk, whose power fails"
+    )
+    parser.add_argument(
         "--windows",
         action="store_true",
         help="files follow the rules of Windows, and a virus scanner holds them briefly",
@@ -170,6 +174,8 @@ def run_seeds(arguments: argparse.Namespace) -> int:
                 run = operating.run_plan
             elif outcome.plan.mirrors:
                 run = mirror_runs.run_plan
+            elif outcome.plan.shared_disk:
+                run = shared_disk_runs.run_plan
             elif arguments.tiered:
                 run = archive_run.run_plan
             else:
@@ -181,6 +187,9 @@ def run_seeds(arguments: argparse.Namespace) -> int:
 
 def _runs(arguments: argparse.Namespace, seed: int) -> Iterator[Callable[..., Outcome]]:
     """Yield the kinds of runs that a seed has."""
+    if arguments.shared_disk:
+        yield shared_disk_runs.simulate
+        return
     with_mirrors = partial(mirror_runs.simulate, damage=arguments.damage)
     if arguments.mirrors:
         yield with_mirrors

@@ -4,7 +4,7 @@ A report says where the log ends and how far it can be trusted. The trust must s
 `LogTrust` keeps it on disk, in the inventory of each log directory:
 
 - A log is durable once it is in the ISR and on disk with `flush.messages=1`. It stays durable until
-  that config changes.
+  that config changes, or until it relies on the leader's flush (core/metadata/shared_disk.py).
 - A log is untrusted if it replaces a lost one, or comes from a stale clone of a disk. It stays
   untrusted until its replica is in sync under a leader, or is in none of the ISR, the eligible
   leader replicas (ELR) and the last known ELR.
@@ -23,6 +23,7 @@ from raftlog.background import OccasionalWork
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.metadata.shared_disk import is_one_flush_enough
 from raftlog.errors import ApiError, ErrorCode, KafkaStorageError, UnsupportedVersion, error_for
 from raftlog.ids import NO_NODE, BrokerEpoch, LeaderEpoch, TopicPartition
 from raftlog.protocol.apis import ApiKey
@@ -32,7 +33,7 @@ REQUEST_TIMEOUT_MS: Final = 5_000
 # With all their epochs, this many logs take 4 ms to encode and 7 ms to decode.
 LOGS_PER_REQUEST_MAX: Final = 250
 EPOCHS_MAX: Final = 8  # In the report of one log.
-PARTITIONS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop.
+PARTITIONS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop.
 # The pause between two rounds. It keeps their share of the time small with thousands of partitions.
 PAUSE_MS_PER_PARTITION: Final = 0.05
 RETRY_PAUSE_MS: Final = 500
@@ -106,6 +107,8 @@ class LogReports(OccasionalWork):
         """
         hosted = self._hosted
         logs = self._logs
+        image = hosted.image
+        relying = []
         leaderless = []
         is_settled = True
         durable: set[TopicPartition] = set()
@@ -128,7 +131,10 @@ class LogReports(OccasionalWork):
                 )
                 if is_in_sync or not (is_candidate or may_be_remembered):
                     logs.log_trust.untrusted.discard(name)
-            if partition.log.config.flush_messages == 1:
+            if self._may_rely_on_leader(partition):
+                relying.append(partition)
+            elif partition.log.config.flush_messages == 1:
+                partition.relies_on_leader = False
                 if name in logs.log_trust.durable or (is_in_sync and await self._sync(partition)):
                     durable.add(name)
                 elif is_in_sync:
@@ -137,7 +143,19 @@ class LogReports(OccasionalWork):
         self._forget_unassigned()
         logs.log_trust.durable = durable | self._durable_without_role()
         await logs.log_trust.save()
+        # Only now have these logs withdrawn their claims. A newer image starts another round.
+        if hosted.image is image:
+            for partition in relying:
+                partition.relies_on_leader = True
         return leaderless, is_settled
+
+    def _may_rely_on_leader(self, partition: Partition) -> bool:
+        config = partition.log.config
+        return (
+            config.flush_messages == 1
+            and not config.unclean_leader_election_enable  # It would not wait for the leader's log.
+            and is_one_flush_enough(self._hosted.image, partition.name)
+        )
 
     def _is_assigned(self, name: TopicPartition) -> bool:
         state = self._hosted.image.partition(name)

@@ -928,6 +928,7 @@ class ReplicaManager:
 
     def _synced(self, partition: Partition) -> None:
         partition.synced(now_ms=self._clock.monotonic_ms(), brokers=self.image.brokers)
+        self._isr_changes.confirm_flush(partition)
 
     async def _shrink_isrs(self) -> None:
         now_ms = self._clock.monotonic_ms()
@@ -950,6 +951,7 @@ class ReplicaManager:
                     sorted(change.removed),
                 )
                 self._isr_changes.submit(partition, change)
+            self._isr_changes.confirm_flush(partition)  # Perhaps no follower fetches.
             # A replica that stalled while it was joining the ISR stops holding back the watermark.
             partition.advance_high_watermark(now_ms=now_ms, brokers=self.image.brokers)
 

@@ -37,6 +37,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.metadata.image import Partition as PartitionImage
 from raftlog.core.metadata.records import RESOURCE_TOPIC
+from raftlog.core.metadata.shared_disk import unflushed_heirs
 from raftlog.environment import Clock
 from raftlog.errors import FilesHeld, KafkaStorageError
 from raftlog.ids import (
@@ -420,6 +421,9 @@ class ReplicaRoles:
         except KafkaStorageError as error:
             self._logs.log_failed(partition.log, error)
             return
+        partition.heirs = unflushed_heirs(
+            state.replicas, self._hosted.image.brokers, adding=state.adding, removing=state.removing
+        )
         if change is not Change.NOTHING:
             changes.roles.append((partition, change, led))
             self._leaders.changed(partition)

@@ -33,6 +33,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import Broker, separate_copies
 from raftlog.core.metadata.features import ELR_FEATURE, MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage, Partition, Topic
+from raftlog.core.metadata.shared_disk import unflushed_heirs
 from raftlog.ids import DIRECTORY_UNASSIGNED, NO_NODE, NodeId, TopicId
 
 UNCLEAN_CONFIG: Final = "unclean.leader.election.enable"
@@ -83,6 +84,7 @@ def change_partition(
     recovery_state: int | None = None,
     assignment: Assignment | None = None,
     directory: Callable[[NodeId], uuid.UUID] | None = None,
+    is_flushed: bool = False,
 ) -> r.PartitionChangeRecord | None:
     """Return the record that changes the partition, or None if nothing changes.
 
@@ -100,13 +102,18 @@ def change_partition(
         recovery_state: The new leader recovery state, or None to keep it.
         assignment: The new replica assignment, or None to keep it.
         directory: Returns the log directory for a new replica on a broker.
+        is_flushed: The leader confirms the flush that a reassignment waits for.
     """
     target_isr = partition.isr if isr is None else tuple(isr)
     if isr_min is None and isr is None and not partition.isr:
         # The ELR is left over from when the feature was enabled.
         target_isr = partition.elr
     target = assignment or assignment_of(partition)
-    target, target_isr = completed(target, target_isr) or (target, target_isr)
+    awaits_flush = not is_flushed and unflushed_heirs(
+        target.replicas, brokers, adding=target.adding, removing=target.removing
+    )
+    if not awaits_flush:
+        target, target_isr = completed(target, target_isr) or (target, target_isr)
 
     elr: tuple[NodeId, ...] = ()
     if isr_min is not None:
@@ -135,6 +142,8 @@ def change_partition(
         # A replica is removed. Naming the leader again raises the leader epoch, which fences the
         # fetches of that replica.
         leader_change = leader
+    elif awaits_flush and target != assignment_of(partition) and leader != NO_NODE:
+        leader_change = leader  # In a new leader epoch, each replica flushes before it fetches.
 
     last_known: tuple[NodeId, ...] = ()
     if leader == NO_NODE and isr_min is None:

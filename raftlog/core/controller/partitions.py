@@ -75,6 +75,7 @@ def _alter(
         brokers=image.brokers,
         isr=[member for member, _ in members],
         recovery_state=item.leader_recovery_state,
+        is_flushed={member for member, _ in members} == set(partition.isr),
     )
     if change is not None:
         records.append(change)

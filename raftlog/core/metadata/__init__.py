@@ -9,6 +9,7 @@ history.py        past unclean elections and topic deletions
 persistent.py     the immutable mapping that lets images share their content
 features.py       feature levels, and the range that this release supports
 configs.py        the effective configs of brokers and topics
+shared_disk.py    when only the leader flushes, because the replicas share a disk
 acls.py           ACL filters, and the matching of hosts
 operator_log.py   the log lines that describe a change to the operator
 """

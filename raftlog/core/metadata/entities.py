@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from msgspec import Struct, field
 
 from raftlog.core.metadata import records as r
-from raftlog.core.metadata.features import MACHINE_FEATURE_PREFIX
+from raftlog.core.metadata.features import DISK_FEATURE_PREFIX, MACHINE_FEATURE_PREFIX
 from raftlog.core.metadata.history import NO_ELECTIONS, Elections
 from raftlog.ids import (
     DIRECTORY_MIGRATING,
@@ -81,7 +81,12 @@ class Broker(Struct, frozen=True, kw_only=True):
 
         A broker that names none counts as a machine of its own, so this is its id.
         """
-        return _machine_in(self.features) or self.node_id
+        return _value_in(self.features, MACHINE_FEATURE_PREFIX) or self.node_id
+
+    @property
+    def shared_disk(self) -> str | None:
+        """The name of the disk that the broker shares with others. See shared_disk.py."""
+        return _value_in(self.features, DISK_FEATURE_PREFIX)
 
     @property
     def takes_replicas(self) -> bool:
@@ -113,10 +118,10 @@ class Broker(Struct, frozen=True, kw_only=True):
         )
 
 
-def _machine_in(features: Iterable[str]) -> str | None:
+def _value_in(features: Iterable[str], prefix: str) -> str | None:
     for name in features:
-        if name.startswith(MACHINE_FEATURE_PREFIX):
-            return name.removeprefix(MACHINE_FEATURE_PREFIX)
+        if name.startswith(prefix):
+            return name.removeprefix(prefix)
     return None
 
 
@@ -154,7 +159,7 @@ class ControllerRegistration(Struct, frozen=True, kw_only=True):
     @property
     def machine(self) -> str | NodeId:
         """As `Broker.machine`."""
-        return _machine_in(self.features) or self.node_id
+        return _value_in(self.features, MACHINE_FEATURE_PREFIX) or self.node_id
 
 
 class Partition(Struct, frozen=True, kw_only=True):

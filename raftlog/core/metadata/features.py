@@ -46,6 +46,7 @@ MOMENTS_FEATURE: Final = "raftlog.archive.moments"
 # The broker has `log.remote.storage.enable` set.
 TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
+DISK_FEATURE_PREFIX: Final = "raftlog.disk."  # The value of `log.flush.shared.disk` follows.
 
 # The levels in the response to ApiVersions, and those to which a cluster can be brought.
 SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {

@@ -340,6 +340,23 @@ class LeaderState:
         )
         return self._propose(added, frozenset(), own_broker_epoch) if added else None
 
+    def propose_completion(
+        self, heirs: frozenset[NodeId], *, settled_offset: Offset, own_broker_epoch: BrokerEpoch
+    ) -> IsrChange | None:
+        """Return a change that keeps the ISR, once the `heirs` have the committed records on disk.
+
+        It completes a reassignment: see `unflushed_heirs`. The change becomes the pending one.
+        """
+        if self.pending is not None or not heirs <= self.isr:
+            return None
+        flushed_offset = min(
+            settled_offset if node_id == self.node_id else self.followers[node_id].log_end_offset
+            for node_id in heirs
+        )
+        if flushed_offset < max(self.high_watermark, self.epoch_start_offset):
+            return None
+        return self._propose(frozenset(), frozenset(), own_broker_epoch)
+
     def propose_shrink(
         self, *, leader_end_offset: Offset, now_ms: int, own_broker_epoch: BrokerEpoch
     ) -> IsrChange | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from raftlog.admin.moves.leaving import unclean_election
 from raftlog.text.shell import shell_command
@@ -11,6 +12,8 @@ from raftlog.text.shell import shell_command
 from ..facts import Facts, Partition
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
 from .nodes import start_fix
+
+SHARED_DISK: Final = "log.flush.shared.disk"
 
 
 def check_missing_logs(facts: Facts) -> Iterator[Finding]:
@@ -79,6 +82,11 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
                 f"{listed(down, 'Broker')} may have records that the others lack, "
                 f"and {verb(len(down), 'is', 'are')} down."
             )
+            if _shares_flushes(facts):
+                why += (
+                    " The brokers share a disk, so only the leader has flushed the records of the "
+                    "last 30 s. After a power cut, a partition waits for all its replicas."
+                )
         elif broken:
             why = (
                 f"{listed(broken, 'Broker')} may have records that the others lack, "
@@ -108,6 +116,11 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
             tuple(fixes),
             tuple(map(str, names)),
         )
+
+
+def _shares_flushes(facts: Facts) -> bool:
+    brokers = (facts.broker_settings or {}).values()
+    return any(SHARED_DISK in settings and settings[SHARED_DISK].value for settings in brokers)
 
 
 def _down(facts: Facts, partitions: Sequence[Partition]) -> list[int]:

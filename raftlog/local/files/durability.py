@@ -9,13 +9,17 @@ nodes that are added later copy it.
 
 from __future__ import annotations
 
+import socket
+import zlib
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.text.addresses import is_one_machine
 
 FLUSH: Final = "log.flush.interval.messages"
+SHARED_DISK: Final = "log.flush.shared.disk"
 EACH_RECORD: Final = "1"
 NEVER: Final = str(2**63 - 1)  # Kafka's default.
 FLUSH_SETTINGS: Final = (FLUSH, "log.flush.interval.ms", "log.flush.scheduler.interval.ms")
@@ -49,6 +53,16 @@ def with_durability(settings: Mapping[str, str], durable: bool | None) -> dict[s
 
 def is_durable(settings: Mapping[str, str]) -> bool:
     return settings.get(FLUSH, "").strip() == EACH_RECORD
+
+
+def shared_disk(log_dirs: Iterable[Path]) -> dict[str, str]:
+    """Return the setting that names a node's disk, if all its directories are on one."""
+    try:
+        devices = {path.stat().st_dev for path in log_dirs}
+    except OSError:
+        return {}  # The node reports that, or creates the directory.
+    machine = zlib.crc32(socket.gethostname().encode(errors="replace"))
+    return {SHARED_DISK: f"{machine:x}-{devices.pop():x}"} if len(devices) == 1 else {}
 
 
 def describe_durability(durable: bool) -> str:

@@ -68,6 +68,7 @@ class ClusterFiles(NamedTuple):
     protection: Protection | None
     is_new: bool
     is_durable: bool = False  # All nodes flush each record during this run.
+    shares_flushes: bool = False  # Among the replicas on one disk, only the leader flushes.
     notes: tuple[str, ...] = ()  # Messages for the user about the archive.
     console_port: int | None = None  # None: no console runs.
     registry_port: int | None = None  # None: no schema registry runs.
@@ -121,7 +122,10 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     former_base_port = BASE_PORT_DEFAULT if former is None else former.base_port
     present = describe(directory, numbers, base_port or former_base_port)
     present = with_service_ports(present, former or present, options)
-    present = replace(present, overridden=tuple(options.settings))
+    # Only a new cluster shares its flushes, and only until its owner chooses how to flush.
+    has_chosen = options.durable is not None or FLUSH in options.flush_overrides
+    shares_flushes = not has_chosen and (not found or bool(former and former.shares_flushes))
+    present = replace(present, overridden=tuple(options.settings), shares_flushes=shares_flushes)
     console_port = present.console_port or CONSOLE_PORT_DEFAULT
     registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
     prometheus_config = write_files_of_clients(directory, present, former or present, protection)
@@ -142,6 +146,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
             is_durable(read_properties(config_of(directory, number)) | options.flush_overrides)
             for number in numbers
         ),
+        shares_flushes=shares_flushes,
         notes=archive.notes,
         console_port=console_port if options.console else None,
         registry_port=registry_port if options.registry else None,

@@ -2,7 +2,7 @@
 
 The next start uses it to detect a lost node and give it its ports again, and to distinguish the
 addresses that it wrote from those that the user wrote. It also keeps the ports of the console and
-the schema registry.
+the schema registry, and whether the nodes share their flushes.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     console_port: int | None = None  # None if no start has chosen one.
     registry_port: int | None = None
     overridden: tuple[str, ...] = ()  # The names in `--set`. Their values may be secrets.
+    # The nodes get `log.flush.shared.disk`. An earlier release would refuse it in their files.
+    shares_flushes: bool = False
 
 
 def was_started(directory: Path) -> bool:

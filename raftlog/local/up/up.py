@@ -22,8 +22,8 @@ from typing import Final
 
 from raftlog.client.errors import ClientError
 from raftlog.local.files.archive_options import of_store
-from raftlog.local.files.durability import FLUSH
-from raftlog.local.files.node_files import LOG_FILE, config_of
+from raftlog.local.files.durability import FLUSH, SHARED_DISK, shared_disk
+from raftlog.local.files.node_files import LOG_FILE, config_of, log_directories, read_properties
 from raftlog.local.node_reports import combined_state
 from raftlog.server.supervised import node_command
 from raftlog.system import service_manager
@@ -133,21 +133,21 @@ def open_cluster(
                 f"service starts this cluster again, run `{chown}`"
             )
         files = prepare_cluster(options, warn=warn)
-        nodes = [
-            _node_process(options, number, address) for number, address in files.addresses.items()
-        ]
+        nodes = [_node_process(options, number, files) for number in files.addresses]
         supervisor = Supervisor(nodes, silence_s_max=service_manager.watchdog_timeout_s())
         yield OpenCluster(options, files, supervisor, opened_s)
 
 
-def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> NodeProcess:
+def _node_process(options: UpOptions, number: int, files: ClusterFiles) -> NodeProcess:
     config = config_of(options.directory, number)
     log = config.with_name(LOG_FILE)
     # The store's settings may be secrets, and other users can see a command line. With --archive,
     # the node reads them from its file.
     stored = {} if options.archive is None else of_store(options.settings)
     settings = {name: value for name, value in options.settings.items() if name not in stored}
-    host, port = address
+    if files.shares_flushes and SHARED_DISK not in (own := read_properties(config)):
+        settings = shared_disk(log_directories(own)) | settings
+    host, port = files.addresses[number]
     command = node_command(
         config, overrides=settings, log_path=log, is_service=service_manager.is_listening()
     )

@@ -139,6 +139,7 @@ class FragileCluster(SimulatedCluster):
         self.own_settings: dict[int, dict[str, Any]] = {}
         self.failures: list[str] = []
         self.on_image: Callable[[int, MetadataImage], None] = lambda _node_id, _image: None
+        self._has_new_image = asyncio.Event()
         self._ends: list[asyncio.Task[None]] = []
         self.loop.set_exception_handler(self._on_exception)
 
@@ -287,6 +288,7 @@ class FragileCluster(SimulatedCluster):
     def _image_seen(self, node_id: int, image: MetadataImage) -> None:
         self.on_image(node_id, image)
         super()._image_seen(node_id, image)
+        self._has_new_image.set()
 
     # --- failures ---------------------------------------------------------------------------------
 
@@ -335,6 +337,28 @@ class FragileCluster(SimulatedCluster):
             node = self._crash(node_id, lost=lost)
             if node is not None:
                 await node.kill()
+
+    async def cut_power(self) -> None:
+        """Cut the power of one machine with all nodes. Dead nodes lose their page cache, too."""
+        for node_id in set(self.node_ids).difference(self.running):
+            self.disks[node_id].crash(random.Random(f"cut {self.seed} {self._owner(node_id)}"))
+        nodes = [self._crash(node_id, lost=of_all) for node_id in self.running]
+        await asyncio.gather(*(node.kill() for node in nodes if node is not None))
+
+    async def wait_for_election(self) -> None:
+        """Return as soon as any node sees a new leader epoch of a partition."""
+
+        def epochs() -> int:
+            topics = self.newest.topics.values()
+            return sum(each.leader_epoch for topic in topics for each in topic.partitions.values())
+
+        before = epochs()
+        while epochs() <= before:
+            await self.wait_for_image()
+
+    async def wait_for_image(self) -> None:
+        self._has_new_image.clear()
+        await self._has_new_image.wait()
 
     def _crash(self, node_id: int, *, lost: Callable[[str], bool] | None) -> Node | None:
         disk = self.disk_faults.pop(node_id, None)

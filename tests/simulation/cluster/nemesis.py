@@ -39,6 +39,7 @@ LEADERS_MOVE_S_MAX: Final = 15.0
 RESIGNS_S_MAX: Final = 40.0
 STOPS_S_MAX: Final = 90.0  # A pause or a hung disk delays the stop after a disk error.
 CALM_WAIT_S_MAX: Final = 10.0  # No other fault starts meanwhile.
+ELECTION_WAIT_S_MAX: Final = 4.0
 FLAPS: Final = 6
 JUMP_EVERY_S: Final = 0.5
 DELIVERED_S: Final = 0.03  # After this time the last messages of a crashed voter have arrived.
@@ -93,6 +94,8 @@ class Nemesis(nemesis.Nemesis):
             "power loss at a swap": self._lose_power_at_a_swap,
             "power loss": self._lose_power,
             "power loss of all": self._lose_all_power,
+            "power cut": self._cut_power,
+            "power cut at an election": self._cut_power,
             "isolate": self._isolate,
             "silence one way": self._block_one_way,
             "flap": self._flap,
@@ -224,6 +227,20 @@ class Nemesis(nemesis.Nemesis):
         await asyncio.gather(
             *(self._cluster.kill(node_id, power_loss=True) for node_id in self._running(fault))
         )
+        await asyncio.sleep(fault.for_s)
+        self._start(fault.nodes)
+
+    async def _cut_power(self, fault: Fault) -> None:
+        """Cut the power of the machine that all nodes share. The fault's node comes back late."""
+        cluster = self._cluster
+        if fault.kind == "power cut at an election":
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(ELECTION_WAIT_S_MAX):
+                    await cluster.wait_for_election()
+            await asyncio.sleep(fault.measure**4)  # Often only milliseconds.
+        self._begin(fault)
+        await cluster.cut_power()
+        self._start([node_id for node_id in cluster.node_ids if node_id not in fault.nodes])
         await asyncio.sleep(fault.for_s)
         self._start(fault.nodes)
 

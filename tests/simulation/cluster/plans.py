@@ -92,6 +92,7 @@ class Plan(schedule.Plan):
     # `local.retention.bytes` of the topics. None: they are not tiered.
     local_bytes: int | None = None
     mirrors: bool = False  # True in the runs of `mirror_runs.py`.
+    shared_disk: bool = False  # True in the runs of `shared_disk_runs.py`.
 
 
 def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Plan:

@@ -977,6 +977,18 @@ def test_partitions_that_wait_for_different_brokers_are_one_problem() -> None:
     assert finding.text == "2 partitions (orders-0 and orders-1) have no leader"
 
 
+def test_a_partition_waits_for_the_only_flushed_copy_on_a_shared_disk() -> None:
+    facts = changed(
+        brokers=brokers(1, 2, 3, down=(3,)),
+        broker_settings={1: {"log.flush.shared.disk": Setting("box", "file")}},
+        partitions=[partition("orders-0", (3, 1, 2), leader=-1, isr=())],
+    )
+    (finding,) = examine(facts, ignored=CHECKS.keys() - {"leaderless"})
+    assert "Broker 3 may have records" in finding.meaning
+    assert "only the leader has flushed" in finding.meaning
+    assert "elect-leaders --unclean" in finding.fixes[-1].command
+
+
 def test_a_query_that_differs_leads_to_its_own_guide() -> None:
     differing = job("a", "differs", differences=(Difference("totals", "it lacks 1 record"),))
     (finding,) = examine(changed(jobs=[dataclasses.replace(differing, kind="sql")]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 import shutil
 from pathlib import Path
 from unittest.mock import Mock
@@ -11,8 +12,10 @@ import pytest
 from raftlog_cli.main import run
 
 from raftlog.config.loading import load
-from raftlog.local.files.durability import FLUSH, with_durability
+from raftlog.local.files.durability import FLUSH, SHARED_DISK, with_durability
 from raftlog.local.files.node_files import config_of, edit_properties, found_cluster_id
+from raftlog.local.up.up import open_cluster
+from raftlog.local.up.up_options import UpOptions
 from raftlog.restore.target_directory import RestoreOptions, prepare_nodes
 from tests.unit.local.test_up_again import Up, up
 
@@ -63,6 +66,27 @@ def test_only_a_new_cluster_keeps_offsets_for_a_year(tmp_path: Path, up: Up) -> 
     assert up("--nodes", "2") == 0
     assert init(tmp_path / "other", 1, ONE_MACHINE) == 0
     assert days() == [7, 7, 365]
+
+
+@pytest.mark.parametrize("choice", ["--durable", f"--set {FLUSH}=1", "an earlier release"])
+def test_a_new_cluster_shares_its_flushes_until_a_choice(
+    tmp_path: Path, up: Up, choice: str
+) -> None:
+    def disks() -> list[str]:
+        with open_cluster(UpOptions(directory=tmp_path)) as cluster:
+            commands = [node.reporting_command for node in cluster.supervisor.nodes]
+            return re.findall(rf"{SHARED_DISK}\W+([\w-]+)", str(commands))
+
+    assert up("--nodes", "2") == 0
+    first, second = disks()
+    assert first == second
+    assert SHARED_DISK not in config_of(tmp_path, 1).read_text()  # Earlier releases refuse it.
+    if choice.startswith("--"):
+        assert up(*choice.split()) == 0
+    else:
+        noted = tmp_path / "up.json"
+        noted.write_text(noted.read_text().replace(',"shares_flushes":true', ""))
+    assert disks() == []
 
 
 def test_a_variable_is_a_choice_too(

@@ -7,7 +7,8 @@ partitions that changed on this side. If there are thousands, several fetches na
 neither side blocks its event loop.
 
 The leader takes a fetch offset as proof that this replica has all records below it. So each round
-first syncs the records that `flush.messages` requires on disk, and only then sends the fetch.
+first syncs the records that `flush.messages` requires on disk, and only then sends the fetch. On a
+disk that all replicas share, that is left to the leader: see core/metadata/shared_disk.py.
 
 A callback handles each response when it arrives, and usually sends the next fetch at once. The
 fetcher's task takes over only to connect, to wait for the disk, to pause, or to handle an error.
@@ -552,7 +553,7 @@ class LeaderFetcher:
                             len(fetched.records), now_ms=self._environment.clock.monotonic_ms()
                         )
                     self._take(session.peer, followed, fetched)
-                    if not followed.partition.log.is_settled:
+                    if not (followed.partition.log.is_settled or followed.partition.may_skip_flush):
                         self._unsettled[followed] = None
                     if self._session is None and len(fetched.records):
                         self._move_to_end(topic, fetched.partition, followed)

@@ -56,6 +56,18 @@ class IsrChanges(OccasionalWork):
         self._pending[partition] = change
         self.wake()  # Changes from one round of fetches share a request.
 
+    def confirm_flush(self, partition: Partition) -> None:
+        """Complete a reassignment that has waited for a flush of the remaining replicas."""
+        if partition.leading is None or not partition.heirs:
+            return
+        change = partition.leading.propose_completion(
+            partition.heirs,
+            settled_offset=partition.log.settled_offset,
+            own_broker_epoch=self._broker_epoch(),
+        )
+        if change is not None:
+            self.submit(partition, change)
+
     async def _send_all(self) -> None:
         self._drop_stale()
         while self._pending:
@@ -116,6 +128,8 @@ class IsrChanges(OccasionalWork):
                 partition_epoch=item.partition_epoch,
                 isr=item.isr,
             )
+            if not (change.added or change.removed):
+                partition.heirs = frozenset()
             self._on_settled(partition)
             return None
         next_step = leading.change_refused(change, code)

@@ -716,6 +716,8 @@ class FetchService:
             partition.advance_high_watermark(now_ms=now_ms, brokers=brokers)
         if len(leading.isr) < len(leading.replicas):
             self.expand_isr(partition)
+        if partition.heirs:
+            self._isr_changes.confirm_flush(partition)
         if partition.delete_waits.heap:
             partition.low_watermark_moved(brokers)
 

@@ -123,6 +123,7 @@ class Partition:
         "gathered_end_offset",
         "has_lacked_room",
         "has_successor",
+        "heirs",
         "intake",
         "is_being_added",
         "is_read_checked",
@@ -136,6 +137,7 @@ class Partition:
         "on_change",
         "purgatory",
         "records_in",
+        "relies_on_leader",
         "rewind_count",
         "topic_id",
     )
@@ -179,6 +181,9 @@ class Partition:
         self.elections = NO_ELECTIONS
         self.is_being_added = False
         self.has_successor = False  # A reassignment is adding other replicas.
+        self.heirs: frozenset[NodeId] = frozenset()  # See `unflushed_heirs`.
+        # The leader's flush is enough. Only `LogReports` sets this, and any change clears it.
+        self.relies_on_leader = False
         # The last leader epoch whose leader is known to have had all records of this log.
         self.agreed_epoch = NO_LEADER_EPOCH
         # Set while records still have to be set aside: the leader epoch of the attempt, and the
@@ -210,6 +215,7 @@ class Partition:
         The log applies the others.
         """
         self.intake = Intake(config)
+        self.relies_on_leader = False
         self.min_insync_replicas = config.min_insync_replicas
         self.is_throttled_leader = is_throttled(
             config.leader_replication_throttled_replicas, self.name.partition, node_id
@@ -244,6 +250,15 @@ class Partition:
     @property
     def leader_epoch(self) -> LeaderEpoch:
         return self.role.leader_epoch
+
+    @property
+    def may_skip_flush(self) -> bool:
+        """True if this follower may fetch again before its records are on disk."""
+        log = self.log
+        return (
+            self.relies_on_leader
+            and log.epochs.epoch_at(log.flusher.synced_offset - 1) == self.leader_epoch
+        )
 
     def fetch_waits(self, waiter: Waiter) -> Waits:
         if waiter.is_follower:
@@ -290,6 +305,7 @@ class Partition:
         if image.leader_epoch < role.leader_epoch:
             return Change.NOTHING
         self.elections = image.elections
+        self.relies_on_leader = False
         self.is_being_added = node_id in image.adding
         self.has_successor = bool(image.adding) and not self.is_being_added
         if node_id in image.isr or self.log.log_start_offset == self.log.log_end_offset:

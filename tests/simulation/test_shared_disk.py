@@ -1,0 +1,85 @@
+"""Replicas on one disk: only the leader flushes, and a power cut loses nothing."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raftlog.ids import NO_NODE
+from raftlog.testing.simulation.shrink import checkers_of
+from tests.seeds import seeds
+from tests.simulation.cluster import shared_disk_runs as runs
+from tests.simulation.cluster.mutants import MUTANTS
+from tests.simulation.cluster.shared_disk_runs import Scene, run_scene
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+@pytest.mark.parametrize(
+    ("configs", "copies"),
+    [({}, 1), ({"flush.messages": "1"}, 3), ({"unclean.leader.election.enable": "true"}, 3)],
+    ids=["default", "explicit", "unclean"],
+)
+def test_a_partition_with_one_flushed_copy_waits_for_it(
+    configs: dict[str, str], copies: int
+) -> None:
+    async def steps(scene: Scene) -> None:
+        assert scene.flushed_copies() == copies
+        await runs.the_leader_is_late(scene)
+        assert (scene.state.leader == NO_NODE) == (copies == 1)
+
+    assert not run_scene(steps, 1, configs).problems
+
+
+@pytest.mark.parametrize(("disk", "copies"), [("box", 1), ("other", 3), (None, 3)])
+def test_all_flush_while_a_replica_is_away_or_on_another_disk(
+    disk: str | None, copies: int
+) -> None:
+    async def steps(scene: Scene) -> None:
+        await scene.cluster.stop(3)
+        await scene.write()
+        assert scene.flushed_copies() == 2
+        await scene.cut_power(without=3)
+        assert scene.state.leader != NO_NODE
+
+        scene.cluster.own_settings[3] = {"log_flush_shared_disk": disk}
+        scene.cluster.start(3)
+        await scene.cluster.wait_until_whole()
+        await asyncio.sleep(1)
+        await scene.write()
+        assert scene.flushed_copies() == copies
+
+    assert not run_scene(steps, 1).problems
+
+
+@pytest.mark.parametrize(
+    "steps", [runs.the_leader_was_just_killed, runs.the_leader_was_just_removed]
+)
+@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=2))
+def test_a_cut_at_a_bad_moment(steps: runs.Steps, seed: int) -> None:
+    assert not run_scene(steps, seed).problems
+
+
+@pytest.mark.long
+def test_random_cuts_with_all_clients() -> None:
+    outcome = runs.simulate(1, faults_until_s=6)
+    assert not outcome.problems
+    assert outcome.verdict.sends_acknowledged > 20
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    [
+        "unflushed-log-claims-durability",
+        "no-flushed-copy",
+        "flushed-copy-removed",
+        "flush-confirmed-early",
+    ],
+)
+def test_a_planted_bug_loses_records(name: str) -> None:
+    bug = MUTANTS[name]
+    with bug.planted():
+        found = (checker for seed in range(1, 6) for checker in checkers_of(bug.own_run(seed)))
+        assert any("lost" in checker for checker in found)
