@@ -38,7 +38,7 @@ from pyiceberg.io.pyarrow import (
 from pyiceberg.manifest import DataFileContent
 from pyiceberg.partitioning import PARTITION_FIELD_ID_START, PartitionField, PartitionSpec
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
-from pyiceberg.table import ManifestGroupPlanner
+from pyiceberg.table import ManifestGroupPlanner, Transaction
 from pyiceberg.table.snapshots import Operation, Summary, ancestors_of
 from pyiceberg.table.update.snapshot import _OverwriteFiles
 from pyiceberg.transforms import DayTransform, IdentityTransform
@@ -174,6 +174,18 @@ class _Merge(_Overwrite):
     def _summary(self, *arguments: Any) -> Any:
         # pyiceberg refuses to count the files of this operation.
         return Summary(Operation.REPLACE, **super()._summary(*arguments).additional_properties)
+
+
+class _Transaction(Transaction):  # type: ignore[misc]
+    """Keeps its metadata between changes. The library copies it about 25 times in a commit."""
+
+    _known: tuple[Any, Any, Any] = (None, None, None)
+
+    @property
+    def table_metadata(self) -> Any:
+        if self._known[0] is not self._table.metadata or self._known[1] is not self._updates:
+            self._known = self._table.metadata, self._updates, super().table_metadata
+        return self._known[2]
 
 
 class IcebergStore(LakeStore):
@@ -477,7 +489,7 @@ class IcebergStore(LakeStore):
         the commit's manifests. But a client that sends a commit again after a lost reply, as Glue's
         does, reports a conflict although the table now needs them.
         """
-        with self._table.transaction() as transaction:
+        with _Transaction(self._table) as transaction:
             yield transaction
             transaction._snapshot_producers.clear()  # pyiceberg does both through these.
 
