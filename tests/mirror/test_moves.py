@@ -77,7 +77,8 @@ def test_a_sink_that_is_ahead_of_a_standby_skips_nothing(pair: Pair, topic: str,
     assert "has lost the offsets 2 to 2" in lake.refusal(topic, "-b", pair.target)
     lake.notes(topic, "-b", pair.target, "--accept-loss")
     lake.notes(topic, "-b", pair.target)
-    assert sorted(lake.column()) == [1, 2, 3, 4, 5]
+    assert sorted(lake.column()) == [1, 2, 4, 5]
+    assert lake.errors.column("_offset") == [2]
 
 
 @pytest.mark.parametrize("is_ahead", [False, True])

@@ -489,7 +489,10 @@ def test_an_earlier_copy_of_the_cluster_is_noticed(
         tables = [Table(form, admin, Lake(form, tmp_path / form)) for form in FORMATS]
         tables.append(Table("postgres", admin, database))
         topic = tables[0].topic
-        history = ("sink", topic, "--postgres", database.url, "--table", "history", "--until-end")
+        lakes = [Lake(form, tmp_path / f"all_{form}") for form in FORMATS]
+        places = [(*lake.option, "--partition-by", "day") for lake in lakes]
+        places += [("--postgres", database.url, "--table", name) for name in ("history", "fixed")]
+        histories = [("sink", topic, *place, "--until-end") for place in places]
         own.create_topic(topic)
         admin.produce(topic, [change("c", 1, n=1)])
         own.kill(1)
@@ -499,7 +502,9 @@ def test_an_earlier_copy_of_the_cluster_is_noticed(
         for table in tables:
             table.topic = topic
             table.follow(status=1)
-        run_here(*history)
+        for history in histories:
+            run_here(*history)
+        database.run("CREATE PUBLICATION no_deletes_without_a_key FOR TABLE fixed")
 
         own.kill(1)
         shutil.rmtree(files)
@@ -510,25 +515,42 @@ def test_an_earlier_copy_of_the_cluster_is_noticed(
             assert "before offset 3, was replaced" in table.follow(status=1).notes
             assert table.follow(options="--accept-loss").values() == {1: 1, 4: 4, 5: 5, 6: 6}
             assert "replaced" not in table.follow().notes
-        assert "was replaced" in run_here(*history, status=1)[1]
-        run_here(*history, "--accept-loss")
-        run_here(*history)
+            saved = [row for row in table.rows("_errors") if "has lost" in row["_error"]]
+            assert sorted(json.loads(row["_raw_value"])["id"] for row in saved) == [2, 3]
+        for history in histories:
+            assert "was replaced" in run_here(*history, status=1)[1]
+            run_here(*history, "--accept-loss")
+            run_here(*history)
+        for lake in lakes:
+            assert [row["id"] for row in lake.column("after")] == [1, 4, 5, 6]
+        assert database.run("SELECT id FROM history ORDER BY 1") == [(1,), (4,), (5,), (6,)]
+        assert database.value("SELECT count(*) FROM history_errors WHERE _offset = 2") == 1
+        assert database.value("SELECT count(*) FROM fixed WHERE id >= 3") == 4
+        assert [name for name in own.newest_image().topics if name.startswith("_gaps.")] == [
+            "_gaps.sink-postgres-fixed"
+        ]
 
 
 @long
-@pytest.mark.parametrize("table", ["postgres"], indirect=True)
-def test_a_long_pause_stops_the_sink_only_if_compaction_has_removed_unread_records(
-    table: Table, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("table", "is_whole"),
+    [("postgres", False), ("postgres", True), ("delta", True)],
+    indirect=["table"],
+)
+def test_a_long_pause_matters_only_if_compaction_has_removed_unread_records(
+    table: Table, is_whole: bool, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.topic = f"compacted-{table.topic}"
     config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
-    cluster.create_topic(table.topic, config=config)
-    table.follow(change("c", 1, n=1))
+    cluster.create_topic(table.topic, config=config | {"delete.retention.ms": "1"})
+    table.follow(change("c", 1, n=1, big="a"))
     later_ms = cursor.wall_ms() + 2 * 86_400_000
     monkeypatch.setattr(cursor, "wall_ms", lambda: later_ms)
     # The marker of a transaction leaves an offset without a record, as compaction does.
     table.admin.produce(table.topic, [change("c", 2, n=2)], transactional_id=table.topic)
-    table.follow(change("c", 3, n=3))
+    assert "delete.retention.ms" not in table.follow(change("c", 3, n=3)).notes
+    table.produce(Record(None, key=change("d", 2).key, partition=0))
+    later_ms += 1000
 
     def is_compacted() -> bool:
         table.produce(change("u", 3, n=4))
@@ -538,8 +560,13 @@ def test_a_long_pause_stops_the_sink_only_if_compaction_has_removed_unread_recor
     # A lag does not protect records that had old timestamps when they came, as from a mirror.
     run_here("topics", "alter", table.topic, "--config", f"min.compaction.lag.ms={7 * 86_400_000}")
     # The table's last record is gone too, which is no sign of a replaced log.
-    assert "delete.retention.ms" in table.follow(status=1).notes
-    assert table.follow(options="--accept-loss").values() == {1: 1, 2: 2, 3: 4}
+    if is_whole:
+        assert table.follow(change("c", 4, n=4, new=1, columns=None)).values() == {1: 1, 3: 4, 4: 4}
+        assert table.values("new")[4] == 1
+    else:
+        table.produce(change("u", 1, n=1, big=UNCHANGED))
+        assert "delete.retention.ms" in table.follow(status=1).notes
+        assert table.follow(options="--accept-loss").values() == {1: 1, 2: 2, 3: 4}
     assert "replaced" not in table.notes
 
 
@@ -660,3 +687,24 @@ def test_a_placeholder_without_an_envelope_keeps_the_earlier_value(table: Table)
 def test_a_value_that_only_looks_like_a_placeholder_is_kept(table: Table) -> None:
     literal = change("u", 1, n=2, big=UNCHANGED, literals='["big"]')
     assert table.follow(change("c", 1, n=1, big="a"), literal).values("big") == {1: UNCHANGED}
+
+
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+@pytest.mark.parametrize(("mode", "ids"), [((), [0, 3]), (("--upsert",), [3])])
+def test_a_first_copy_moves_on_when_retention_overtakes_it(
+    table: Table, monkeypatch: pytest.MonkeyPatch, mode: tuple[str, ...], ids: list[int]
+) -> None:
+    for key in range(4):
+        table.produce(change("c", key, n=key))
+    original = Output.commit_if_full
+
+    def overtake(output: Output) -> None:
+        monkeypatch.setattr(Output, "commit_if_full", original)
+        table.admin.delete_records({(table.topic, 0): 3})
+        output.cursor.events.gap("deleted")  # As a further fetch would.
+
+    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr(Output, "commit_if_full", overtake)
+    notes = run_here("sink", table.topic, "--postgres", table.place.url, "--until-end", *mode)[1]
+    assert "offsets 1 to 2 were deleted" in notes
+    assert list(table.values()) == ids

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -349,3 +350,21 @@ def test_the_copy_of_an_excluded_table_differs_until_its_topic_is_deleted(
     assert "the capture no longer follows it" in copies.sink(status=1)
     pipeline.command("topics", "delete", f"{copies.prefix}.public.b", "--yes")
     assert "differs" not in pipeline.capture(*capturing, "--exclude", "b") + copies.sink()
+
+
+def test_a_topic_that_the_user_may_no_longer_see_is_reported_after_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    settings = {"authorizer.class.name": authorizer, "allow.everyone.if.no.acl.found": True}
+    with Cluster(1, settings) as cluster:
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+        copies = Copies("delta", cluster, tmp_path / "lake", tmp_path / "jobs.toml")
+        for table in "ab":
+            copies.add(table, change("c", 1, n=1))
+        copies.sink()
+        run_here("acls", "deny", "*", "all", "--topic", f"{copies.prefix}.b")
+        for _ in range(2):
+            assert "lake/b differs from its source" in copies.sink(status=1)
+        shutil.rmtree(tmp_path / "lake" / "b")
+        copies.sink()

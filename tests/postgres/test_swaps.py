@@ -33,6 +33,7 @@ from raftlog.records.identity import identity_of
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change
+from tests.waiting import eventually
 
 from .databases import Database
 from .test_following import SINKS, Table, admin, table  # noqa: F401 - fixtures
@@ -563,3 +564,20 @@ def test_a_source_table_may_have_the_name_of_the_bad_records(
     other.follow()
     assert table.follow(change("u", 1, n=1)).values() == {1: 1}
     assert [row["id"] for row in table.rows("_errors")] == [7]
+
+
+@each_sink
+def test_a_copy_is_built_again_after_compaction_has_removed_a_delete(source: Source) -> None:
+    copy = source.copy
+    delete = change("d", 1)
+    copy.produce(delete, Record(None, key=delete.key, partition=0))
+    eager = {"delete.retention.ms": 1, "segment.ms": 1, "min.cleanable.dirty.ratio": 0}
+    copy.admin.alter_configs("topic", copy.topic, configs=eager | {"cleanup.policy": "compact"})
+
+    def is_compacted() -> bool:
+        copy.produce(change("u", 3, n=3))
+        return all(each.value is not None for each in copy.admin.consume(copy.topic))
+
+    eventually(is_compacted)
+    assert copy.follow().values() == {2: 2, 3: 3}
+    assert "again from the topic" in copy.notes

@@ -27,6 +27,7 @@ from raftlog.client.errors import NotAuthorized
 from raftlog.codes import Code
 from raftlog.jobs.sink.stores import store as stores
 from raftlog.jobs.sink.stores.iceberg_history import KEPT_PROPERTY
+from raftlog.pipeline.gaps import read_gaps
 from raftlog.tables.client import TableClient
 from raftlog.tables.table import TopicTable
 from raftlog.testing import Cluster
@@ -384,6 +385,16 @@ def test_retention_stops_it(lake: Lake, topic_with: TopicWith, admin: Admin) -> 
     )
     lake.sink(topic, "--accept-loss")
     assert lake.column() == [1, 4]
+
+    def gaps() -> list[str]:
+        found = read_gaps(admin._brokers, f"_gaps.sink-{lake.form}-{lake.path.name}")
+        return [gap.link.target for gap in found if gap.link.source == topic]
+
+    lake.sink(topic)
+    assert gaps() == [str(lake.path)]
+    shutil.rmtree(lake.path.parent)
+    lake.sink(topic)
+    assert gaps() == []
 
 
 def test_small_files_and_snapshots_stay_few(

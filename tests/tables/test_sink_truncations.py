@@ -95,9 +95,16 @@ def test_a_sink_stops_after_a_restore_and_then_writes_all_new_records(
         assert "continuing with the records that exist" in sink(lake, new, "--accept-loss")
         produce(new, 34)
         assert "restore" not in sink(lake, new)
-    assert sorted(lake.column()) == [*range(21), 22, 30, 31, 33, 34]
-    ids = lake.errors.column("_topic_id")
-    assert (lake.errors.column("_offset"), ids[0]) == ([21, 22], f"replaced:{ids[1]}")
+    assert sorted(lake.column()) == [*range(20), 30, 31, 33, 34]
+    bad = lake.errors.read().to_pylist()
+    (new_bad,) = (row for row in bad if row["_raw_value"] == b"new")
+    lost = {
+        row["_offset"]: row["_raw_value"]
+        for row in bad
+        if row["_topic_id"] == f"replaced:{new_bad['_topic_id']}"
+    }
+    assert (len(bad), new_bad["_offset"], lost.pop(21)) == (4, 22, b"lost")
+    assert {offset: json.loads(row)["n"] for offset, row in lost.items()} == {20: 20, 22: 22}
 
 
 def test_a_running_sink_notices_a_quick_unclean_election(lake: Lake, election: Election) -> None:

@@ -112,7 +112,7 @@ class Tables:
     ) -> None:
         """With `warn`, the search for a table may also repair what a power cut has left."""
         self._warn = warn
-        self._destination = destination
+        self.destination = destination
         self.is_pattern = is_pattern(destination.topics)
         self._database: Database | None = None
         self._catalogs: dict[str, Any] = {}
@@ -136,12 +136,12 @@ class Tables:
             self.named(ANY_TABLE)
             self._refuse_table_as_directory()
         else:
-            self.store_of(self._destination.topics)
+            self.store_of(self.destination.topics)
 
     def _refuse_table_as_directory(self) -> None:
         """The clean-up of a table would take the tables inside it for orphan files."""
-        place = self._destination.place
-        is_directory = self._database is None and self._destination.catalog is None
+        place = self.destination.place
+        is_directory = self._database is None and self.destination.catalog is None
         if is_directory and any(glob(files, root_dir=place) for files in TABLE_FILES):
             raise InvalidArgument(
                 f"{place} is a table; with a pattern, name the directory for all tables"
@@ -149,12 +149,12 @@ class Tables:
 
     def topics(self, client: TableClient) -> list[str]:
         """Return the topics that the sink copies now."""
-        topics = self._destination.topics
+        topics = self.destination.topics
         return matching(topics, client.topic_names()) if self.is_pattern else [topics]
 
     def store_of(self, topic: str) -> Store:
         """Return the table that has a topic, or else the one to create. Load it before use."""
-        destination = self._destination
+        destination = self.destination
         last_word = topic.rpartition(".")[2]
         if not self.is_pattern:
             table = last_word if destination.table is None else destination.table
@@ -194,7 +194,7 @@ class Tables:
 
     def named(self, table: TableName) -> Store:
         """Return a table of a pattern."""
-        destination = self._destination
+        destination = self.destination
         if self._database is not None:
             from .postgres.store import NAMING
 
@@ -212,13 +212,13 @@ class Tables:
             store = PostgresStore(self._database, place)
             store.creates_schema = self.is_pattern
             return store
-        if self._destination.format == "delta":
+        if self.destination.format == "delta":
             with needed_for("--delta", extra="delta"):
                 from .stores.delta import DeltaStore
             return DeltaStore(place)
         with needed_for("--iceberg", extra="iceberg"):
             from .stores.iceberg import IcebergStore
-        return IcebergStore(place, self._destination.catalog, self._catalogs)
+        return IcebergStore(place, self.destination.catalog, self._catalogs)
 
 
 def _is_free(store: Store) -> bool:

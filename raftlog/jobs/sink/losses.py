@@ -1,11 +1,13 @@
 """Stops a sink whose position does not hold, or recovers if the user accepts the loss.
 
 A table with upserts must equal its topic. If the topic has replaced records that were applied, the
-sink empties the table and fills it again. Any other table continues where the logs begin to differ.
+sink empties the table and fills it again. Any other table takes back the rows of those records, and
+continues where the logs begin to differ.
 """
 
 from __future__ import annotations
 
+import sys
 import time
 
 from raftlog.jobs.runtime import retries
@@ -17,7 +19,9 @@ from .bad_records.errors_table import retire_bad_records
 from .changes.following import Copy
 from .output import Output
 from .source.cursor import Losses
-from .stores.store import State, wall_ms
+from .stores.store import State
+from .taking_back import first_replaced, save_rows, take_back
+from .turns import Turn
 
 
 class LossGuard:
@@ -28,6 +32,7 @@ class LossGuard:
         self._cursor = output.cursor
         self._copy = copy
         self._stale_since_s: float | None = None
+        self._accepted_ms = 0  # Missed deletes are accepted up to the end offsets of this time.
 
     def check_tables(self, state: State) -> None:
         """Report a loss if the topic was replaced, or if only one table was rolled back."""
@@ -38,6 +43,8 @@ class LossGuard:
             )
             added = ", so all its records would be added to the rows that are there"
             self.accept(Loss(Reason.RECREATED, problem if self._copy else problem + added, 0))
+            if not self._copy:
+                self._output.note_gap(problem)
         if state.bad_count > self._output.bad_count:
             problem = (
                 f"{self._output.errors.place} was set back or deleted, "
@@ -85,22 +92,38 @@ class LossGuard:
         self._stale_since_s = None
 
     def check_unread(self) -> None:
-        """Check that no unread record was deleted."""
-        for partition, loss in self._confirmed(self._cursor.removed_unread()).items():
-            self._output.report_loss(loss.problem)
-            self._cursor.seek(partition, loss.resume_offset)
+        """Check that no unread record was deleted.
 
-    def check_chunk(self, covered: Offsets, *, has_holes: bool) -> bool:
-        """Return False if the cursor has moved, so that this chunk no longer follows it."""
+        A first copy moves on, as if it had begun a little later. A snapshot is needed whole.
+        """
+        cursor = self._cursor
+        losses = self._confirmed(cursor.removed_unread())
+        is_first_copy = self._output.layout.origin is None and all(
+            loss.resume_offset <= cursor.first_ends.get(n, 0) for n, loss in losses.items()
+        )
+        for partition, loss in losses.items():
+            if is_first_copy:
+                self._output.warn(f"{loss.problem}; the first copy begins after them")
+            else:
+                self._output.report_loss(loss.problem)
+            cursor.seek(partition, loss.resume_offset)
+        if losses and is_first_copy and self._copy:
+            self._copy.start_empty()  # The deleted records may have changed its rows.
+
+    def check_chunk(self, covered: Offsets, turn: Turn, *, has_holes: bool) -> bool:
+        """Return False after a recovery. The scan must then start again."""
         cursor = self._cursor
         if losses := cursor.replaced_before(cursor.positions_before_new_epochs(covered)):
             self._recover(losses)
             return False
         if self._copy and has_holes and cursor.scanner.is_compacted(covered):
             self._copy.builder.has_met_compaction = True
-            for loss in cursor.removed_unread(is_compacted=True).values():
-                self._output.report_loss(loss.problem)
-                cursor.complete_ms = wall_ms()
+            loss = next(iter(cursor.removed_unread(is_compacted=True).values()), None)
+            if loss and self._accepted_ms != cursor.found_ms:
+                if not self._copy.rebuild_after(loss.problem, turn):
+                    self._output.report_loss(loss.problem)
+                    cursor.complete_ms = self._accepted_ms = cursor.found_ms
+                return False
         return True
 
     def _confirmed(self, losses: Losses) -> Losses:
@@ -131,9 +154,11 @@ class LossGuard:
                 loss, ". ".join(filter(None, [advice, self._copy.table.advice_for_emptying()]))
             )
         else:
+            moving = f", which moves the rows of lost records to {self._output.errors.place}"
             raise stop_at(
                 loss,
-                "Choose a new table, or continue with the records that exist with --accept-loss",
+                "Choose a new table, or continue with the records that exist with --accept-loss"
+                + ("" if loss.reason is Reason.RECREATED else moving),
             )
 
     def _may_pass(self, loss: Loss) -> bool:
@@ -146,15 +171,40 @@ class LossGuard:
         """Continue after accepted losses."""
         if not losses:
             return
-        if self._copy:
-            self._copy.start_empty()
-            return
-        cuts = {partition: loss.resume_offset for partition, loss in losses.items()}
+        output = self._output
+        cuts = {partition: self._cut_of(partition, loss) for partition, loss in losses.items()}
+        lost = {partition: range(cut, sys.maxsize) for partition, cut in cuts.items()}
         # The bad records go first. After a crash here, the main table still has its old position,
         # so the next start finds the loss again.
-        with self._output.writing():
-            retire_bad_records(self._output.errors, self._cursor.topic_id, cuts)
+        with output.writing():
+            if self._copy:
+                self._refill(self._copy, lost)
+                return
+            retire_bad_records(output.errors, self._cursor.topic_id, cuts)
             for partition, cut in cuts.items():
                 self._cursor.seek(partition, min(self._cursor.offsets.get(partition, 0), cut))
-            self._output.find_bad_ahead()
-        self._output.commit()
+            output.find_bad_ahead()
+            if (obstacle := take_back(output, lost)) is not None:
+                output.report_loss(
+                    f"{output.store.place} keeps the rows of lost records: {obstacle}"
+                )
+        output.commit()
+
+    def _refill(self, copy: Copy, lost: Offsets) -> None:
+        if self._output.layout.origin is None:  # Otherwise the source database has the rows.
+            expired = {n: range(start) for n, start in self._cursor.starts().items()}
+            for offsets in (lost, expired):
+                save_rows(self._output, offsets)
+        copy.start_empty()
+
+    def _cut_of(self, partition: int, loss: Loss) -> int:
+        """Return where the table begins to differ. Repeated epochs may hide earlier differences."""
+        if loss.reason is Reason.NOT_MIRRORED:
+            return loss.resume_offset
+        end = min(loss.resume_offset, self._cursor.topic.offsets.get(partition, range(0)).stop)
+        cut = first_replaced(self._output, partition, end)
+        if cut is None and loss.reason is Reason.REPLACED:
+            if self._copy:
+                return 0
+            self._output.note_gap(loss.problem)
+        return loss.resume_offset if cut is None else cut

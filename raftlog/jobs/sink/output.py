@@ -23,7 +23,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Link, PossibleLoss
+from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.tables.changes.change import Refusal
 from raftlog.tables.changes.layout import ChangeLayout
 
@@ -56,10 +57,9 @@ class Output:
         self.store = self._attached(store)
         self.errors = self._attached(store.for_errors())
         self.layout = Layout()  # That of the buffered rows.
-        self.progress = Progress()
-        self.lag_group = LagGroup(
-            cursor.client, options.group or f"sink-{store.FORMAT}-{store.name}", self.warn
-        )
+        group = options.group or f"sink-{store.FORMAT}-{store.name}"
+        self.progress = Progress(Link(cursor.topic.name, store.public_place, group))
+        self.lag_group = LagGroup(cursor.client, group, self.warn)
         self.on_bad_records: Callable[[pa.Table], None] = lambda _committed: None
         self._report = report
         # This count includes the repaired rows that are not committed yet.
@@ -102,13 +102,22 @@ class Output:
         return self.errors.state.repaired_count if self.errors.state else 0
 
     def report_loss(self, problem: str) -> None:
-        """Raise PossibleLoss, or only warn if the user has accepted the loss."""
+        """Raise PossibleLoss, or only report a gap if the user has accepted the loss."""
         if not self.options.accepts_loss:
             raise PossibleLoss(
                 f"{problem}. Choose a new table, "
                 "or continue with the records that exist with --accept-loss"
             )
         self.warn(f"{problem}; continuing with the records that exist")
+        self.note_gap(problem)
+
+    def note_gap(self, problem: str) -> None:
+        """Keep an accepted loss reported. Call it before the commit that passes the loss."""
+        note_gap(self.cursor.client.brokers, self.progress.link, problem, warn=self.warn)
+
+    def clear_gap(self) -> None:
+        """Call it after the main table has begun anew."""
+        clear_gap(self.cursor.client.brokers, self.progress.link)
 
     # --- loading ---
 
@@ -211,7 +220,7 @@ class Output:
             self.repaired_count,
             dict(cursor.epochs),
             cursor.complete_ms if self.options.upserts else 0,
-            dict(cursor.last_records) if self.layout.changes else {},
+            dict(cursor.last_records),
             {n: last for n, last in ahead.items() if last.offset >= cursor.offsets.get(n, 0)},
         )
 
@@ -260,7 +269,7 @@ class Output:
         return (
             committed.offsets != self.cursor.offsets
             or committed.epochs != self.cursor.epochs
-            or committed.last_records != self.state().last_records
+            or committed.last_records != self.cursor.last_records
             or (self.options.upserts and self.cursor.is_worth_storing(committed.complete_ms))
             or committed.bad_count > self.bad_count
             or committed.repaired_count != self.repaired_count

@@ -8,7 +8,7 @@ from typing import Final
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import SINK_MARK
-from raftlog.jobs.runtime.work import Difference, OnReport, WorkReport
+from raftlog.jobs.runtime.work import Difference, Link, OnReport, WorkReport
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Topic
 
@@ -21,7 +21,8 @@ REPORT_INTERVAL_S: Final = 0.25
 class Progress:
     """What a sink reports to its job. The sink sets the public attributes."""
 
-    def __init__(self) -> None:
+    def __init__(self, link: Link) -> None:
+        self.link = link
         self.on_report: OnReport = lambda _report: None
         self.copied_count = 0
         self.error: str | None = None  # The error that is being retried.
@@ -65,6 +66,7 @@ class Progress:
                 error=self.error,
                 warnings=tuple(warnings),
                 differences=tuple(differences),
+                links=(self.link,),
             )
         )
 

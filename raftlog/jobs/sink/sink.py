@@ -178,11 +178,13 @@ class Sink:
 
         if not output.is_loaded:
             self._load()
-        if output.store.state is None and not self._intake.create():
+        if output.store.state is None and not self._create():
             output.progress.delivered_s = started_s
             return True
         self._intake.declare()
         self._guard.check_read()
+        # The group shows the margin before retention, also if the sink stops in this step.
+        output.lag_group.publish(self._cursor.topic, output.store.state)
         self._review()
 
         self._read()
@@ -201,6 +203,15 @@ class Sink:
             self._builder.repair()
         self._review()
         return True
+
+    def _create(self) -> bool:
+        """Create the main table. Return False if the topic has no record yet."""
+        if is_created := self._intake.create():
+            self._cursor.first_ends = {
+                n: kept.stop for n, kept in self._cursor.topic.offsets.items()
+            }
+            self.output.clear_gap()
+        return is_created
 
     def _load(self) -> None:
         """Drop the uncommitted rows, and continue after the last commit. Raises Overtaken."""
@@ -246,7 +257,9 @@ class Sink:
         unread = self._cursor.unread(held, self.output.repeated_ends or {})
         with self._cursor.chunks(unread, *self._builder.chunk_limits) as chunks:
             for raw, covered in chunks:
-                is_next = self._guard.check_chunk(covered, has_holes=len(raw) < count_of(covered))
+                is_next = self._guard.check_chunk(
+                    covered, self._turn, has_holes=len(raw) < count_of(covered)
+                )
                 if not is_next or not self._intake.add(raw):
                     return False
                 self._cursor.advance(raw, covered)

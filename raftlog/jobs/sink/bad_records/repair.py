@@ -15,20 +15,15 @@ If the main table's number is higher, a repair is unfinished, and its records ar
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
+from raftlog.tables.columns import OFFSET, PARTITION
 
-from ..stores.store import TOPIC_ID, Store
+from ..stores.store import IDENTITY, TOPIC_ID, Store
 from .rows import records_of
-
-# These columns identify a record. The timestamp distinguishes records of a deleted topic that had
-# the same name.
-IDENTITY: Final = (PARTITION, OFFSET, TIMESTAMP)
 
 
 class Repair:

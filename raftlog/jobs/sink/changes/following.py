@@ -23,6 +23,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
+from raftlog.client.errors import ClientError
 from raftlog.records.captured.definitions import Definition, places_text
 from raftlog.tables.changes.captured import (
     by_field,
@@ -30,6 +31,7 @@ from raftlog.tables.changes.captured import (
     has_other_producer,
     has_whole_snapshot,
 )
+from raftlog.tables.changes.change import TRUNCATE
 from raftlog.tables.changes.layout import ChangeLayout, declared_kinds
 from raftlog.tables.changes.parsing import warn_of_deleted_start
 from raftlog.tables.scan import count_of
@@ -257,6 +259,7 @@ class Copy:
                 layout._replace(changes=ChangeLayout(True, self._output.changes_layout.columns))
             )
             self.table.commit_empty()
+        self._output.clear_gap()
 
     # --- reading ---
 
@@ -335,13 +338,47 @@ class Copy:
         existing = self.table.existing(column.name for pair in migration.kept for column in pair)
         return [new.name for old, new in migration.kept if not {old.name, new.name} & existing]
 
-    def _rebuild(self, definition: Definition, layout: Layout, turn: Turn) -> None:
+    def rebuild_after(self, problem: str, turn: Turn) -> bool:
+        """Build the table again from the topic. Return False if that could lose rows or values."""
+        output = self._output
+        try:
+            self.table.protect_own_columns(
+                migration_between(output.layout, output.layout), rebuilds=True
+            )
+        except ClientError:
+            return False
+        if (definition := self.builder.definition) is None:
+            is_whole = self._fit_whole_topic()
+        else:
+            is_whole = (
+                has_whole_snapshot(definition, self._cursor.topic) and not definition.is_repairing
+            )
+        if is_whole:
+            output.warn_once(f"{problem}; building {output.store.place} again from the topic")
+            self._rebuild(definition, output.layout, turn)
+        return is_whole
+
+    def _fit_whole_topic(self) -> bool:
+        """Add the columns that a stage needs. Return False unless the topic has each row whole."""
+        if any(self._cursor.starts().values()):
+            return False
+        with self._cursor.chunks(self._cursor.topic.offsets) as chunks:
+            for raw, _ in chunks:
+                changes = self.table.parser.parse(raw)
+                if any(each.unavailable or each.error or each.op == TRUNCATE for each in changes):
+                    return False
+                self.builder.adopt(self.builder.grown(changes))
+        return not self._output.changes_layout.horizon_us
+
+    def _rebuild(self, definition: Definition | None, layout: Layout, turn: Turn) -> None:
         """Replace the table with the snapshot and the changes since. Raises Overtaken."""
         self._wait = IS_REBUILDING
-        starts = self._starts_of(definition)
+        starts = self._starts_of(definition) if definition else self._cursor.starts()
         record_count = sum(kept.stop - starts[n] for n, kept in self._cursor.topic.offsets.items())
         with turn.long() if record_count >= LONG_REBUILD_RECORDS_MIN else nullcontext():
-            if is_partial := not has_whole_snapshot(definition, self._cursor.topic):
+            if is_partial := definition is not None and not has_whole_snapshot(
+                definition, self._cursor.topic
+            ):
                 self._output.report_loss(f"{self._cursor.topic.name}: {IS_PARTIAL}")
             try:
                 Rebuild(self._output, self.builder).run(

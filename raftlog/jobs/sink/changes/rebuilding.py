@@ -57,6 +57,7 @@ class Rebuild:
         self._output.is_loaded = True
 
         self._builder.table.read_types()
+        self._output.clear_gap()
         self._output.finish(
             Committed(record_count - len(bad), len(bad), dict(self._cursor.offsets), reasons)
         )

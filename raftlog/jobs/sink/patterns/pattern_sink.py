@@ -14,7 +14,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
 
@@ -22,11 +22,12 @@ from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.codes import Code
 from raftlog.jobs.runtime.health import STUCK_AFTER_S
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Difference, OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Difference, Link, OnReport, PossibleLoss, WorkReport
+from raftlog.pipeline.owners import Pipeline
 from raftlog.tables.client import TableClient
 from raftlog.text.display import counted, duration_text
 
-from ..destinations import Tables
+from ..destinations import Tables, published
 from ..sink import PAUSE_S, Sink
 from ..stores.store import Store
 from .topic_ends import TopicEnd, TopicEnds
@@ -47,9 +48,10 @@ class _Turn(NamedTuple):
 class _Table:
     """One topic and its table. During a turn, only the thread that has it changes it."""
 
-    def __init__(self, topic: str, *, until_end: bool) -> None:
+    def __init__(self, topic: str, link: Link | None = None, *, until_end: bool) -> None:
         self.topic = topic
         self.place = topic  # Until its table is known.
+        self.link = link
         self.sink: Sink | None = None
         self.report = WorkReport()
         self.reported_s = time.monotonic()
@@ -119,9 +121,10 @@ class PatternSink:
         self._until_end = until_end
         self._on_end = on_end
         self._warn = warn
-        self._topics = TopicEnds(client, pattern)
+        self._client = client
         self._ends: dict[str, TopicEnd] = {}
         self._tables: dict[str, _Table] = {}
+        self._topics = TopicEnds(client, pattern, self._tables)
         self._changed_s = -math.inf  # When a turn has last changed a table.
         self._forgotten_count = 0  # The copied records of topics that were deleted.
         self._error: str | None = None  # Why the ends of the topics are not known.
@@ -136,6 +139,7 @@ class PatternSink:
 
         An error of one table is not raised. The reports have it.
         """
+        self._recall_tables()
         self._find_topics()
         if not self._tables:
             if self._until_end:
@@ -174,6 +178,22 @@ class PatternSink:
                 self._waiting.put(None)
             for thread in threads:
                 thread.join()
+
+    def _recall_tables(self) -> None:
+        """Add the tables of the last run. A user can't list a topic whose right was removed."""
+        own = published(self._stores.destination)
+        visible = self._client.topic_names()
+        jobs = [job for job in Pipeline(self._client.brokers).reports if job.destination == own]
+        for link in (link for job in jobs for link in job.links):
+            if link.source in visible or self._has_table(link.source):
+                self._tables[link.source] = _Table(link.source, link, until_end=self._until_end)
+
+    def _has_table(self, topic: str) -> bool:
+        with suppress(ClientError):  # Its turn reports the error.
+            store = self._stores.store_of(topic)
+            store.load("")
+            return store.state is not None
+        return True
 
     def _find_topics(self) -> None:
         asked_s = time.monotonic()
@@ -244,6 +264,7 @@ class PatternSink:
             ),
             warnings=tuple(warnings if tables else [self._no_match]),
             differences=tuple(each for table in tables for each in table.differences(now_s)),
+            links=tuple(table.link for table in tables if table.link),
         )
 
     # --- the other threads ---
@@ -270,6 +291,7 @@ class PatternSink:
             store = self._stores.store_of(table.topic)
             table.place = store.place
             table.sink = self._new_sink(table.topic, store)
+            table.link = table.sink.output.progress.link
         sink = table.sink
         copied_count = table.report.copied_count
         differences = table.report.differences

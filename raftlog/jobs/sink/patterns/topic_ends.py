@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from raftlog.client.brokers import Leaders
 from raftlog.client.errors import ClientError, Unreachable
-from raftlog.ids import TopicId
+from raftlog.codes import Code
+from raftlog.ids import NO_UUID, TopicId
 from raftlog.records.captured.definitions import Definition
 from raftlog.tables.client import TableClient
 
@@ -28,7 +29,9 @@ class TopicEnd(NamedTuple):
 
 
 class TopicEnds:
-    def __init__(self, client: TableClient, pattern: str) -> None:
+    def __init__(self, client: TableClient, pattern: str, known: Collection[str]) -> None:
+        """The `known` topics stay until the cluster says that they do not exist."""
+        self._known = known
         self._client = client
         self._pattern = pattern
         self._ids: dict[str, TopicId] = {}
@@ -39,6 +42,14 @@ class TopicEnds:
         """Return the topics that the pattern has now. Raises ClientError."""
         if time.monotonic() - self._listed_s >= LIST_INTERVAL_S:
             ids, leaders = self._client.all_leaders()
+            # The list also lacks the topics that the user may no longer see.
+            if missing := [topic for topic in self._known if topic not in ids]:
+                brokers = self._client.brokers
+                ids |= {
+                    each.name: NO_UUID
+                    for each in brokers.retry(lambda: brokers.metadata(missing)).topics
+                    if each.error_code == Code.TOPIC_AUTHORIZATION_FAILED
+                }
             self._ids = {topic: ids[topic] for topic in matching(self._pattern, ids)}
             self._leaders = {key: node for key, node in leaders.items() if key.topic in self._ids}
             self._listed_s = time.monotonic()

@@ -39,7 +39,7 @@ from raftlog.tables.columns import (
 
 from ..bad_records.rows import ERRORS
 from ..stores.layout import Layout
-from ..stores.store import ERRORS_SUFFIX, TOPIC_ID, LastRecord, State, Store
+from ..stores.store import ERRORS_SUFFIX, IDENTITY, TOPIC_ID, LastRecord, State, Store
 from .database import Database as Database
 from .locks import TableLock
 
@@ -108,7 +108,6 @@ class PostgresStore(Store):
         super().__init__(table, name, None)
         self.database = database
         self._main = main or self
-        self._other_topics: dict[str, Any] = {}
 
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         name = NAMING.shortened(self.name + suffix)
@@ -173,7 +172,7 @@ class PostgresStore(Store):
         with self.transaction():
             super()._attempt(state, write)
 
-    def write(self, state: State, change: Callable[[], None]) -> None:
+    def write(self, state: State, change: Callable[[], object]) -> None:
         """Change the table and replace the state in one step. Raises Overtaken."""
 
         def with_state(state: State) -> None:
@@ -181,6 +180,16 @@ class PostgresStore(Store):
             self._store_state(state)
 
         self._attempt(state, with_state)
+
+    def rows_at(self, offsets: Mapping[int, range]) -> Iterator[list[tuple[Any, ...]]]:
+        query = f"SELECT {', '.join(IDENTITY)}, to_json(t.*)::text FROM {self.sql_name} t"
+        with self.transaction(), self.database.connection.cursor(uuid.uuid4().hex) as cursor:
+            cursor.execute(f"{query} WHERE {_is_at(offsets)}")
+            yield from iter(lambda: cursor.fetchmany(PART_ROWS), [])
+
+    def remove_at(self, state: State, offsets: Mapping[int, range]) -> None:
+        statement = f"DELETE FROM {self.sql_name} WHERE {_is_at(offsets)}"
+        self.write(state, lambda: self.database.run(statement))
 
     def column_types(self, name: str | None = None) -> dict[str, str]:
         """Return the types of the table's columns, or nothing if it does not exist."""
@@ -432,6 +441,13 @@ class PostgresStore(Store):
             start,
         )
         return pa.chunked_array([[offset for (offset,) in found]], pa.int64())
+
+
+def _is_at(offsets: Mapping[int, range]) -> str:
+    return " OR ".join(
+        f"({PARTITION} = {partition} AND {OFFSET} >= {each.start} AND {OFFSET} < {each.stop})"
+        for partition, each in offsets.items()
+    )
 
 
 def _states_definition(name: str) -> str:

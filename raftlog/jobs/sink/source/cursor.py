@@ -70,6 +70,8 @@ class Cursor:
         self.is_checked = False
         self._end = self.topic if until_end else None
         self._former_ids: set[TopicId] = set()
+        # Where the topic ended when this sink created the table. Its first copy ends there.
+        self.first_ends: dict[int, int] = {}
         self.restart({})
 
     # --- the topic ---
@@ -101,6 +103,7 @@ class Cursor:
         self._former_ids.add(self.topic.id)
         self.topic = topic
         self._end = self._end and topic
+        self.first_ends = {}
 
     def starts(self) -> dict[int, int]:
         return {partition: each.start for partition, each in self.topic.offsets.items()}

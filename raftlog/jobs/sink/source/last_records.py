@@ -1,7 +1,7 @@
 """Detects that the records before a table's offsets were replaced under the same leader epoch.
 
 If an earlier copy of a cluster's files is put back, its leaders repeat epochs, and the epochs
-show nothing. So a table of changes stores a checksum of the last record of each partition. The sink
+show nothing. So a table stores a checksum of the last record of each partition. The sink
 reads that record again before it reads later ones.
 """
 

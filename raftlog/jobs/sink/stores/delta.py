@@ -17,7 +17,7 @@ raftlog:N:partitions    the number of its partitions
 raftlog:N:PARTITION     the next offset
 raftlog:epoch:PARTITION the leader epoch before that offset of the first topic, see `_packed`
 raftlog:sum:PARTITION   the checksum of the last record before it, see `_packed`
-raftlog:last:PARTITION  the offset of that record; only tables with upserts have these two
+raftlog:last:PARTITION  the offset of that record; a table of bad records lacks these two
 
 A commit that replaces the rows can't set properties. It stores its layout in the metadata of the
 column `_offset`.
@@ -138,7 +138,6 @@ class DeltaStore(LakeStore):
         # The table id and the checkpoint for which `_delete_forgotten_files` has run.
         self._swept: tuple[str, int] | None = None
         # The offsets of the other topics that the table has, by the hashes of their ids.
-        self._other_topics: dict[int, Mapping[int, int]] = {}
 
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         return DeltaStore(self.place + suffix)
@@ -181,7 +180,7 @@ class DeltaStore(LakeStore):
         layout = self._layout(properties[LAYOUT_PROPERTY])
         repaired_count = table.transaction_version(f"{APPLICATION}:repaired") or 0
         epochs = {} if last_id is None else _unpacked(table, "epoch", offsets)
-        checksums = _unpacked(table, "sum", offsets) if last_id and layout.changes else {}
+        checksums = _unpacked(table, "sum", offsets) if last_id and layout != Layout() else {}
         state = State(
             last_id,
             offsets,
@@ -506,6 +505,7 @@ class DeltaStore(LakeStore):
         }
         if state.layout.changes:
             numbers["complete"] = state.complete_ms
+        if state.layout != Layout():
             for partition, offset in state.offsets.items():
                 last = state.last_records.get(partition, LastRecord(0, -1))
                 numbers[f"last:{partition}"] = last.offset

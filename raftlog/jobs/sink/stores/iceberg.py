@@ -226,7 +226,6 @@ class IcebergStore(LakeStore):
         # One of the rows of the sink's last commit with rows. See `_check_row`.
         self._last_row: Row | None = None
         # The offsets of the other topics that the table has, by their ids.
-        self._other_topics: dict[str, Any] = {}
         self._accepted: str | None = None  # A value for ACCEPTED_PROPERTY that is not stored yet.
         # The snapshot id and the offsets for which `_check_row` has already run.
         self._checked: tuple[int | None, str] | None = None
@@ -523,6 +522,8 @@ class IcebergStore(LakeStore):
         tasks = list(self._table.scan().plan_files())
         # A repair may remove the last row of bad records, and a snapshot that of a copy.
         last_row = None if state.layout == Layout() or state.layout.origin else self._last_row
+        if last_row and (last_row[1] or 0) >= state.offsets.get(last_row[0] or 0, 0):
+            last_row = None  # It is taken back.
         with self._transaction() as transaction:
             _replace_columns(transaction, old, schema)
             offsets = self._set_state(transaction, state, last_row)

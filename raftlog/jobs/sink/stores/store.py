@@ -13,6 +13,7 @@ The subclasses for Delta, Iceberg and PostgreSQL implement the abstract methods.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import time
@@ -22,13 +23,14 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.tables.changes.change import Refusal
-from raftlog.tables.columns import OFFSET, PARTITION
+from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.lake_partitions import PartitionField
 from raftlog.text.passwords import without_passwords
 
@@ -39,6 +41,9 @@ TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
 OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a source table or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
+# These columns identify a record. The timestamp distinguishes records of a deleted topic that had
+# the same name.
+IDENTITY: Final = (PARTITION, OFFSET, TIMESTAMP)
 # The sink commits when its buffered rows reach this size.
 BUFFER_BYTES: Final = 64 * 2**20
 # The maximum number of attempts for one commit while other programs change the table.
@@ -82,7 +87,7 @@ class State(NamedTuple):
     # The leader epoch of the record before each offset, if it is known. See source/cursor.py.
     epochs: Mapping[int, int] = {}
     complete_ms: int = 0  # Only a table with upserts has it. See source/cursor.py.
-    last_records: Mapping[int, LastRecord] = {}  # Only a table of changes has them.
+    last_records: Mapping[int, LastRecord] = {}  # A table of bad records has none.
     # The last record whose row was written ahead of each offset. See postgres/conflicts.py.
     records_ahead: Mapping[int, LastRecord] = {}
 
@@ -164,7 +169,17 @@ class Store(ABC):
         self.needs_commit = False
         self._are_files_checked = False
         self._commits = 0
+        self._other_topics: dict[Any, Any] = {}  # The offsets of the earlier topics of its name.
         self._partition_by: tuple[PartitionField, ...] = ()
+
+    @property
+    def public_place(self) -> str:
+        """The place without a password, and valid in any directory."""
+        return (
+            os.path.abspath(self._local)
+            if self._local
+            else without_passwords(self.place, self.place)
+        )
 
     def problems(self) -> list[str]:
         """Return why this user can't write or create the table, as far as that is known."""
@@ -360,6 +375,29 @@ class Store(ABC):
         for partition, each in offsets.items():
             is_chosen |= (partitions == partition) & (found >= each.start) & (found < each.stop)
         return is_chosen
+
+    def has_other_topic_at(self, offsets: Mapping[int, range]) -> bool:
+        """True if rows at these offsets may come from an earlier topic of the same name."""
+        return any(
+            end > each.start
+            for ends in self._other_topics.values()
+            for partition, end in ends.items()
+            if (each := offsets.get(int(partition)))
+        )
+
+    def rows_at(self, offsets: Mapping[int, range]) -> Iterator[list[tuple[Any, ...]]]:
+        """Yield the rows at these offsets in parts. Each has its IDENTITY, and itself as JSON."""
+        names = list(map(self.column_name, IDENTITY))
+        with self._errors():
+            for rows in self.tables():
+                yield [
+                    (*map(row.get, names), json.dumps(row, default=msgspec.to_builtins))
+                    for row in rows.filter(self.are_at(offsets, rows)).to_pylist()
+                ]
+
+    def remove_at(self, state: State, offsets: Mapping[int, range]) -> None:
+        """Remove the rows at these offsets, and replace the state with that. Raises Overtaken."""
+        self.rewrite(state, lambda rows: rows.filter(~self.are_at(offsets, rows)))
 
     def column_name(self, name: str) -> str:
         """Return the name that a column of the reader has in the table."""
