@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from functools import partial
 import shutil
+import threading
 import time
-from contextlib import ExitStack
 from datetime import timedelta
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -34,8 +34,8 @@ def kill(world: World) -> None:
     """Each reader gets `kill -9` while records arrive."""
     world.open(ago=MINUTE)
     _deliver(world, 10)
-    world.each(lambda reader: reader.start(is_plain=True))
     world.ledger.repeatable = world.write(5)
+    world.each(lambda reader: reader.start(is_plain=True))
     world.each(wait_for_answer)
     world.ledger.repeatable |= _trickle(world)
     world.each(Reader.kill)
@@ -94,7 +94,7 @@ def near(world: World) -> None:
 
     almost_a_week = timedelta(days=7, hours=-1)
     world.open(ago=almost_a_week)
-    _deliver(world, 10)
+    _deliver(world, 10, as_job=True)
     world.write(5)
     world.advance(almost_a_week)
     examine(world, keep_longer)
@@ -155,7 +155,7 @@ def compacted(world: World) -> None:
 def recreated(world: World) -> None:
     """The topic is deleted and created again, and grows beyond the readers' offsets."""
     world.open()
-    world.ledger.optional = _deliver(world, 10)
+    world.ledger.withdrawn = _deliver(world, 10)
     world.site.admin.delete_topics([reader.topic for reader in world.readers])
     for topic in world.topics:
         world.site.admin.create_topic(topic)
@@ -281,17 +281,25 @@ def upstream(world: World) -> None:
 def no_right(world: World) -> None:
     """The running readers lose all rights on their topics, and get them back."""
 
+    lock = threading.Lock()
+    jobs_at = cache(lambda site, _second: site.admin.list_jobs())  # All readers share a listing.
+
     def complains(reader: Reader) -> bool:
         if not reader.is_job:
             return bool(re.search("(?i)authoriz|may not", reader.running[0].output))
-        time.sleep(1)
-        jobs = reader.site.admin.list_jobs()
+        time.sleep(0.5)
+        with lock:
+            jobs = jobs_at(reader.site, int(time.monotonic()))
         return any(reader.name in job.name and (is_unhealthy(job) or job.warnings) for job in jobs)
 
     authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
     world.open({"authorizer.class.name": authorizer, "allow.everyone.if.no.acl.found": True})
     world.ledger.repeatable = _follow(world)  # Without the right, a consumer can't commit.
     world.site.run("acls deny '*' all --topic 'shop.public.*'")
+    # A broker checks the right of an idle consumer only when records arrive.
+    groups = [reader for reader in world.readers if isinstance(reader, Group)]
+    world.each(Reader.stop, groups)
+    world.each(Group.start, groups)
     world.each(lambda reader: eventually(lambda: complains(reader), "a complaint"))
     examine(world, check_named, [reader for reader in world.readers if reader.is_job])
     world.site.run("acls remove --topic 'shop.public.*' --yes")
@@ -299,10 +307,10 @@ def no_right(world: World) -> None:
     world.write(5)
 
 
-def _deliver(world: World, count: int) -> set[int]:
+def _deliver(world: World, count: int, *, as_job: bool = False) -> set[int]:
     """Write records, and let each reader run until it has them. Return their ids."""
     ids = world.write(count)
-    world.each(lambda reader: reader.catch_up())
+    world.each(lambda reader: reader.catch_up() if as_job else reader.run_once())
     return ids
 
 

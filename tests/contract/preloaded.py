@@ -4,8 +4,9 @@ import gc
 import pkgutil
 from importlib import import_module
 
-import raftlog.jobs
 from raftlog_cli.main import make_app
+
+import raftlog.jobs
 
 MODULES = (
     "confluent_kafka",

@@ -53,6 +53,10 @@ class Reader:
         """Run until the end of the topic, or until it refuses to continue."""
         raise NotImplementedError
 
+    def run_once(self) -> None:
+        """Run until the end of the topic. A job does so as a plain command, which is cheaper."""
+        self.catch_up()
+
     def answer(self) -> list[int]:
         """Return the ids that its user sees, each as often as it counts."""
         raise NotImplementedError
@@ -125,6 +129,7 @@ class Queue(Application):
         assert "7" in setting.split(), "the queue has lost its settings"
 
     def _is_empty(self) -> bool:
+        assert not self.running[0].has_ended(0.3), "the worker has ended"
         group = self.site.admin.describe_group(self.name)
         lags = [each.lag for each in group.partitions if each.topic == self.topic]
         return lags == [0] * self.world.partition_count
@@ -151,9 +156,13 @@ class Job(Reader):
             eventually(self._has_finished, f"the job {name} to end or stop")
             self.stop()
 
+    def run_once(self) -> None:
+        for name in self.jobs():
+            assert self.run_command(name) == 0
+
     def _has_finished(self) -> bool:
         (process,) = self.running
-        assert not process.has_ended(), "the process of the job has ended"
+        assert not process.has_ended(0.1), "the process of the job has ended"
         return bool(re.search(r"^(ended$|stopped: )", process.output, re.MULTILINE))
 
     def run_command(self, name: str, *flags: str) -> int | None:
@@ -223,7 +232,11 @@ class Sink(Job):
             found = self.world.copies.run(f"select to_jsonb(t) from {self.name} t")
             return _ids(row for (row,) in found)
         table = Lake(self._form, self._path).open()
-        rows = table.to_pyarrow_dataset().to_table() if self._form == "delta" else table.scan().to_arrow()
+        rows = (
+            table.to_pyarrow_dataset().to_table()
+            if self._form == "delta"
+            else table.scan().to_arrow()
+        )
         return _ids(rows.to_pylist())
 
 

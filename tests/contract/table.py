@@ -31,18 +31,18 @@ capture          exact  exact  exact   (d)         exact     (d)    (d)       wa
                  overtaken compacted recreated truncation older_files restore lagging failover move
 group            says      (e)       exact     warns      exact       exact   exact   exact    exact
 queue            says      (e)       exact     exact      exact       exact   exact   exact    exact
-filter           gap       gap       stops     gap        exact       exact   exact   exact    exact
-window           gap       (b)       stops     stops      exact       exact   exact   exact    exact
-chain            gap       exact     stops     gap        exact       exact   exact   exact    exact
-delta_append     gap       exact     stops     stops      stops       stops   stops   exact    exact
-delta_upsert     gap       stops     stops     stops      stops       stops   stops   exact    exact
-iceberg_append   gap       exact     stops     stops      stops       stops   stops   exact    exact
-iceberg_upsert   gap       stops     stops     stops      stops       stops   stops   exact    exact
-postgres_append  gap       exact     stops     stops      stops       stops   stops   exact    exact
-postgres_upsert  gap       stops     stops     stops      stops       stops   stops   exact    exact
-pattern          gap       exact     stops     stops      stops       stops   stops   exact    exact
+filter           gap       gap       gap       gap        exact       exact   exact   exact    exact
+window           gap       (b)       gap       stops      exact       exact   exact   exact    exact
+chain            gap       exact     gap       gap        exact       exact   exact   exact    exact
+delta_append     gap       exact     gap       stops      stops       stops   stops   exact    exact
+delta_upsert     gap       exact     stops     stops      stops       stops   stops   exact    exact
+iceberg_append   gap       exact     gap       stops      stops       stops   stops   exact    exact
+iceberg_upsert   gap       exact     stops     stops      stops       stops   stops   exact    exact
+postgres_append  gap       exact     gap       stops      stops       stops   stops   exact    exact
+postgres_upsert  gap       exact     stops     stops      stops       stops   stops   exact    exact
+pattern          gap       exact     gap       stops      stops       stops   stops   exact    exact
 mirror_same      gap       gap       stops     stops      stops       stops   stops   exact    exact
-mirror_into      gap       gap       stops     gap        gap         gap     gap     exact    exact
+mirror_into      gap       gap       gap       gap        gap         gap     gap     exact    exact
 capture          (d)       (d)       stops     (d)        stops       stops   stops   exact    exact
 """
 
