@@ -1,4 +1,4 @@
-"""Runs the part "sites", which has clusters of its own, and no shop."""
+"""Runs the part "sites", which has clusters of its own."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The part "sites": moves, failovers and a link that goes down.
 
-Each event has an office with topics of its own, so that they can come in any order.
+Each event has an office or a shop with topics of its own, so that they can come in any order.
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ from typing import Final, TypeAlias
 from clusters.local_cluster import HOST
 from confluent_kafka import Consumer
 
+from raftlog.local.processes import kill_processes, raftlog_command, start_process
 from tests.kafka_node import running_old_kafka
 from tests.waiting import WAIT_S, eventually
 
 from ..health import Cause
+from ..sites.moving_shop import PATTERNS, MovingShop
 from ..sites.office import PARTITIONS, Office
 from ..sites.world import JOB, SitesWorld
 
@@ -130,6 +132,55 @@ def way_back(world: SitesWorld) -> None:
     office.check()
 
 
+def shop_loses_its_sites(world: SitesWorld) -> None:
+    """The shop fails over under load, does so again in the other direction, and is restored."""
+    # A site that is given up is not healthy. The shop asks the doctor of its current one.
+    with (
+        world.main.health.paused(),
+        world.standby.health.paused(),
+        contextlib.closing(MovingShop(world)) as shop,
+    ):
+        shop.open()
+        for site in (world.standby, world.main):
+            _fail_over_shop(world, shop, site.servers)
+        _restore_shop(world, shop)
+
+
+def _fail_over_shop(world: SitesWorld, shop: MovingShop, target: str) -> None:
+    mirror = "mirror", "--from", shop.servers, "--to", target, *PATTERNS, "--groups"
+    world.operate(*mirror, "--until-end")
+    shop.note_restore_point()
+    process = start_process(raftlog_command(*mirror), shop.directory / "mirror.log")
+    try:
+        shop.take_orders(world.random.randrange(150, 300))
+        assert process.poll() is None, "the mirror has ended"
+    finally:
+        kill_processes([process])
+    shop.take_orders(50)
+    shop.give_up_site()
+    world.operate("mirror", "promote", "--to", target, "--force", "--yes", *PATTERNS)
+    shop.continue_at(target)
+
+
+def _restore_shop(world: SitesWorld, shop: MovingShop) -> None:
+    world.main.run("raftlog cluster archive")
+    shop.note_restore_point()
+    shop.take_orders(100)
+    restored = world.directory / "restored"
+    port = world.spare_ports[0]
+    place = "--dir", restored, "--nodes", 1, "--base-port", port
+    # With --download, the first site keeps its archive for the other events.
+    world.operate("restore", world.archive, "--download", *place)
+    shop.take_orders(50)
+    shop.give_up_site()
+    world.operate("up", "--detach", "--no-console", "--dir", restored)
+    try:
+        shop.continue_at(f"{HOST}:{port}")
+        shop.stop()
+    finally:
+        world.operate("down", "--dir", restored)
+
+
 def _fail_over(world: SitesWorld, office: Office) -> None:
     with world.mirroring(office, {"groups": True, "interval": 0.2, "rate": "50KiB"}):
         world.standby.health.set_causes(LINK_DOWN)
@@ -155,4 +206,5 @@ EVENTS: Final = (
     deleted_topic_is_brought_back,
     failovers_while_the_mirror_lags,
     way_back,
+    shop_loses_its_sites,
 )
