@@ -136,12 +136,12 @@ def compacted(world: World) -> None:
     """Compaction removes a tombstone before the readers have seen it."""
 
     def is_compacted() -> bool:
+        cluster.clock.advance(seconds=2)
         world.time += MINUTE / 10
         world.write(1)  # The newest segment is not compacted.
-        cluster.clock.advance(seconds=1)
         return all(each.key != b"1" for topic in world.topics for each in cluster.records(topic))
 
-    world.open(configs={"cleanup.policy": "compact"})
+    world.open({"log.cleaner.backoff.ms": 200}, configs={"cleanup.policy": "compact"})
     cluster = world.site.cluster
     _deliver(world, 10)
     world.ledger.deleted = {1}
@@ -150,6 +150,9 @@ def compacted(world: World) -> None:
     for topic in world.topics:
         world.site.admin.alter_configs("topic", topic, configs=eager)
     eventually(is_compacted, "compaction")
+    world.prevent_repeat = lambda reader: world.site.admin.alter_configs(
+        "topic", reader.topic, configs={"delete.retention.ms": "1d"}
+    )
 
 
 def recreated(world: World) -> None:

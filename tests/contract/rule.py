@@ -194,6 +194,7 @@ def follow_advice(reader: Job, health: Health) -> None:
         deletion = re.search(r"raftlog (topics delete [\w.]+)", reader.advice)
         assert deletion, f"no advice to follow: {reader.advice}"
         reader.site.run(f"{deletion[1]} --yes")
+    reader.world.prevent_repeat(reader)
     reader.catch_up()
 
 
@@ -201,4 +202,5 @@ def _clear_gap(reader: Reader, health: Health) -> None:
     """The gap has outlasted a restart of the job. Only the user ends the report."""
     check_only_the_loss(reader)
     check_reported(reader, health)
-    reader.site.run(health.fix("topics delete") + " --yes")
+    # The mirrors of a cluster get the same advice.
+    reader.site.run(health.fix("topics delete") + " --yes --if-exists")

@@ -82,6 +82,8 @@ class World:
         self.partition_count = 1
         self.is_captured = False  # True if the capture writes the topics of all readers.
         self.readers: list[Reader] = [READERS[row](row, self) for row in cells]
+        # What the operator does after accepting a reader's loss.
+        self.prevent_repeat: Callable[[Reader], object] = lambda _reader: None
         self._postgres = postgres
         self._log_numbers = itertools.count()
 
