@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from math import inf
 from typing import Any, Final
 
@@ -65,6 +65,22 @@ async def repeat(work: Callable[[], Awaitable[None]], *, interval_ms: float, wha
                     exc_info=traceback_of(error),
                 )
             last_problem = problem(error)
+
+
+async def for_each(
+    work: Callable[[Any], Awaitable[None]], items: Iterable[Any], *, at_a_time: int
+) -> None:
+    """Run `work` for all items. Raises the first error after those running have ended."""
+    waiting = iter(items)
+
+    async def run() -> None:
+        for item in waiting:
+            await work(item)
+
+    results = await asyncio.gather(*(run() for _ in range(at_a_time)), return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
 
 
 def problem(error: Exception) -> str:

@@ -285,6 +285,13 @@ class Space(NamedTuple):
     usable_bytes: int
 
 
+class JournalPlan(NamedTuple):
+    """The size of a log directory's journal, and after how many syncs of logs it is created."""
+
+    size_bytes: int
+    after_syncs: int
+
+
 @dataclass(slots=True, eq=False)
 class DiskWait:
     """An operation that waits for a disk off the event loop."""
@@ -363,6 +370,9 @@ class Files(Protocol):
 
     def waits(self) -> Sequence[DiskWait]:
         """Return the operations that are under way off the event loop, also those of open files."""
+
+    def journal_plan(self) -> JournalPlan | None:
+        """Return which journal pays on these disks, or None if syncs cost nothing."""
 
     def file_system(self, directory: str) -> FileSystem:
         """Return the file system of a directory. Open it before the first write."""

@@ -8,6 +8,7 @@ stored.py             lists the partitions and segments, and replays the metadat
 stored_catalog.py     reads from a node's files which segments the archive has
 partition_damage.py   finds damaged segments, indexes and checkpoints
 metadata_damage.py    checks the metadata log and the identity files
+journals.py           finds the records that a power cut has left only in a journal
 dump.py               lists the entries of any file
 unpacking.py          decompresses batches, up to a limit
 

@@ -30,6 +30,7 @@ from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir.journals import incomplete_segments
 from raftlog.datadir.metadata_damage import has_lost_entries
 from raftlog.datadir.stored import (
     PartitionFiles,
@@ -198,9 +199,10 @@ def _plan(
     wanted_bytes = int(DEFAULT_SHARE * total_bytes) if size_bytes is None else size_bytes
     high_watermarks = _read_offsets(directory, checkpoints.HIGH_WATERMARKS)
     tiered = sorted(topic for topic in set(topics) if _is_tiered(topic, image, catalog))
+    journal_ends = incomplete_segments(directory)
     candidates = []
     for log in logs:
-        committed = _candidates(log, image, high_watermarks.get(_name_of(log), 0))
+        committed = _candidates(log, image, high_watermarks.get(_name_of(log), 0), journal_ends)
         if log.topic in tiered:
             candidates.append(_uploaded(log, list(committed), catalog))
         else:
@@ -317,7 +319,10 @@ def _require_expendable(
 
 
 def _candidates(
-    log: PartitionFiles, image: MetadataImage, high_watermark: Offset
+    log: PartitionFiles,
+    image: MetadataImage,
+    high_watermark: Offset,
+    journal_ends: Mapping[Path, Offset],
 ) -> Iterator[_Candidate]:
     """Yield the segments with only committed records, oldest first.
 
@@ -333,6 +338,8 @@ def _candidates(
         if following is not None and begins_inside(following, segment):
             return  # The name of a stray file does not say where this segment ends.
         end_offset = _end_of(segment) if following is None else _base_of(following)
+        if Path(segment.path) in journal_ends:  # A power cut has shortened the file.
+            end_offset = max(end_offset or 0, journal_ends[Path(segment.path)])
         if end_offset is None or (end_offset > high_watermark and not is_only_replica):
             return
         if following is None and end_offset < high_watermark:

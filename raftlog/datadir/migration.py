@@ -25,6 +25,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.datadir import plugin_settings
+from raftlog.datadir.journals import journal_obstacles
 from raftlog.datadir.old_messages import old_messages_in
 from raftlog.datadir.tiered_gaps import tiered_gaps
 from raftlog.errors import ApiError, ConfigError, RaftlogError
@@ -126,6 +127,7 @@ def to_kafka(config: Path) -> Examined:
         )
 
     in_files = (
+        *journal_obstacles(_directories(settings)),
         *_commas(settings),
         *_small_segments(settings, image),
         *_outdated_vote(settings, image),

@@ -13,6 +13,7 @@ from typing import Final
 from raftlog.broker.repair.history import SCRUB_FILE, StoredHistory
 from raftlog.client.errors import ClientError, file_error
 from raftlog.client.progress import OnProgress, Progress
+from raftlog.datadir.journals import journal_notes
 from raftlog.datadir.partition_damage import DamagedSegment, DirectoryCheck, LogCheck
 from raftlog.datadir.stored import PartitionFiles, partitions_in
 from raftlog.errors import StorageError
@@ -114,6 +115,7 @@ async def _check_all(facts: Facts, *, scrub: bool, progress: OnProgress | None) 
     for directory, several in partitions.items():
         check = DirectoryCheck(Path(directory.path))
         check.read_checkpoints()
+        facts.notes += journal_notes(each.path for files in several for each in files.segments)
         disks.setdefault(directory.broker, []).append(_history_of(check))
         for files in several:
             policy = facts.topic_setting(files.topic, "cleanup.policy")

@@ -7,6 +7,7 @@ each partition, and a log consists of segments.
 manager.py     all logs of a node: where a new log goes, and what happens when a disk fails
 directories/   one log directory: startup, checkpoints, background flushes, deletion, shutdown
 log/           the log of one partition: append, read, flush, truncate, recover, repair
+journal/       makes the newest records of all logs in a directory durable with one flush
 segments/      the segments of a log, and their indexes
 reads/         reads for one purpose: consumers, timestamps, zero-copy, uploads
 compaction/    the log cleaner

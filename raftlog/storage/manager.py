@@ -129,6 +129,11 @@ class LogManager:
             for directory in sorted(self.online, key=lambda directory: directory.id == NO_UUID):
                 with self._offline_on_error(directory):
                     directory.lock()
+            # All journals come before any log, because opening a log revokes its ticket.
+            for directory in self.online:
+                others = [other.path for other in self.online if other is not directory]
+                with self._offline_on_error(directory):
+                    await directory.replay_journal(others)
             for directory in self.online:
                 with self._offline_on_error(directory):
                     await directory.open(cluster_id, node_id)

@@ -98,6 +98,7 @@ def dump(
     """
     from raftlog.datadir.dump import UNREAD, Choice, files_at
     from raftlog.datadir.dump import dump as entries_of
+    from raftlog.datadir.journals import journal_notes
     from raftlog.datadir.unpacking import UNPACKED_MIB_MAX
 
     decoder = _decoder(metadata, offsets)
@@ -125,6 +126,8 @@ def dump(
                 print_json({"file": path, **entry} if len(files) > 1 else entry)
             elif entry["type"] not in UNREAD:
                 print_text(_line(entry, in_batch=records and entry["type"] == "record"))
+    for note in journal_notes(files):
+        print_error(note)
     return EXIT_FAILED if damaged else 0
 
 

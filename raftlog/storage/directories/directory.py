@@ -4,7 +4,7 @@ Invariant: the checkpoints describe the logs that this node has left on disk. So
 at startup, or ends below its recovery point, it has lost records. The checkpoints are written in
 directory_checkpoints.py.
 
-A startup has these steps:
+A startup replays the journal, if a crash has left one. Then it has these steps:
 
 1. Remove the clean shutdown file, so that a later crash is recognised as one.
 2. Read the checkpoints, and open each log. After a crash, recover the logs and sync them.
@@ -14,7 +14,8 @@ A startup has these steps:
 To delete a log, its directory is renamed first. Then the checkpoint drops the log, and then the
 files are removed. See removed_logs.py.
 
-A clean shutdown flushes all logs, writes the checkpoints, and writes the clean shutdown file last.
+A clean shutdown flushes all logs, removes the journal, writes the checkpoints, and writes the clean
+shutdown file last.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from functools import partial
 from itertools import count, takewhile
 from typing import Any, Final, NamedTuple
 
-from raftlog.background import BackgroundTasks, lasting
+from raftlog.background import BackgroundTasks, for_each, lasting
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.environment import Environment, FileSystem
@@ -54,12 +55,15 @@ from raftlog.storage.directories.directory_names import (
     STRAY_SUFFIX,
     find_partitions,
     is_deleted,
+    log_paths,
     unused_name,
 )
 from raftlog.storage.directories.new_logs import NewLogs
 from raftlog.storage.directories.removed_logs import RemovedLogs
 from raftlog.storage.disk.file_systems import worth_syncing
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.journal import replay
+from raftlog.storage.journal.writer import Journal
 from raftlog.storage.log.loading import sync_recovered
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.log_identity import LogIdentity, identify
@@ -155,6 +159,9 @@ class LogDirectory(DirectoryCheckpoints):
         self._to_remove: list[_DeletedSegment] = []  # A heap.
         self._removal_numbers = count()
         self._new_logs = NewLogs(path, environment.files, self.logs)
+        self._journal = Journal(
+            path, environment, announce=self._announce_journal, on_error=self.fail
+        )
         self._work = asyncio.Event()
         self._background = BackgroundTasks()
         self._unlock: Callable[[], None] | None = None
@@ -201,8 +208,38 @@ class LogDirectory(DirectoryCheckpoints):
         self._unlock = self._files.lock(self._path(checkpoints.LOCK))
         self._file_system = self._files.file_system(self.path)
 
+    async def replay_journal(self, others: Iterable[str]) -> None:
+        """Restore the records that a crash has left only in the journal, and remove the journal.
+
+        `others` are the node's other log directories. Raises StorageError.
+        """
+        found = self.inventory
+        is_announced = found is not None and found.version == inventory.VERSION_WITH_JOURNAL
+        if not is_announced and not replay.has_journal(self._files, self.path):
+            return
+        other_logs = []
+        for other in others:
+            with contextlib.suppress(StorageError):  # That directory goes offline by itself.
+                other_logs += log_paths(self._files, other)
+        logs = log_paths(self._files, self.path)
+        journal = await in_slices(replay.read_journal(self._files, self.path, logs, other_logs))
+        # Apache Kafka may leave this file when it refuses to start.
+        self._files.remove(self._path(checkpoints.CLEAN_SHUTDOWN))
+        await self.sync_names()
+        await replay.restore_segments(self._files, journal)
+        if found is not None:
+            if is_announced and journal.problem is not None and journal.logs:
+                logger.error(
+                    "%s: %d partitions may have lost their last records, and are untrusted",
+                    journal.problem,
+                    len(journal.logs),
+                )
+                found = found.doubting(journal.logs)
+            await self.write_inventory(found)  # Earlier releases may start again.
+        await replay.remove_journal(self._files, self.path)
+
     async def open(self, cluster_id: str, node_id: NodeId) -> None:
-        """Open every log. Call `check` and `lock` first. Raises StorageError."""
+        """Open every log. Call `check`, `lock` and `replay_journal` first. Raises StorageError."""
         try:
             if self.id == NO_UUID:
                 self.id = self._random_id()
@@ -520,6 +557,7 @@ class LogDirectory(DirectoryCheckpoints):
         log.compacted_offset = self.cleaned_offsets.get(log.topic_partition, 0)
         log.segments.on_deleted = self._deleted
         log.flusher.write_checkpoints = self._checkpoint_cuts
+        log.flusher.journal = self._journal
         self.logs[log.topic_partition] = log
 
     # --- creating and deleting logs ---------------------------------------------------------------
@@ -938,6 +976,7 @@ class LogDirectory(DirectoryCheckpoints):
         If a log can't be closed, that is logged, and the next startup checks all logs.
         """
         await self.deferred_renames.wait_for_all(timeout_s=RENAMES_WAIT_S)
+        await self._journal.stop()
         if self._unlock is None:
             return
         self._background.cancel()
@@ -947,6 +986,9 @@ class LogDirectory(DirectoryCheckpoints):
             if isinstance(future, Log):
                 future.abandon()  # The next start checks it.
         try:
+            if not problems and self._is_intact:
+                tickets = [log.flusher.ticket for log in self.logs.values()]
+                await self._journal.remove(filter(None, tickets))
             await self._checkpoint_logs()
             await self.checkpoint_topic_ids()
             # A log that waits for its rename was not flushed, so the shutdown is not clean.
@@ -954,8 +996,7 @@ class LogDirectory(DirectoryCheckpoints):
                 f"the former log {path} is open in another program"
                 for path in self.deferred_renames.paths
             ]
-            is_locked = self._unlock is not None  # It may have failed or been abandoned meanwhile.
-            if is_locked and not problems and not any(log.failed for log in self.logs.values()):
+            if not problems and self._is_intact:
                 # This file promises that all logs are on disk as they were closed. The next startup
                 # does not recover them.
                 await self._files.replace_later(
@@ -967,6 +1008,11 @@ class LogDirectory(DirectoryCheckpoints):
         for problem in problems:
             logger.error("%s was not closed cleanly: %s", self.path, problem)
         self._release()
+
+    @property
+    def _is_intact(self) -> bool:
+        """False if the directory was abandoned, or if it or one of its logs has failed."""
+        return self._unlock is not None and not any(log.failed for log in self.logs.values())
 
     async def _close_logs(self) -> list[str]:
         """Close all logs, and return a message for each error."""
@@ -997,6 +1043,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._release()
 
     def _release(self) -> None:
+        self._journal.abandon()
         self.deferred_renames.abandon()
         if self._file_system is not None:
             self._file_system.close()
@@ -1008,23 +1055,7 @@ class LogDirectory(DirectoryCheckpoints):
     async def _for_each(
         self, work: Callable[[Any], Coroutine[Any, Any, None]], items: Iterable[Any]
     ) -> None:
-        """Run `work` for all items, `num.recovery.threads.per.data.dir` at a time.
-
-        Raises the first error after those running have ended.
-        """
-        waiting = iter(items)
-
-        async def run() -> None:
-            for item in waiting:
-                await work(item)
-
-        results = await asyncio.gather(
-            *(run() for _ in range(self._settings.num_recovery_threads_per_data_dir)),
-            return_exceptions=True,
-        )
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
+        await for_each(work, items, at_a_time=self._settings.num_recovery_threads_per_data_dir)
 
     def _directory_of(self, name: TopicPartition) -> PartitionDirectory:
         return PartitionDirectory(self._handles, self._path(str(name)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import uuid
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 from raftlog.environment import Files
@@ -74,6 +75,18 @@ def find_partitions(
         elif future := _FUTURE_DIRECTORY.fullmatch(name):
             futures[TopicPartition(future["topic"], int(future["partition"]))] = path
     return found, futures
+
+
+def log_paths(files: Files, directory: str) -> list[str]:
+    """Return the paths of a log directory's partitions, and of its readable stray logs."""
+    names = files.list(directory)
+    partitions, _ = find_partitions(files, directory, names)
+    paths = [f"{directory}/{name}" for name in partitions]
+    for name in names:
+        with suppress(StorageError):
+            if name.endswith(STRAY_SUFFIX) and files.list(f"{directory}/{name}"):
+                paths.append(f"{directory}/{name}")
+    return paths
 
 
 def _is_plain_file(files: Files, path: str) -> bool:

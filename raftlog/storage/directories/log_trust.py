@@ -148,10 +148,11 @@ class LogTrust:
         async with self._saving:
             for directory in self._online:
                 try:
-                    if directory.inventory is not None:
-                        found += await scrub_identity(
-                            self._files, directory.path, directory.inventory
-                        )
+                    async with directory.inventory_lock:
+                        if directory.inventory is not None:
+                            found += await scrub_identity(
+                                self._files, directory.path, directory.inventory
+                            )
                 except StorageError as error:
                     found.append(DamagedFile(directory.path, str(error)))
         return found

@@ -27,7 +27,7 @@ from typing import ClassVar, Final, TypeVar
 
 from aiofiles.ospath import wrap
 
-from raftlog.environment import Buffer, DiskWait, Records, Space
+from raftlog.environment import Buffer, DiskWait, JournalPlan, Records, Space
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.storage.disk.disk_waits import OS_WAITS
 from raftlog.storage.disk.file_ranges import (
@@ -65,6 +65,9 @@ _BUFFERS_MAX: Final = 1024  # The system refuses more buffers in one write (IOV_
 
 # A cached read fails with these if the page is not cached, or the file system lacks RWF_NOWAIT.
 _WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
+
+# Filling a journal writes about as much as these syncs have, so a short-lived node never pays it.
+_JOURNAL_PLAN: Final = JournalPlan(size_bytes=8 * 1024 * 1024, after_syncs=256)
 
 _Result = TypeVar("_Result")
 
@@ -497,6 +500,9 @@ class OsFiles:
 
     def waits(self) -> Sequence[DiskWait]:
         return OS_WAITS.current()
+
+    def journal_plan(self) -> JournalPlan | None:
+        return _JOURNAL_PLAN
 
     def file_system(self, directory: str) -> OsFileSystem:
         try:

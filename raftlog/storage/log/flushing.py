@@ -13,7 +13,8 @@ A flush has these steps:
 5. Move the recovery point, unless segments were truncated, removed or replaced meanwhile.
 
 `sync` and `sync_later` are cheaper. They leave out indexes and epochs, and move only
-`synced_offset`.
+`synced_offset`. So does a commit of the journal. Each kind of sync first revokes an expired ticket:
+see journal/tickets.py.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
 from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.journal.tickets import Ticket
+from raftlog.storage.journal.writer import Journal
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
 from raftlog.storage.segments.log_segments import LogSegments
 from raftlog.storage.segments.segment import Segment
@@ -54,13 +57,15 @@ class LogFlusher:
         self.topic_id = topic_id
         # Everything below this offset is on disk. Recovery after a crash checks only the rest.
         self.recovery_point = recovery_point
-        # The records below this offset are on disk, perhaps without their indexes.
+        # The records below this offset are on disk, perhaps only in the journal.
         self.synced_offset = end_offset
         self.flushed_ms = clock.monotonic_ms()
         # True if partition.metadata, which has the log's topic id, is on disk.
         self.is_identity_synced = True
         # Writes the log directory's checkpoints after a log was cut at either end.
         self.write_checkpoints: Callable[[], Awaitable[None]] | None = None
+        self.journal: Journal | None = None  # That of the log directory.
+        self.ticket: Ticket | None = None
         self.announced_ends: list[Offset] = []  # The log is about to be cut at these offsets.
         # The number of truncations, and how many of them are on disk.
         self._cuts = self._cuts_synced = 0
@@ -122,6 +127,7 @@ class LogFlusher:
         # records that replace the removed ones. And an old log start may be below the first epoch.
         if self.write_checkpoints is not None:
             await self.write_checkpoints()
+        await self.revoke_expired_ticket()
         await self._snapshots.write()
         for segment in self._unflushed(end_offset):
             if segment.is_missing():
@@ -153,7 +159,7 @@ class LogFlusher:
                 segments.are_names_synced = True
             self._cuts_synced = cuts
             self.recovery_point = max(self.recovery_point, end_offset)
-            self._synced(max(self.synced_offset, end_offset))
+            self._saved(end_offset)
 
     async def write_all(self) -> None:
         """Write everything that `flush` would sync, but do not sync it.
@@ -238,6 +244,9 @@ class LogFlusher:
         segments = self._segments
         cuts = self._cuts
         active = self._segments.active
+        size_bytes = active.size_bytes
+        is_demanded = end_offset - self.synced_offset >= segments.config.flush_messages
+        await self.revoke_expired_ticket()
         for segment in segments.from_offset(self.synced_offset):
             if segment.is_missing():
                 on_missing(segment)
@@ -251,14 +260,38 @@ class LogFlusher:
             await self._directory.sync_later()
             if active is segments.active:
                 segments.are_names_synced = True
+        if is_demanded and active is segments.active:
+            await self._issue_ticket()
         if cuts == self._cuts:
-            self._synced(max(self.synced_offset, end_offset))
+            ticket = self.ticket
+            if ticket is not None and ticket.is_issued and ticket.segment is active:
+                ticket.saved_bytes = max(ticket.saved_bytes, size_bytes)
+            self._saved(end_offset)
+
+    async def _issue_ticket(self) -> None:
+        """Let the journal take the next records, if there is one."""
+        journal = self.journal
+        if self.ticket is None and journal and journal.is_open and not self._segments.is_abandoned:
+            number = next(journal.ticket_numbers)
+            self.ticket = Ticket(number, self._directory, self._segments, self._saved)
+            await self.ticket.issue()
+
+    async def revoke_expired_ticket(self) -> None:
+        """Make sure that the journal is never replayed into a closed or truncated segment."""
+        ticket = self.ticket
+        if ticket is not None and ticket.is_expired:
+            await ticket.revoke_later()
+            if ticket is self.ticket:
+                self.ticket = None
 
     def sync(self, end_offset: Offset) -> None:
         """Sync the records after a truncation. This blocks the event loop.
 
         The recovery point does not move until the next `flush`.
         """
+        if self.ticket is not None and self.ticket.is_expired:
+            self.ticket.revoke()
+            self.ticket = None
         for segment in self._segments.from_offset(self.synced_offset):
             segment.sync()
         if not self._segments.are_names_synced:  # After a roll or a creation only.
@@ -276,6 +309,9 @@ class LogFlusher:
         self._directory.sync()
         self._segments.are_names_synced = True
 
+    def _saved(self, end_offset: Offset) -> None:
+        self._synced(max(self.synced_offset, end_offset))
+
     def _synced(self, offset: Offset) -> None:
         self.synced_offset = offset
         self.flushed_ms = self._clock.monotonic_ms()
@@ -285,6 +321,8 @@ class LogFlusher:
         self.recovery_point = min(self.recovery_point, end_offset)
         self.synced_offset = min(self.synced_offset, self.recovery_point)
         self._cuts += 1
+        if self.ticket is not None:
+            self.ticket.is_void = True
 
     @property
     def has_unsynced_cut(self) -> bool:

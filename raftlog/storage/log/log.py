@@ -12,7 +12,9 @@ that counter after an `await`.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Callable
 from functools import partial
 
 from raftlog.config.topic import TopicConfig
@@ -346,13 +348,28 @@ class Log(LogAppends, DerivedFiles, TieredLog):
             raise self._fail(error) from error
         return True
 
+    def settle_soon(self, done: Callable[[], object]) -> bool:
+        """Put the unsynced records into the journal's next commit, and call `done` after it.
+
+        The log may still be unsettled then. Return False, and never call `done`, if the log needs
+        `sync_later` instead.
+        """
+        flusher = self.flusher
+        if self._failure is not None or flusher.journal is None:
+            return False
+        return flusher.journal.save(flusher.ticket, done)
+
     async def settle(self) -> None:
         """Sync until all records may be acknowledged, or the log is closed.
 
         Raises KafkaStorageError.
         """
-        while not self.is_settled and await self.sync_later():
-            pass
+        while not self.is_settled:
+            committed = asyncio.Event()
+            if self.settle_soon(committed.set):
+                await committed.wait()
+            elif not await self.sync_later():
+                return
 
     def is_flush_due(self, now_ms: int) -> bool:
         """Return whether records have waited for `flush.ms` to be brought to disk.

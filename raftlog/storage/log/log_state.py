@@ -154,6 +154,8 @@ class LogState:
         The files may differ from the state in memory.
         """
         self.failed = True
+        if self.flusher.ticket is not None:
+            self.flusher.ticket.error = error
         self.refuse_appends(str(error))
         logger.error("%s", self._failure)
         return KafkaStorageError(str(error))

@@ -388,6 +388,15 @@ class LogRemovals(LogChecks):
         A crash at any point leaves either `cleaned` or the old segments. Raises StorageError,
         KafkaStorageError.
         """
+        changes = self.segments.changes
+        try:
+            await self.flusher.revoke_expired_ticket()
+        except StorageError as error:
+            if not self.segments.is_abandoned:
+                raise self._fail(error) from error
+        if changes != self.segments.changes:
+            await cleaned.remove_unless_used()
+            return False
         if not await self.segments.prepare_swap(cleaned, replaced):
             return False
         try:

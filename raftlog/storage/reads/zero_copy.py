@@ -258,6 +258,9 @@ async def take_back(files: Files, log: Log, offset: Offset) -> None:
         require_unchanged()
         segment.close()  # From now on, ranges that are not sent yet count as in flight.
         is_in_flight = await segment.file.is_in_flight(position)
+        if is_in_flight and log.flusher.ticket is not None:
+            # The journal would sync the copy instead, whose name may not be on disk yet.
+            await segment.sync_later()
     except StorageError as error:
         require_unchanged()
         raise KafkaStorageError(str(error)) from error

@@ -29,6 +29,8 @@ from raftlog.text.shell import shell_command
 INVENTORY: Final = "raftlog-directory.json"
 ACCEPTANCE: Final = "raftlog-accept"
 VERSION: Final = 1
+# The same fields, while the logs rely on a journal. Earlier releases refuse this version.
+VERSION_WITH_JOURNAL: Final = 2
 STARTS_MAX: Final = 32
 # How long an acceptance is valid if no inventory shows whether the node has started since.
 ACCEPTED_MS_MAX: Final = 3_600_000
@@ -96,7 +98,7 @@ def read(files: Files, directory: str) -> Inventory | None:
         inventory = parse(files.read(path))
     except ValueError as error:
         raise StorageError(f"{path} is damaged: {error}") from None
-    if inventory.version != VERSION:
+    if inventory.version not in (VERSION, VERSION_WITH_JOURNAL):
         raise StorageError(f"{path} has version {inventory.version}, which needs a later release")
     return inventory
 

@@ -117,6 +117,9 @@ class ScratchFiles(OsFiles):
     async def sync_directory_later(self, path: str) -> None:
         pass
 
+    def journal_plan(self) -> None:
+        return None
+
     def file_system(self, directory: str) -> OsFileSystem:
         return _ScratchFileSystem(directory, -1)
 

@@ -18,12 +18,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from typing import Final
 
-from raftlog.environment import Buffer, DiskWait, File, Space, SystemClock
+from raftlog.environment import Buffer, DiskWait, File, JournalPlan, Space, SystemClock
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.storage.disk.disk_waits import DiskWaits
 
 SECTOR_BYTES: Final = 512
 SPACE_BYTES: Final = 1 << 30  # The size that it reports. It is not enforced.
+# Small and early, so that a short simulation uses both halves many times.
+JOURNAL_PLAN: Final = JournalPlan(size_bytes=256 * 1024, after_syncs=4)
 
 # Called before each operation ("write", "sync", "rename", ...) with the path. It may raise
 # StorageError, or kill the node.
@@ -359,6 +361,9 @@ class MemoryFiles:
     async def sync_directory_later(self, path: str) -> None:
         await self.wait_for_sync(path)
         self.sync_directory(path)
+
+    def journal_plan(self) -> JournalPlan:
+        return JOURNAL_PLAN
 
     def file_system(self, directory: str) -> MemoryFileSystem:
         return MemoryFileSystem(self, directory)

@@ -28,18 +28,28 @@ from tests.waiting import WAIT_S, eventually
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
 # Each Python process of the cluster notes the size that a file had before it was flushed.
+# A journal is overwritten, so its content is noted. It is small, and used from the start.
 NOTING: Final = """\
-import os
+import os, pathlib
 
 def noting(flush):
     def call(fd):
         note = f"{os.fstat(fd).st_size} {os.readlink(f'/proc/self/fd/{fd}')}\\n"
+        is_journal = "/raftlog-journal/" in note
+        content = is_journal and os.pread(fd, 1 << 20, 0)
         flush(fd)
+        if is_journal:
+            saved = pathlib.Path(__file__).with_name(os.path.basename(note.strip()))
+            saved.with_suffix(".new").write_bytes(content)
+            saved.with_suffix(".new").replace(saved)
         with open(os.path.join(os.path.dirname(__file__), "flushed"), "a") as notes:
             notes.write(note)
     return call
 
 os.fsync, os.fdatasync = noting(os.fsync), noting(os.fdatasync)
+
+from raftlog.storage.disk import files
+files._JOURNAL_PLAN = files.JournalPlan(size_bytes=65536, after_syncs=1)
 """
 
 
@@ -85,6 +95,9 @@ class Box:
         for log in self.home.glob(f"data/node-*/data/{topics}-*/*.log"):
             if not log.parent.name.startswith(METADATA_TOPIC):
                 os.truncate(log, min(flushed.get(log, 0), log.stat().st_size))
+        for journal in self.home.glob("data/node-*/data/raftlog-journal/*"):
+            saved = self.home / journal.name
+            journal.write_bytes(saved.read_bytes() if saved.exists() else b"")
         self.boot()
 
     def admin(self) -> Admin:

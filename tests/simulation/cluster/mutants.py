@@ -237,6 +237,16 @@ def follower_fetches_before_fsync() -> Any:
     return mock.patch.object(LeaderFetcher, "_settle", wrong)
 
 
+@mutant("a start after a power cut does not replay the journal", needs_durability=True)
+def journal_is_not_replayed() -> Any:
+    return mock.patch("raftlog.storage.journal.replay.restore_segment", mock.AsyncMock())
+
+
+@mutant("a half of the journal is reused before its segments are on disk", needs_durability=True)
+def journal_is_reused_early() -> Any:
+    return mock.patch("raftlog.storage.journal.writer._sync_segments", mock.AsyncMock())
+
+
 @mutant("consumers read above the high watermark")
 def consumers_read_above_high_watermark() -> Any:
     return mock.patch.object(

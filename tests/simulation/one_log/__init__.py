@@ -7,4 +7,6 @@ damages.py     what happens to its files
 limits.py      the cases that the manual excepts
 ledger.py      what the log must contain. It imports nothing of raftlog
 replica.py     a broker's own code for logs and repairs, on a simulated disk
+
+journal_sweep.py is a sweep of its own: each operation on a log that uses the journal.
 """

@@ -1,12 +1,13 @@
 """Brings records to disk before they are acknowledged, for topics with `flush.messages`.
 
-On a leader, one fsync at a time serves all requests that wait for a partition. A follower calls
-`Log.settle` before it tells the leader what it has.
+On a leader, one commit of the journal or one fsync at a time serves all requests that wait for a
+partition. A follower calls `Log.settle` before it tells the leader what it has.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.replication.partitions.partition import Partition
@@ -30,30 +31,35 @@ class DiskSyncs:
     def begin(self, partition: Partition) -> None:
         """Sync a partition until all its records may be acknowledged.
 
-        Do nothing if a task is already syncing it.
+        Do nothing if that is under way.
         """
         if partition not in self._partitions:
             self._partitions.add(partition)
-            self._background.spawn(self._sync(partition))
+            if not partition.log.settle_soon(partial(self._synced, partition)):
+                self._background.spawn(self._sync(partition))
 
     async def _sync(self, partition: Partition) -> None:
+        log = partition.log
+        is_synced = False
         try:
-            while True:
-                # Look the log up each time: a move to another disk replaces it. It may also be
-                # settled already, by another flush.
-                log = partition.log
-                # `sync_later` returns False for a closed log. Give up, unless a move replaced it.
-                if not log.is_settled and not await log.sync_later() and log is partition.log:
-                    return
-                self._on_synced(partition)
-                if partition.log.is_settled:
-                    return
+            # `sync_later` returns False for a closed log. Give up, unless a move replaced it.
+            is_synced = log.is_settled or await log.sync_later() or log is not partition.log
         except KafkaStorageError as error:
             self._on_storage_error(partition, error)
         finally:
-            self._partitions.discard(partition)
+            if not is_synced:
+                self._partitions.discard(partition)
+        self._synced(partition)
+
+    def _synced(self, partition: Partition) -> None:
+        if partition in self._partitions:
+            self._partitions.remove(partition)
+            self._on_synced(partition)
+            if not partition.log.is_settled:
+                self.begin(partition)
 
     def cancel(self) -> None:
+        self._partitions.clear()
         self._background.cancel()
 
     async def wait(self) -> None:
