@@ -418,3 +418,18 @@ def test_text_that_is_not_utf8_is_a_loss(pipeline: Pipeline, server: PostgresSer
     legacy.capture("t")
     assert legacy.ops("t") == "trc"
     legacy.database.drop()
+
+
+def test_a_stop_is_in_the_definitions_until_the_repair(pipeline: Pipeline) -> None:
+    topic = f"{pipeline.database.name}.public.orders"
+
+    def warnings() -> str:
+        return pipeline.command("sql", f'from "{topic}"', "--latest-rows", topic)
+
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    pipeline.database.run(f"DROP PUBLICATION raftlog_{pipeline.database.name}")
+    pipeline.capture("orders", status=1)
+    assert "its capture has stopped" in warnings()
+    pipeline.capture("orders", "--accept-loss")
+    assert "differs" not in warnings()

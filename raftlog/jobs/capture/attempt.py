@@ -11,7 +11,7 @@ from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.jobs.runtime.work import Difference
+from raftlog.jobs.runtime.work import Difference, Link
 
 from .catalog import Table
 from .checks import primary_of, requirements_of
@@ -157,6 +157,11 @@ class Attempt:
         reasons = {name: each.difference for name, each in differing.items() if name not in repairs}
         reasons |= self._tables.uncaptured()
         self._progress.differences = [Difference(*each) for each in reasons.items()]
+        self._progress.links = tuple(
+            Link(name, table.topic)
+            for name, table in self._state.tables.items()
+            if name in survey.tables
+        )
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
         awaited = [self._blocker, *(f"the lock on {name}" for name in self._locked)]
         self._progress.warnings = [

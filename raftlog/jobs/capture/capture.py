@@ -74,8 +74,10 @@ class Capture:
         progress = self._progress
         copied_count = progress.copied_count
         try:
-            with database_errors(), ExitStack() as stack:
+            with ExitStack() as stack:
                 brokers = stack.enter_context(Brokers(self._session))
+                stack.enter_context(self._starter.announcing_loss())
+                stack.enter_context(database_errors())
                 database = stack.enter_context(closing(Database(options)))
                 encodings = stack.enter_context(closing(self._encodings()))
                 attempt = Attempt(options, brokers, database, encodings, self._starter, progress)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftlog.jobs.runtime.work import Difference, OnReport, Stopped, WorkReport
+from raftlog.jobs.runtime.work import Difference, Link, OnReport, Stopped, WorkReport
 
 REPORT_INTERVAL_S: Final = 2.0
 PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.
@@ -31,6 +31,7 @@ class Progress:
         self.table_problems: Sequence[str] = ()
         self.warnings: Sequence[str] = ()
         self.differences: Sequence[Difference] = ()
+        self.links: tuple[Link, ...] = ()
         self._report = report
         self._reported_s = 0.0
 
@@ -72,5 +73,6 @@ class Progress:
                 error=self.failure or "; ".join(self.table_problems) or None,
                 warnings=tuple(self.warnings),
                 differences=tuple(self.differences),
+                links=self.links,
             )
         )

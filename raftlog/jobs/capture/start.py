@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.jobs.runtime.work import Fenced
+from raftlog.jobs.runtime.work import Fenced, PossibleLoss
 from raftlog.records.captured.definition_reader import DefinitionReader
 
 from .checks import check_options, idle_exclusions, problems_of, will_follow_migrations
@@ -46,6 +47,21 @@ class Starter:
         self._options = options
         self._progress = progress
         self._claimed: Identity | None = None
+        self._writer: Writer | None = None
+
+    @contextmanager
+    def announcing_loss(self) -> Iterator[None]:
+        """Write a loss that stops an attempt into the definitions, if the cluster allows that."""
+        try:
+            yield
+        except PossibleLoss as loss:
+            is_accepted = isinstance(loss, Loss) and self._options.accepts_loss
+            if self._writer is not None and not is_accepted:
+                with suppress(ClientError):
+                    self._writer.announce_stop(str(loss))
+            raise
+        finally:
+            self._writer = None
 
     def start(
         self,
@@ -58,7 +74,7 @@ class Starter:
         # A wrong command must not disturb the running capture, so these checks precede the fence.
         self._check_command(read_state(brokers, self._options.name), brokers, database, server)
         ensure_state_topic(brokers, self._options.name)
-        writer = Writer(brokers, self._options.name, on_wait)
+        writer = self._writer = Writer(brokers, self._options.name, on_wait)
         state = writer.state
         self._check_owner(state)
 

@@ -27,7 +27,7 @@ from raftlog.records.sending.producers import QUEUE_KIB_MAX
 
 from .events import BATCH_BYTES_MAX, Batch, Record
 from .state import LastRecord, TableState, state_partition
-from .topics import checksum_of, partition_problem, read_state
+from .topics import checksum_of, partition_count_of, partition_problem, read_state
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -108,6 +108,23 @@ class Writer:
         self._restarted.clear()
         self.batch.clear()
         return count
+
+    def announce_stop(self, reason: str) -> None:
+        """Tell readers that the topics get no more changes. The writer is invalid afterwards.
+
+        The stored state does not change, so the next successful start takes this back.
+        """
+        state = self.state = read_state(self._brokers, self._name, is_fenced=True)
+        if state.identity and partition_count_of(
+            self._brokers, definitions_topic(state.identity.prefix)
+        ):
+            difference = f"its capture has stopped, so the topic gets no changes: {reason}"
+            with self._writer.transaction() as self._produce:
+                for name in [name for name, table in state.tables.items() if table.is_followed]:
+                    state.describe(
+                        name, status="stopped", difference=difference, is_repairing=False
+                    )
+                    self._send_definition(state.tables[name])
 
     def _end_snapshots(self) -> None:
         while self._completed:
