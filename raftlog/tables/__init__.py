@@ -15,6 +15,7 @@ changes/           reads records as changes of a table: envelopes, and keys with
 Reading:
 table.py           a topic as a table with fixed columns and end offsets
 scan.py            fetches the records between offsets
+last_records.py    checksums the last records that a job has read, and reads them again
 unpacking.py       parses many record batches at once
 cursor.py          parses many byte strings at once, with numpy
 sampling.py        chooses the columns from the schemas and from a sample of the records

@@ -10,7 +10,9 @@ from pathlib import Path
 
 from confluent_kafka import TopicPartition
 
-from raftlog import Admin, Record
+from raftlog import Admin, Record, ids
+from raftlog.admin.queries.groups import Commit
+from raftlog.jobs.query.position import position_in
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.tables.continuous.judge import consumer_of
@@ -47,3 +49,12 @@ def test_the_query_continues():
         assert "retention has deleted records of its window" in cut
         assert "0.5" in misfit
         assert dict(pipeline.read()[-1].headers())["raftlog.step"] == b"2"
+
+
+def test_the_last_records_and_the_time_are_read():
+    texts = SAMPLE.with_name("last-records.txt").read_text(encoding="utf-8").splitlines()
+    commits = {ids.TopicPartition("t", n): Commit(9, text, -1) for n, text in enumerate(texts)}
+    position = position_in(commits, "t")
+    assert position.last_records == {0: (8, 123), 1: (7, 456)}
+    assert position.facts.caught_up_ms == 1_767_261_600_000
+    assert position.commits("t") == commits

@@ -27,6 +27,7 @@ target_topic.py  creates that topic, and waits until its commits are readable
 continuation.py  PURE: decides whether a start may continue into the rows of the target
 row_records.py   turns rows into records
 step_header.py   finds the steps that have written the rows of the target
+rows_ahead.py    PURE: recognizes the rows that were written after the offsets, as before a failover
 window_rows.py   finds the rows of a window that differ from those in the target
 set_aside.py     the topic of the records that the result lacks
 position.py      PURE: the offsets of the group, and their metadata

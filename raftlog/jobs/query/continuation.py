@@ -22,8 +22,7 @@ def position_to_continue(
     if last_step is None:
         # If the query has written rows, they were deleted with the topic.
         return stored if stored is not None and is_same and not stored.facts.step else None
-    delete = shell_command("raftlog", "topics", "delete", target)
-    advice = f"Choose another target, or give up its rows with `{delete}`"
+    advice = new_target_advice(target)
     if stored is not None and not is_same:
         raise PossibleLoss(
             f"{target} has the rows of another query, or of other --window, --key or "
@@ -32,7 +31,7 @@ def position_to_continue(
     if stored is None and not options.accepts_loss:
         if not last_step:  # The name may be a slip, so do not advise to delete the topic.
             advice = "Choose another target"
-        again = "" if options.window_ms else ", which repeats rows"
+        again = "" if options.window_ms else ", and skips the rows that it has"
         raise PossibleLoss(
             f"{target} has had records, but the group {group_of(target)} has no offsets of this "
             "query: they have expired or were reset, the source was deleted and created again, "
@@ -43,24 +42,6 @@ def position_to_continue(
     return stored
 
 
-def accept_lost_rows(options: Options) -> str:
-    """Return the warning for a target that is behind the offsets. Raises PossibleLoss."""
-    problem = f"{options.target} has lost its newest rows, as in an unclean election or a power cut"
-    if not options.accepts_loss:
-        raise PossibleLoss(
-            f"{problem}. Choose another target, or continue without them with --accept-loss"
-        )
-    return f"{problem}; continuing after this loss"
-
-
-def accept_rows_ahead(options: Options) -> str:
-    """Return the warning for a target that is ahead of the offsets. Raises PossibleLoss.
-
-    Windows can be computed again, but other rows would be written twice.
-    """
-    problem = f"{options.target} has rows that are newer than the offsets, as after a restore"
-    if options.window_ms:
-        return f"{problem}; computing their windows again"
-    if not options.accepts_loss:
-        raise PossibleLoss(f"{problem} or a failover. --accept-loss continues, and may repeat them")
-    return f"{problem}; continuing, which may repeat them"
+def new_target_advice(target: str) -> str:
+    delete = shell_command("raftlog", "topics", "delete", target)
+    return f"Choose another target, or give up its rows with `{delete}`"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
@@ -9,9 +10,12 @@ from raftlog.ids import TopicPartition
 from raftlog.jobs.runtime.work import PossiblyStale, PossiblyTruncated, stop_at
 from raftlog.pipeline.positions import Loss, Reason, Source, check, is_same_topic
 from raftlog.tables.client import TableClient
-from raftlog.tables.scan import Topic
+from raftlog.tables.last_records import tails_of
+from raftlog.tables.scan import Offsets, Scanner, Topic
 
+from .continuation import new_target_advice
 from .options import Options
+from .output import Output
 from .position import Position
 
 ADVICE: Final = "Choose another target, or continue with --accept-loss"
@@ -20,15 +24,21 @@ ADVICE: Final = "Choose another target, or continue with --accept-loss"
 class Losses:
     """The methods return the position to continue at. They raise PossibleLoss and ClientError."""
 
-    def __init__(self, client: TableClient, options: Options, warn: Callable[[str], None]) -> None:
-        # After the first step, a partition that ends too early is more likely a stale answer.
-        self.has_begun = False
+    def __init__(
+        self, client: TableClient, options: Options, output: Output, warn: Callable[[str], None]
+    ) -> None:
+        # After the first start, a partition that ends too early is more likely a stale answer.
+        self._has_begun = False
+        # True from a start without offsets until the query has caught up.
+        self.is_first_copy = False
+        self._output = output
         self._client = client
         self._options = options
         self._warn = warn
 
-    def at_start(self, position: Position, topic: Topic) -> Position:
+    def at_start(self, position: Position, topic: Topic, scanner: Scanner) -> Position:
         """Check all facts. The topic may be the copy of a mirror or a restore."""
+        self._scanner = scanner
         if not is_same_topic(position.facts.source_id, str(topic.id)):
             shared = self._client.moves_of(topic.name).get(position.facts.source_id, {})
             sources = (
@@ -45,7 +55,19 @@ class Losses:
         """Check the offsets. This needs no request."""
         if str(topic.id) != position.facts.source_id:
             raise PossiblyStale(f"{topic.name} is another topic now")
+        self._has_begun = True
         return self._checked(position, (_source(topic, number) for number in topic.offsets))
+
+    def after_reading(self, position: Position, topic: Topic, read: Offsets) -> Position:
+        """Check whether compaction has removed deletes among the offsets of the last scan."""
+        sources = (
+            _source(topic, number)._replace(
+                retention=self._output.retention, is_unread_compacted=True
+            )
+            for number, each in read.items()
+            if each.start and self._scanner.is_compacted({number: each})
+        )
+        return self._checked(position, sources)
 
     def check_new_epochs(self, old: Position, topic: Topic, epochs: Mapping[int, int]) -> None:
         """A new leader may lack records that are in the result. The next start deals with that."""
@@ -59,22 +81,38 @@ class Losses:
     ) -> list[Source]:
         epochs = {number: epoch for number, epoch in position.epochs.items() if number in numbers}
         ends = self._client.epoch_ends(topic.name, epochs)
-        return [_source(topic, number)._replace(epoch_end=ends.get(number)) for number in numbers]
+        tails = tails_of(self._scanner, topic, {n: position.of_partition(n) for n in numbers})
+        return [
+            _source(topic, n)._replace(epoch_end=ends.get(n), tail=tails.get(n)) for n in numbers
+        ]
 
     def _checked(self, position: Position, sources: Iterable[Source]) -> Position:
+        now_ms = int(time.time() * 1000)
         for source in sources:
             number = source.key.partition
-            if not isinstance(loss := check(position.of_partition(number), source), Loss):
-                continue
-            if loss.reason is Reason.RECREATED:
-                raise stop_at(
-                    loss, "The rows come from other records: choose another target, or delete it"
-                )
-            if not self._options.accepts_loss or (loss.may_be_stale and self.has_begun):
-                raise stop_at(loss, ADVICE)
-            self._warn(f"{loss.problem}; continuing after this loss")
-            position = position.moved(number, loss.resume_offset)
+            if isinstance(
+                loss := check(position.of_partition(number), source, now_ms=now_ms), Loss
+            ):
+                self._accept(loss, has_records=number in position.last_records)
+                position = position.moved(number, loss.resume_offset)
+                if loss.reason is Reason.MISSED_DELETES:
+                    position = position.with_facts(caught_up_ms=now_ms)
         return position
+
+    def _accept(self, loss: Loss, *, has_records: bool) -> None:
+        # A query that had begun a little later would not have got these records either.
+        is_late_start = loss.reason is Reason.DELETED and self.is_first_copy
+        is_accepted = self._options.accepts_loss and not (loss.may_be_stale and self._has_begun)
+        if loss.reason is Reason.RECREATED:
+            target = self._options.target
+            raise stop_at(loss, new_target_advice(target) if target else "Start the query again")
+        if not (is_accepted or is_late_start):
+            raise stop_at(loss, ADVICE)
+        self._warn(f"{loss.problem}; continuing after this loss")
+        if loss.reason not in (Reason.DELETED, Reason.MISSED_DELETES):
+            self._output.take_back(loss.problem)
+        elif has_records or not is_late_start:
+            self._output.note_gap(loss.problem)
 
 
 def _source(topic: Topic, number: int) -> Source:

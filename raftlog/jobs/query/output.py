@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from raftlog.jobs.runtime.work import Difference
+from raftlog.pipeline.positions import Retention
 from raftlog.tables.columns import HEADERS, KEY, TIMESTAMP, TOMBSTONE
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from raftlog.tables.scan import Topic
+    from raftlog.tables.scan import Offsets, Topic
 
     from .position import Position
 
@@ -41,6 +42,7 @@ class Output:
     differences: Sequence[Difference] = ()
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()
+    retention = Retention()  # That of the source, at the last start.
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         """Drop what is not committed. Return where to continue, or None for a first start."""
@@ -55,6 +57,18 @@ class Output:
         `untyped` names the fields that are JSON only because their type is not known.
         """
         return position
+
+    def note_gap(self, problem: str) -> None:
+        """Keep reporting that the result differs from its source, after an accepted loss."""
+
+    def take_back(self, problem: str) -> None:
+        """Correct the rows of records that the source has lost, or else note a gap."""
+
+    def skip_written(self, unread: Offsets, rows: Iterable[pa.Table]) -> None:
+        """Prepare to skip those rows of the unread records that were written before a failover.
+
+        `rows` computes them, but only as far as it is iterated.
+        """
 
     def add(self, rows: pa.Table) -> None:
         """Take further rows of a query without windows."""

@@ -1,11 +1,13 @@
 """PURE: how far a query has come, as the committed offsets of its group.
 
 The metadata of partition 0 is `raftlog sql 1 ` and the JSON of `Facts`, where 1 is the version.
-That of the other partitions is `raftlog sql`. A reset of an offset drops this text, so it shows.
+That of the other partitions is `raftlog sql`, and ` OFFSET:CHECKSUM` of the last record if that is
+known. A reset of an offset drops this text, so it shows.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -15,11 +17,14 @@ from raftlog.admin.queries.groups import Commit
 from raftlog.ids import NO_LEADER_EPOCH, SQL_MARK, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline import positions
+from raftlog.tables.last_records import LastRecord
 
 PREFIX: Final = f"{SQL_MARK} 1 "
+LAST_RECORD: Final = re.compile(rf"{SQL_MARK} (\d{{1,19}}):(\d{{1,10}})")
+METADATA_BYTES_MAX: Final = 4095  # Kafka's default limit, without a final zero byte.
 
 
-class Facts(msgspec.Struct, frozen=True, kw_only=True):
+class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The metadata of the offsets. It is committed with them, so the two always agree."""
 
     fingerprint: str  # A hash of the query and its options.
@@ -28,31 +33,47 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     run: str = ""  # It is random, and new whenever the source is read from its start.
     step: int = 0  # The number of the last step that has written rows.
     writer: str = ""  # It is random, and tells an instance that another one has taken over.
+    last: LastRecord | None = None  # Only the stored form has it here, for partition 0.
+    caught_up_ms: int | None = None  # Only for a query that passes deletes on.
 
 
 class Position(NamedTuple):
     facts: Facts
     offsets: Mapping[int, int]  # The next offset of each partition.
     epochs: Mapping[int, int] = {}  # The leader epoch of the record before it, if that is known.
+    last_records: Mapping[int, LastRecord] = {}
 
     def with_facts(self, **changes: object) -> Position:
         return self._replace(facts=msgspec.structs.replace(self.facts, **changes))
 
     def of_partition(self, number: int) -> positions.Position:
         return positions.Position(
-            self.offsets.get(number, 0), self.facts.source_id, self.epochs.get(number)
+            self.offsets.get(number, 0),
+            self.facts.source_id,
+            self.epochs.get(number),
+            self.last_records.get(number),
+            self.facts.caught_up_ms,
         )
 
     def moved(self, number: int, offset: int) -> Position:
         """Return the position after a loss, without what it knew about the records before it."""
         epochs = {each: epoch for each, epoch in self.epochs.items() if each != number}
-        return Position(self.facts, {**self.offsets, number: offset}, epochs)
+        lasts = {each: last for each, last in self.last_records.items() if each != number}
+        return Position(self.facts, {**self.offsets, number: offset}, epochs, lasts)
+
+    def _metadata(self, number: int) -> str:
+        last = self.last_records.get(number)
+        if number:
+            return f"{SQL_MARK} {last.offset}:{last.checksum}" if last else SQL_MARK
+        text = msgspec.json.encode(self.with_facts(last=last).facts)
+        if len(PREFIX) + len(text) > METADATA_BYTES_MAX:  # The types need the room.
+            text = msgspec.json.encode(self.with_facts(last=None, caught_up_ms=None).facts)
+        return PREFIX + text.decode()
 
     def commits(self, source: str) -> dict[TopicPartition, Commit]:
-        first = PREFIX + msgspec.json.encode(self.facts).decode()
         return {
             TopicPartition(source, number): Commit(
-                offset, SQL_MARK if number else first, self.epochs.get(number, NO_LEADER_EPOCH)
+                offset, self._metadata(number), self.epochs.get(number, NO_LEADER_EPOCH)
             )
             for number, offset in self.offsets.items()
         }
@@ -85,8 +106,14 @@ def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Positi
         raise PossibleLoss(
             "a newer release of raftlog has committed this query's offsets"
         ) from None
+    lasts = {
+        number: LastRecord(*map(int, found.groups()))
+        for number, commit in own.items()
+        if (found := LAST_RECORD.match(commit.metadata))
+    }
     return Position(
         facts,
         {number: commit.offset for number, commit in own.items()},
         {number: each.leader_epoch for number, each in own.items() if each.leader_epoch >= 0},
+        lasts | ({0: facts.last} if facts.last else {}),
     )

@@ -19,7 +19,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.declared_types import ITEM, Place
 from raftlog.tables import sql_text
-from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, distinct
+from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
 from raftlog.tables.declared import Wanted, wanted_by_topic
 from raftlog.tables.duckdb_types import check_exportable, with_json
 from raftlog.tables.formats.places import parts_of, simple_types, with_type_at
@@ -382,6 +382,23 @@ class Query:
             # A cast fails for one record only, which is then set aside.
             if name == TIMESTAMP and name in written and pa.types.is_string(field.type):
                 raise InvalidArgument(f"the column {name} is text; cast it with ::timestamptz")
+
+    def passes_deletes(self, columns: pa.Schema) -> bool:
+        """True if the target may get tombstones. `columns` are those of the topic."""
+        if not self._keeps_times or TOMBSTONE not in self.schema.names:
+            return False
+        if TOMBSTONE in syntax.selected_names(self._tables.nodes):
+            return True
+        # A star selects the column, but most filters drop a row of nulls. Try one. That proves
+        # nothing for a filter by key or by time.
+        nulls = [
+            pa.array([True]) if each.name == TOMBSTONE else pa.nulls(1, each.type)
+            for each in columns
+        ]
+        with suppress(*RECORD_ERRORS):
+            if len(self._rows_of(pa.table(nulls, names=columns.names))):
+                return True
+        return TOMBSTONE not in self._identifiers and not self._identifiers.isdisjoint(OF_RECORD)
 
     def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""

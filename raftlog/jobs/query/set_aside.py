@@ -6,6 +6,7 @@ The topic outlives a deleted target, so RUN_HEADER tells which records the prese
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
@@ -25,6 +26,7 @@ from .output import BadRecord
 
 REASON_HEADER: Final = "raftlog.error"
 RUN_HEADER: Final = "raftlog.run"
+RECENT_MAX: Final = 200_000  # After a failover, so many records are not set aside a second time.
 
 
 class SetAside:
@@ -39,6 +41,7 @@ class SetAside:
         self._run = b""
         self._count = 0
         self._last_reason = ""
+        self._recent: set[int] = set()  # The hashes of the last records at the last count.
         self._counted: object = None  # The topic's id and first offsets at the last count.
 
     @property
@@ -71,10 +74,13 @@ class SetAside:
         if state == self._counted:
             return
         count = 0
+        recent: deque[int] = deque(maxlen=RECENT_MAX)
         with closing(Scanner(self._client.session(), topic, self._events)) as scanner:
             for raw, _ in scanner.chunks(topic.offsets):
                 runs = last_headers(raw, RUN_HEADER)
-                for run, reason in zip(runs, last_headers(raw, REASON_HEADER), strict=True):
+                for run, reason, value in zip(
+                    runs, last_headers(raw, REASON_HEADER), raw["value"].to_pylist(), strict=True
+                ):
                     if reason is None:  # The advice to delete the topic would lose them.
                         raise InvalidArgument(
                             f"{self.topic} has records of another program, but the query would set "
@@ -83,8 +89,15 @@ class SetAside:
                     if run == self._run:
                         count += 1
                         self._last_reason = reason.decode(errors="replace")
+                        recent.append(hash((self._last_reason, value)))
+        self._recent = set(recent)
         self._count = count
         self._counted = state
+
+    def unwritten(self, bad: Sequence[BadRecord]) -> list[BadRecord]:
+        """Return the records that the topic lacks. Each reason names a partition and an offset."""
+        recent = self._recent if self.exists else ()
+        return [each for each in bad if hash((each.reason, each.value)) not in recent]
 
     def note_commit(self, bad: Sequence[BadRecord]) -> None:
         self._count += len(bad)

@@ -7,15 +7,18 @@ lost rows.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import NotFound
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
+from raftlog.tables.origin import last_headers
 from raftlog.tables.scan import Scanner, Topic
 
 from .window_index import by_window
@@ -43,33 +46,49 @@ def tail_of(client: TableClient, target: str, events: Events) -> Tail:
     steps = [0] if emptied else []
     is_compacted = False
     unread = dict(topic.offsets)
-    count = TAIL_OFFSETS_FIRST
     # A partition may end with any number of aborted records, so search backwards in growing parts.
     with closing(Scanner(client.session(), topic, events)) as scanner:
-        while tails := {number: each[-count:] for number, each in unread.items() if each}:
-            unread = {number: unread[number][:-count] for number in tails}
-            count *= TAIL_OFFSETS_FIRST
+        for tails in _backwards(unread):
             for raw, _ in scanner.chunks(tails):
                 for number in pc.unique(raw["partition"]).to_pylist():
                     unread.pop(number, None)
                     emptied.discard(number)
-                steps += [_highest_step(raw)] if len(raw) else []
+                steps += [int(_steps_of(raw).max())] if len(raw) else []
             is_compacted |= scanner.is_compacted(tails)
     return Tail(max(steps, default=None), is_intact=not (emptied or is_compacted))
+
+
+def rows_after(step: int, scanner: Scanner, target: Topic) -> Iterator[pa.RecordBatch]:
+    """Yield the records of later steps, in any order. Raises ClientError."""
+    unread = dict(target.offsets)
+    for tails in _backwards(unread):
+        for raw, _ in scanner.chunks(tails):
+            steps = _steps_of(raw)
+            for number in np.unique(raw["partition"].to_numpy()[(steps > 0) & (steps <= step)]):
+                unread.pop(number, None)
+            yield raw.filter(steps > step)
 
 
 def windows_after(step: int, scanner: Scanner, target: Topic, size_ms: int) -> set[int]:
     """Return the starts of the windows that have rows of later steps. Raises ClientError."""
     return {
         start_ms
-        for raw, _ in scanner.chunks(target.offsets)
-        for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), size_ms)
-        if _highest_step(raw.take(rows)) > step
+        for raw in rows_after(step, scanner, target)
+        for start_ms, _ in by_window(raw["timestamp_ms"].to_numpy(), size_ms)
     }
 
 
-def _highest_step(raw: pa.RecordBatch) -> int:
-    headers = raw["headers"].flatten()
-    values = headers.field("value").filter(pc.equal(headers.field("key"), STEP_HEADER))
-    texts = pc.unique(values).drop_null().to_pylist()
-    return max((int(text[:DIGITS_MAX]) for text in texts if text.isdigit()), default=0)
+def _backwards(unread: dict[int, range]) -> Iterator[dict[int, range]]:
+    """Take growing parts from the ends of these offsets. The caller drops finished partitions."""
+    count = TAIL_OFFSETS_FIRST
+    while tails := {number: each[-count:] for number, each in unread.items() if each}:
+        unread |= {number: unread[number][:-count] for number in tails}
+        count *= TAIL_OFFSETS_FIRST
+        yield tails
+
+
+def _steps_of(raw: pa.RecordBatch) -> np.ndarray:
+    texts = last_headers(raw, STEP_HEADER)
+    return np.array(
+        [int(each[:DIGITS_MAX]) if each and each.isdigit() else 0 for each in texts], np.int64
+    )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final
@@ -20,6 +20,7 @@ from raftlog.client.errors import InvalidArgument, NotAuthorized
 from raftlog.jobs.runtime.retries import Retries, pause
 from raftlog.jobs.runtime.work import (
     Difference,
+    Link,
     OnReport,
     PossiblyStale,
     Stopped,
@@ -27,11 +28,12 @@ from raftlog.jobs.runtime.work import (
 )
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
-from raftlog.tables.scan import Offsets, Scanner, Topic, count_of
+from raftlog.tables.last_records import last_records_of
+from raftlog.tables.scan import Chunk, Offsets, Scanner, Topic, count_of
 from raftlog.text.display import counted
 
 from .losses import Losses
-from .options import Options, rights_text
+from .options import Options, group_of, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
@@ -85,7 +87,7 @@ class ContinuousQuery:
         self._source: Source | None = None
         self._wider_types: str | None = None  # They have new fields, and are not committed yet.
         self._may_widen = self._options.target is not None
-        self._losses = Losses(client, options, signals.warn)
+        self._losses = Losses(client, options, output, signals.warn)
         self._goal: Offsets | None = None  # With `until_end`, it stops at the end of these.
         self._read_count = 0
         self._lag: int | None = None
@@ -133,19 +135,21 @@ class ContinuousQuery:
         return None
 
     def _report(self) -> WorkReport:
+        target = self._options.target
         differences = list(self._output.differences)
-        if self._source is not None and self._source.new_field and self._options.target:
+        if self._source is not None and self._source.new_field and target:
             reason = (
                 "it lacks a later field that can't be added to its types "
                 f"({self._source.new_field}). Select the columns by name, for a new target"
             )
-            differences.append(Difference(self._options.target, reason))
+            differences.append(Difference(target, reason))
         return WorkReport(
             copied_count=self._read_count,
             lag_records=None if self._retries.error else self._lag,
             lag_s=None if self._done_s is None else time.monotonic() - self._done_s,
             error=self._retries.error,
             differences=tuple(differences),
+            links=(Link(self._query.topic, target, group_of(target)),) if target else (),
         )
 
     # --- starting ---
@@ -159,6 +163,7 @@ class ContinuousQuery:
         topic = client.find(query.topic)
         self._scanner = stack.enter_context(closing(Scanner(client.session(), topic, signals)))
         stored = self._output.start(topic, query.fingerprint)
+        self._losses.is_first_copy |= stored is None
         position = stored or self._first_position(topic)
         if position is None:
             return False
@@ -171,7 +176,8 @@ class ContinuousQuery:
             topic, position, is_text=source.is_text, untyped=source.untyped
         )
         position = position.with_facts(types=self._wider_types or position.facts.types)
-        self._position = self._losses.at_start(position, client.find(query.topic))
+        self._position = self._losses.at_start(position, client.find(query.topic), self._scanner)
+        self._passes_deletes = query.passes_deletes(source.schema)
         self._windows = None
         if options.window_ms is not None:
             self._windows = Windows(
@@ -240,32 +246,60 @@ class ContinuousQuery:
     # --- steps ---
 
     def _follow(self) -> None:
-        topic = self._client.find(self._query.topic)
+        topic = self._find()
         self._goal = self._goal or topic.offsets
+        unread = self._unread(topic)
+        with closing(self._rows_in(unread)) as rows:
+            self._output.skip_written(unread, rows)
         # The first commit tells a fenced instance that it was replaced. It takes no records, so
         # that it comes before that instance starts again and fences this one.
-        self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
+        self._step(topic, {number: each[:0] for number, each in unread.items()})
         commit_s = time.monotonic() + IDLE_COMMIT_S
         while True:
             began_s = time.monotonic()
-            topic = self._client.find(self._query.topic)
+            topic = self._find()
             unread = self._unread(topic)
             self._lag = count_of(unread)
             if self._lag or began_s >= commit_s:
                 self._step(topic, _next_step(unread))
                 commit_s = began_s + IDLE_COMMIT_S
             self._output.refresh()
-            self._losses.has_begun = True
             self._retries.note_progress()
             self._lag = count_of(self._unread(topic))
             if not self._lag:
                 self._done_s = began_s
+                self._losses.is_first_copy = False
+                self._position = self._with_time(self._position, topic)
                 if self._options.until_end:
                     return
                 # The larger a window, the longer it takes. This leaves half of a core to others.
                 took_s = time.monotonic() - began_s
                 pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
             self._signals.polling()
+
+    def _find(self) -> Topic:
+        self._found_ms = int(time.time() * 1000)
+        return self._client.find(self._query.topic)
+
+    def _with_time(self, position: Position, topic: Topic) -> Position:
+        """Note when a query that passes deletes on has begun, or has last had all records."""
+        is_first = position.facts.caught_up_ms is None and position.last_records
+        is_at_end = all(
+            position.offsets.get(n, 0) >= each.stop for n, each in topic.offsets.items()
+        )
+        is_due = self._passes_deletes and (is_first or is_at_end)
+        return position.with_facts(caught_up_ms=self._found_ms) if is_due else position
+
+    def _rows_in(self, offsets: Offsets) -> Generator[pa.Table]:
+        with closing(self._chunks(offsets)) as chunks:
+            for raw, _ in chunks:
+                records, _, _ = self._decode(raw)
+                yield self._query.run(records).rows
+
+    def _chunks(self, offsets: Offsets) -> Generator[Chunk]:
+        assert self._source is not None
+        rows_max, part_bytes = self._source.chunk_limits
+        return self._scanner.chunks(offsets, rows_max=rows_max, part_bytes=part_bytes)
 
     def _unread(self, topic: Topic) -> Offsets:
         """Return the offsets that are not in the result yet. Raises PossibleLoss."""
@@ -279,34 +313,33 @@ class ContinuousQuery:
 
     def _step(self, topic: Topic, wanted: Offsets) -> None:
         """Read from the start of these offsets until the step is full, compute, and commit."""
-        assert self._source is not None
         read = {number: range(each.start, each.start) for number, each in wanted.items()}
         epochs = dict(self._position.epochs)
+        lasts = dict(self._position.last_records)
         batches: list[pa.RecordBatch] = []
         reasons: Reasons = {}
         size_bytes = row_count = 0
         end_s = time.monotonic() + STEP_S_MAX
-        rows_max, part_bytes = self._source.chunk_limits
-        with closing(
-            self._scanner.chunks(wanted, rows_max=rows_max, part_bytes=part_bytes)
-        ) as chunks:
+        with closing(self._chunks(wanted)) as chunks:
             for raw, covered in chunks:
                 for number, each in covered.items():
                     read[number] = range(read[number].start, each.stop)
                     if (epoch := self._scanner.epoch_before(number, each.stop)) is not None:
                         epochs[number] = epoch
                 batches.append(raw)
+                lasts |= last_records_of(raw)
                 size_bytes += raw.nbytes
                 row_count += self._take(raw, reasons)
                 is_full = size_bytes >= STEP_BYTES_MAX or row_count >= STEP_ROWS_MAX
                 if is_full or time.monotonic() >= end_s:
                     break
+        facts = self._losses.after_reading(self._position, topic, read).facts
         self._losses.check_new_epochs(self._position, topic, epochs)
         if self._windows is not None:
             reasons |= self._windows.compute(topic, read, batches)
 
         offsets = {number: each.stop for number, each in read.items()}
-        position = self._position._replace(offsets=offsets, epochs=epochs)
+        position = self._with_time(Position(facts, offsets, epochs, lasts), topic)
         bad = _bad_records(topic.name, batches, reasons)
         self._output.commit(position, bad)
         self._position = position
@@ -317,15 +350,19 @@ class ContinuousQuery:
             count = counted(len(bad), "record")
             self._signals.warn(f"the result lacks {count}, such as {bad[0].reason}")
 
-    def _take(self, raw: pa.RecordBatch, reasons: Reasons) -> int:
-        """Decode records and pass them on. Add to the reasons, and return the count of rows."""
+    def _decode(self, raw: pa.RecordBatch) -> tuple[pa.Table, np.ndarray, Reasons]:
         assert self._source is not None
-        records, times_ms, misfits = self._source.decode(raw)
+        decoded = self._source.decode(raw)
         if self._source.new_field and self._may_widen:
             self._wider_types = self._source.wider_types(raw)
             if self._wider_types is not None:
                 raise Widened
             self._may_widen = False
+        return decoded
+
+    def _take(self, raw: pa.RecordBatch, reasons: Reasons) -> int:
+        """Decode records and pass them on. Add to the reasons, and return the count of rows."""
+        records, times_ms, misfits = self._decode(raw)
         reasons |= misfits
         if self._windows is not None:
             reasons |= self._windows.add(records, times_ms)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from itertools import chain
 from typing import Final
 
 import pyarrow as pa
@@ -13,26 +14,31 @@ import pyarrow as pa
 from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
 from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
 from raftlog.codes import Code
-from raftlog.jobs.runtime.work import Fenced, PossibleLoss
+from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
 from raftlog.jobs.runtime.writer import TransactionalWriter
+from raftlog.pipeline.gaps import clear_gap, note_gap
+from raftlog.pipeline.positions import Retention
 from raftlog.records.reading.reader import Events
 from raftlog.records.sending.partitioners import choose_partitioner
 from raftlog.records.text.lines import Headers, Record
 from raftlog.tables.client import TableClient
-from raftlog.tables.scan import Scanner, Topic
+from raftlog.tables.scan import Offsets, Scanner, Topic
 
 from . import set_aside, target_topic
-from .continuation import accept_lost_rows, accept_rows_ahead, position_to_continue
+from .continuation import position_to_continue
 from .options import Options, group_of
 from .output import BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
 from .row_records import RowRecords
-from .step_header import STEP_HEADER, Tail, tail_of, windows_after
+from .rows_ahead import RowsAhead
+from .step_header import STEP_HEADER, Tail, rows_after, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
 from .window_index import WindowIndex
 from .window_rows import WindowRows
+from .windows import is_cut
 
 REFRESH_S: Final = 2.0  # The job notices this soon that its bad records were deleted.
+AHEAD: Final = "that are newer than the offsets, as after a restore or a failover"
 ADVICE: Final[Mapping[int, str]] = {
     Code.MESSAGE_TOO_LARGE: "raise max.message.bytes of the topic",
     Code.INVALID_TIMESTAMP: "raise the topic's limits for the timestamps of messages",
@@ -81,6 +87,7 @@ class Target(Output):
 
     def _check_source(self, name: str) -> None:
         self._source_configs = self._client.topic_configs(name)
+        self.retention = Retention.of(self._source_configs)
         if self._options.window_ms and "compact" in self._source_configs.get("cleanup.policy", ""):
             raise InvalidArgument(
                 f"{name} is compacted, so a window could not be computed again from it. "
@@ -93,11 +100,12 @@ class Target(Output):
         self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
     ) -> Position:
         self._source = source.name
+        self._link = Link(source.name, self._name, self._group)
         self._row_records = RowRecords(
             self._options.key, is_text=is_text, untyped=untyped, warn=self._events.warn
         )
         self._records: list[Record] = []
-        configs = self._ensure_target(source)
+        configs = self._configs = self._ensure_target(source)
         session = self._client.session()
         events = self._events
         self._transactions = TransactionalWriter(
@@ -114,7 +122,8 @@ class Target(Output):
         self._topic = self._settled()
         commits = stable_commits_of(self._client.brokers, self._group)
         stored = position_in(commits, source.name)
-        last_step, is_intact = self._tail()
+        tail = self._tail()
+        last_step = tail.step
         continued = position_to_continue(
             self._options, stored, position.facts.fingerprint, last_step
         )
@@ -129,24 +138,102 @@ class Target(Output):
         position = (continued or position).with_facts(writer=self._writer)
         self._step = max(position.facts.step, last_step or 0)
 
-        scanner = Scanner(self._client.session(), self._topic, self._events)
-        self._opened.callback(scanner.close)
+        self._scanner = Scanner(self._client.session(), self._topic, self._events)
+        self._opened.callback(self._scanner.close)
         if size_ms := self._options.window_ms:
-            self._windows = WindowRows(WindowIndex(self._client, scanner, size_ms))
-        self.windows_ahead = ()
-        if continued is not None and self._step > continued.facts.step:
-            self._say(accept_rows_ahead(self._options))
-            if size_ms:
-                step = continued.facts.step
-                self.windows_ahead = windows_after(step, scanner, self._topic, size_ms)
-        elif continued is not None and (last_step or 0) < self._step and is_intact:
-            self._say(accept_lost_rows(self._options))
-            # The next start must not find this loss again. But step 0 would mean that the query
-            # has never written a row.
-            self._step = last_step or self._step
+            self._windows = WindowRows(WindowIndex(self._client, self._scanner, size_ms))
+        self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
         return position
+
+    # --- rows that do not match the offsets ---
+
+    def _compare_rows(self, source: Topic, continued: Position | None, tail: Tail) -> None:
+        self.windows_ahead = ()
+        self._ahead = RowsAhead()
+        self._held: Position | None = None  # It is committed while rows are ahead.
+        self._stored_step = continued.facts.step if continued else 0
+        size_ms = self._options.window_ms
+        if continued is None and tail.step is None:
+            clear_gap(self._client.brokers, self._link)
+        elif continued is None:
+            # In all other cases, `skip_written` finds out whether the result is whole.
+            if size_ms or not tail.step or any(each.start for each in source.offsets.values()):
+                self.note_gap(f"{self._name} had rows, but the query had lost its offsets")
+        elif self._step > self._stored_step and size_ms:
+            self._say(f"{self._name} has rows {AHEAD}; computing their windows again")
+            self.windows_ahead = self._windows_after(self._stored_step)
+        elif (tail.step or 0) < self._step and tail.is_intact:
+            self._accept(
+                f"{self._name} has lost its newest rows, as in an unclean election or a power cut",
+                "Choose another target, or continue without them with --accept-loss",
+            )
+            # The next start must not find this loss again. But step 0 would mean that the query
+            # has never written a row.
+            self._step = tail.step or self._step
+
+    def skip_written(self, unread: Offsets, rows: Iterable[pa.Table]) -> None:
+        if self._options.window_ms or self._step <= self._stored_step:
+            return
+        self._events.warn(f"{self._name} has rows {AHEAD}; looking for their records, to skip them")
+        self._ahead_ends = {number: each.stop for number, each in unread.items()}
+        self._ahead = RowsAhead(
+            keeps_times=self._configs.get(TIME_TYPE) != "LogAppendTime",
+            is_compacted="compact" in self._configs.get("cleanup.policy", ""),
+        )
+        if count := self._ahead.match(
+            rows_after(self._stored_step, self._scanner, self._topic),
+            chain.from_iterable(map(self._row_records.of_step, rows)),
+            bytes_max=self._options.memory_bytes,
+        ):
+            # In a chain, the query before this one may be writing those records again just now.
+            may_wait = (
+                not self._options.until_end
+                and tail_of(self._client, self._source, self._events).step
+            )
+            self._accept(
+                f"{self._name} has rows {AHEAD}, and no record was found for {count:,} of them: "
+                f"{self._source} has lost it, the query gives other rows now, "
+                "or --memory is too small",
+                f"If a job writes {self._source}, let it catch up first. Otherwise choose another "
+                "target, or give --accept-loss, which keeps these rows, and may repeat only them",
+                PossiblyTruncated if may_wait else PossibleLoss,
+            )
+
+    def take_back(self, problem: str) -> None:
+        if self._options.window_ms:
+            self.windows_ahead = self._windows_after(0)
+            newest = self._windows_after(self._step - 1)
+            source = self._client.find(self._source)
+            if not newest or not any(is_cut(each, source) for each in self.recall(newest).values()):
+                return
+        self.note_gap(
+            problem
+        )  # Readers of a log have got its rows, and a cut window keeps its own.
+
+    def note_gap(self, problem: str) -> None:
+        note_gap(self._client.brokers, self._link, problem, warn=self._events.warn)
+
+    def _accept(self, problem: str, advice: str, error: type[PossibleLoss] = PossibleLoss) -> None:
+        if not self._options.accepts_loss:
+            raise error(f"{problem}. {advice}")
+        self._say(f"{problem}; continuing after this loss")
+        self.note_gap(problem)
+
+    def _windows_after(self, step: int) -> set[int]:
+        assert self._options.window_ms
+        return windows_after(step, self._scanner, self._topic, self._options.window_ms)
+
+    def _to_commit(self, position: Position) -> Position:
+        """Keep the first position while rows are ahead. With `random()`, some may never come."""
+        if self._ahead and any(position.offsets[n] < end for n, end in self._ahead_ends.items()):
+            self._held = self._held or position
+            return self._held
+        self._ahead = RowsAhead()
+        return position.with_facts(step=self._step)
+
+    # --- the topic ---
 
     def _tail(self) -> Tail:
         return tail_of(self._client, self._name, self._events)
@@ -186,10 +273,11 @@ class Target(Output):
         self._windows.forget(start_ms)
 
     def commit(self, position: Position, bad: Sequence[BadRecord]) -> None:
-        records = self._records
+        records = self._ahead.unwritten(self._records) if self._ahead else self._records
         self._records = []
         if bad:
             self._set_aside.refresh()
+            bad = self._set_aside.unwritten(bad)
         if bad and not self._set_aside.exists:
             size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
             configs = {SIZE_LIMIT: str(size_limit)}
@@ -199,7 +287,7 @@ class Target(Output):
         if records:
             self._step += 1
         try:
-            self._write(records, bad, position.with_facts(step=self._step))
+            self._write(records, bad, self._to_commit(position))
         except Refused as error:
             raise (PossibleLoss(str(error)) if error.code in ADVICE else error) from None
         self._has_claimed = True

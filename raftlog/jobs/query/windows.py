@@ -110,7 +110,7 @@ class Windows:
             windows = {}
             for start_ms in starts_ms:
                 firsts = known.get(start_ms, {})
-                if _is_cut(firsts, topic):
+                if is_cut(firsts, topic):
                     problem = f"retention has deleted records of its window {iso_time(start_ms)}"
                     reasons |= _all_of(self._new.pop(start_ms), f"{problem}, whose rows stay")
                     self._output.forget(start_ms)
@@ -200,7 +200,7 @@ def earliest(one: Firsts, other: Firsts) -> dict[int, int]:
     return {**one, **{n: min(offset, one.get(n, offset)) for n, offset in other.items()}}
 
 
-def _is_cut(firsts: Mapping[int, int], topic: Topic) -> bool:
+def is_cut(firsts: Mapping[int, int], topic: Topic) -> bool:
     return any(
         first < topic.offsets.get(number, range(0)).start for number, first in firsts.items()
     )
