@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from raftlog.tables.changes.change import Change
 from raftlog.tables.columns import OFFSET, PARTITION
+from raftlog.tables.last_records import last_records_of
 from raftlog.text.display import counted
 
 from ..bad_records.repair import Repair
@@ -17,7 +18,6 @@ from ..bad_records.replaced_records import RecordId
 from ..changes.following import Copy
 from ..changes.newer_records import has_newer_records
 from ..output import Output
-from ..source.last_records import last_records_of
 from .table import PostgresTable
 
 RETRY_PAUSE_S_MIN: Final = 1.0

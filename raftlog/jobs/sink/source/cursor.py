@@ -3,7 +3,7 @@
 A restore or an unclean election can remove records, and new records then reuse their offsets. Two
 records with the same offset and leader epoch are the same record. So the cursor keeps the epoch
 before each offset, and asks the leader where that epoch ends (KIP-320). It does so at each start,
-and whenever the next records have another epoch. last_records.py covers repeated epochs.
+and whenever the next records have another epoch. tables/last_records.py covers repeated epochs.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from raftlog.jobs.runtime.work import PossiblyStale, Stopped
 from raftlog.pipeline.positions import Loss, Position, Retention, Source, check
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
+from raftlog.tables.last_records import last_records_of, tails_of
 from raftlog.tables.scan import BYTES_MAX, ROWS_MAX, Chunk, Offsets, Scanner, Topic
 
 from ..stores.store import LastRecord, State, wall_ms
-from .last_records import last_records_of, tails_of
 
 Losses: TypeAlias = dict[int, Loss]  # By partition.
 

@@ -32,6 +32,7 @@ from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.tables.changes.change import Refusal
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.lake_partitions import PartitionField
+from raftlog.tables.last_records import LastRecord as LastRecord
 from raftlog.text.passwords import without_passwords
 
 from .layout import Layout, Place, leaves_of
@@ -59,13 +60,6 @@ HISTORY_S: Final = 3600
 
 def wall_ms() -> int:
     return int(time.time() * 1000)
-
-
-class LastRecord(NamedTuple):
-    """The last record that a table has of a partition. See source/last_records.py."""
-
-    offset: int
-    checksum: int
 
 
 class State(NamedTuple):
