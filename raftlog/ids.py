@@ -31,6 +31,10 @@ NO_TIMESTAMP: Final = -1
 # The highest epoch of a leader, a member or a session. Producer epochs have only 16 bits.
 EPOCH_MAX: Final = 2**31 - 1
 
+# The setting by which the replication of new topics follows the machines, up to this factor.
+AUTO_REPLICATION: Final = "auto.replication.factor"
+REPLICATION_MAX: Final = 3
+
 METADATA_TOPIC: Final = "__cluster_metadata"
 METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
 GROUP_METADATA_TOPIC: Final = "__consumer_offsets"

@@ -35,7 +35,7 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
     )
     if node.is_durable:
         print_text(describe_durability(True))
-    for note in node.archive_notes:
+    for note in filter(None, (*node.archive_notes, node.replication_note)):
         print_text(note)
     if node.further_ids:
         print_text(

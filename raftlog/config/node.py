@@ -317,6 +317,15 @@ class Settings(ArchiveSettings):
         minimum=1,
         maximum=32767,
     )
+    auto_replication_factor: int = setting(
+        0,
+        "Unless this is 0, the brokers raise it to the number of machines, up to 3. It overrides a "
+        "lower default.replication.factor or offsets.topic.replication.factor. "
+        "`raftlog cluster add` turns it on.",
+        CLUSTER_WIDE,
+        minimum=0,
+        maximum=3,
+    )
     delete_topic_enable: bool = setting(True, "Allow topics to be deleted.")
     unclean_leader_election_enable: bool = setting(
         False, "Elect a replica outside the ISR if no other is left. This loses data.", CLUSTER_WIDE

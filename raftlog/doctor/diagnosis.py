@@ -19,6 +19,7 @@ from .checks.damage import repair_notes, scrub_notes
 from .checks.jobs import job_notes
 from .checks.power import power_notes
 from .checks.queues import dead_letter_notes
+from .checks.settings import replication_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
@@ -81,6 +82,8 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     routine = versions if all_run(facts, RELEASE) else []
     if "archive" not in ignored:
         notes += archive_notes(facts)
+    if "defaults" not in ignored:
+        notes += replication_notes(facts)
     if "durability" not in ignored:
         notes += power_notes(facts)
     if "jobs" not in ignored:

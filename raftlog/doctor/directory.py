@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -44,6 +44,7 @@ from raftlog.local.files.node_files import (
     read_properties,
     remembered_cluster_id,
 )
+from raftlog.local.up.last_start import read_last_start
 from raftlog.local.up.lost_nodes import GoneNodes, gone_nodes, replace_command
 from raftlog.local.up.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
@@ -91,6 +92,7 @@ class _Collected:
     controllers: list[StoredController] = field(default_factory=list)
     metadata: list[StoredMetadata] = field(default_factory=list)  # The newest of each node.
     brokers: list[Settings] = field(default_factory=list)  # Only the settings that are known.
+    unseen: set[str] = field(default_factory=set)  # Defaults of topics that no file has.
 
 
 def read_directory(path: Path) -> Facts:
@@ -128,8 +130,24 @@ def read_directory(path: Path) -> Facts:
     except StorageError as error:
         raise ClientError(str(error)) from None
     facts.directories = found.directories
-    add_metadata(facts, newest, next(iter(found.brokers), None))
+    add_metadata(facts, newest, next(iter(found.brokers), None), found.unseen)
+    if found.unseen:
+        facts.notes.append(
+            f"the default of {', '.join(sorted(found.unseen))} is not checked, because it came "
+            "from `raftlog up --set`: run `raftlog doctor` without a directory"
+        )
     return facts
+
+
+def _unseen_defaults(node: NodeFiles) -> Iterator[str]:
+    """Yield the settings of topics whose default the last `raftlog up` had on its command line."""
+    with contextlib.suppress(ClientError):
+        if node.config is not None and (
+            last := read_last_start(node.config.absolute().parent.parent)
+        ):
+            for name in TOPIC_SETTINGS:
+                if any(synonym.setting in last.overridden for synonym in KEYS[name].synonyms):
+                    yield name
 
 
 def _unfinished_restore(path: Path) -> Damage:
@@ -183,6 +201,7 @@ def _read_node(node: NodeFiles, facts: Facts, found: _Collected) -> None:
         default=StoredMetadata(),
     )
     found.metadata.append(newest)
+    found.unseen.update(_unseen_defaults(node))
     if _is_known(settings) and settings.is_broker:
         found.brokers.append(settings)
     facts.stored_archive_url = facts.stored_archive_url or settings.archive_url
@@ -190,7 +209,7 @@ def _read_node(node: NodeFiles, facts: Facts, found: _Collected) -> None:
 
     for place, _ in stored:
         files = partitions_in(place)
-        found.directories.append(directory_of(place, files, settings, newest))
+        found.directories.append(directory_of(place, files, settings, newest, found.unseen))
         found.damages += damages_in(place, files)
         found.damages += damaged_topic_ids(place, files, newest.image)
         set_aside = set_aside_in_directory(place, newest.image, found.damages)
@@ -326,7 +345,9 @@ def mixed_clusters(nodes: Sequence[NodeFiles]) -> Iterator[Damage]:
 # --- metadata -------------------------------------------------------------------------------------
 
 
-def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings | None) -> None:
+def add_metadata(
+    facts: Facts, stored: StoredMetadata, settings: Settings | None, unseen: Collection[str] = ()
+) -> None:
     """Add what the cluster has agreed on: its brokers, its topics and their settings."""
     image = stored.image
     now_ms = time.time_ns() // 1_000_000
@@ -366,14 +387,16 @@ def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings | None
     ]
     if settings is not None:
         settings = BrokerConfigs.of(settings, image, settings.node_id).in_force()
-    usual = topic_settings(settings, {})
+    usual = topic_settings(settings, {}, unseen)
     facts.topic_settings = {
-        name: topic_settings(settings, own) if (own := image.topic_configs(name)) else usual
+        name: topic_settings(settings, own, unseen) if (own := image.topic_configs(name)) else usual
         for name in image.topics
     }
 
 
-def topic_settings(settings: Settings | None, own: Mapping[str, str]) -> dict[str, Setting]:
+def topic_settings(
+    settings: Settings | None, own: Mapping[str, str], unseen: Collection[str] = ()
+) -> dict[str, Setting]:
     """Return the settings of a topic. Without those of a broker, only its own are known."""
     config = TopicConfig.resolve(settings or _defaults(), own)
     return {
@@ -381,7 +404,7 @@ def topic_settings(settings: Settings | None, own: Mapping[str, str]) -> dict[st
             text_of(getattr(config, KEYS[name].field)) or "", "topic" if name in own else "default"
         )
         for name in TOPIC_SETTINGS
-        if settings is not None or name in own
+        if name in own or (settings is not None and name not in unseen)
     }
 
 
@@ -484,17 +507,23 @@ def _wrong_identities(
 
 
 def directory_of(
-    place: Path, files: Iterable[PartitionFiles], settings: Settings, metadata: StoredMetadata
+    place: Path,
+    files: Iterable[PartitionFiles],
+    settings: Settings,
+    metadata: StoredMetadata,
+    unseen: Collection[str] = (),
 ) -> Directory:
     """Return the space on the disk of a log directory, and how fast its partitions grow."""
-    usual = topic_settings(settings, {})
+    in_force = BrokerConfigs.of(settings, metadata.image, settings.node_id).in_force()
+    usual = topic_settings(in_force, {})
     growth = []
     for each in files:
         own = metadata.image.topic_configs(each.topic)
         is_retention_known = _is_known(settings) or "retention.ms" in own
-        if each.size_bytes and is_retention_known:
+        has_unseen_limit = any("retention" in name and name not in own for name in unseen)
+        if each.size_bytes and is_retention_known and not has_unseen_limit:
             growth += growth_of(
-                each, topic_settings(settings, own) if own else usual, now_s=time.time()
+                each, topic_settings(in_force, own) if own else usual, now_s=time.time()
             )
     return Directory(
         _owner_of(place, settings),

@@ -13,4 +13,5 @@ processes.py     starts and stops child processes
 kept_process.py  restarts a child process for ever
 node_reports.py  follows the reports of a child node, and ends one that hangs
 ports.py         finds free ports
+growth.py        lets a small cluster's replication follow its machines
 """

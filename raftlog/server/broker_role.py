@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from raftlog.broker.cluster.auto_replication import AutoReplication
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.dynamic_settings import DynamicSettings
@@ -172,6 +173,9 @@ class BrokerRole:
             settings, metadata=metadata, channel=self.channel, clock=environment.clock
         )
         self._internal_replicas = InternalReplicas(
+            settings, metadata=metadata, channel=self.channel, clock=environment.clock
+        )
+        self._auto_replication = AutoReplication(
             settings, metadata=metadata, channel=self.channel, clock=environment.clock
         )
         self._create_group_services()
@@ -614,6 +618,7 @@ class BrokerRole:
         steps += [
             ("topics on demand", self.auto_topics.close),
             ("replicas of internal topics", self._internal_replicas.close),
+            ("replication of new topics", self._auto_replication.close),
             ("share groups", self.share_groups.close),
             ("dead letters", self.dead_letters.close),
             ("group coordinators", self.coordinators.close),

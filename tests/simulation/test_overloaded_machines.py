@@ -1,9 +1,10 @@
-"""Hung and slow disks, starved machines and floods of connections, in a simulated cluster."""
+"""Hung, slow and full disks, starved machines and floods of connections, in the simulation."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.simulation.cluster.full_disk_runs import AllDisksFullRun, FullDiskRun
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.overload_runs import (
     CutOffLeaderRun,
@@ -24,6 +25,9 @@ CAUGHT_BY = {
     "only-replica-resigns": "only replica resigned",
     "resigned-follower-remembered": "hung disk is back in sync",
     "hung-for-ever": "no recovery",
+    "full-disk-ignored": "disk overrun",
+    "full-disk-follows": "disk overrun",
+    "full-for-ever": "no recovery",
     "disk-not-probed": "slow disk taken for hung",
     "pause-counts-as-hang": "pause taken for a hung disk",
     "silence-not-learned": "fenced again",
@@ -39,6 +43,11 @@ CAUGHT_BY = {
 )
 @pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun, StarvedRun, CutOffLeaderRun, FloodedRun])
 def test_the_cluster_copes(run: type[OverloadRun], seed: int) -> None:
+    assert not run.of_seed(seed).problems
+
+
+@pytest.mark.parametrize(("run", "seed"), [(FullDiskRun, 1), (AllDisksFullRun, 2)])
+def test_no_disk_gets_full(run: type[OverloadRun], seed: int) -> None:
     assert not run.of_seed(seed).problems
 
 

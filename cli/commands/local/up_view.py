@@ -112,8 +112,9 @@ class View(Observer):
             print_text(f"{time.strftime('%H:%M:%S')} {text}")
 
     def show(self, view: ClusterView | None) -> None:
-        if self._log is not None:
-            self._log.rotate_if_full()
+        with _printing():  # This also writes the lines that had no room.
+            if self._log is not None:
+                self._log.rotate_if_full()
         if view is None or not self._ready:
             return
         now = _Health(view.controller, view.under_replicated, view.leaderless)

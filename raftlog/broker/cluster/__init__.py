@@ -10,4 +10,5 @@ producer_ids.py         gets producer ids from the controller, in blocks
 own_topics.py           the internal topics, and the settings with which each is created
 auto_topics.py          creates topics on first use
 internal_replicas.py    adds replicas to the internal topics when the cluster grows
+auto_replication.py     raises the replication of new topics when machines join
 """

@@ -20,6 +20,7 @@ from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.config.node import Settings
+from raftlog.core.controller.placement import with_auto_replication
 from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.metadata.entities import machine_count
 from raftlog.core.metadata.image import MetadataImage
@@ -190,11 +191,12 @@ class AutoTopics:
 
     async def _topic(self, name: TopicName) -> dict[str, Any]:
         """Return the entry of a topic in a CreateTopics request."""
-        partition_count = self._settings.num_partitions
-        replication_factor = self._settings.default_replication_factor
+        settings = with_auto_replication(self._settings, self._metadata.image)
+        partition_count = settings.num_partitions
+        replication_factor = settings.default_replication_factor
         configs: dict[str, str] = {}
         if name in OWN_TOPICS:
-            topic = OWN_TOPICS[name](self._settings)
+            topic = OWN_TOPICS[name](settings)
             partition_count = topic.partition_count
             replication_factor = await self._count_machines(topic.replication_factor)
             configs = dict(topic.configs)

@@ -21,12 +21,13 @@ from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.config.node import Settings
+from raftlog.core.controller.placement import with_auto_replication
 from raftlog.core.metadata.entities import machine_count
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage, Topic
-from raftlog.core.metadata.records import RESOURCE_TOPIC
+from raftlog.core.metadata.records import RESOURCE_BROKER, RESOURCE_TOPIC
 from raftlog.environment import Clock
 from raftlog.errors import ApiError, ErrorCode, error_for
-from raftlog.ids import NodeId, TopicName
+from raftlog.ids import AUTO_REPLICATION, NodeId, TopicName
 from raftlog.protocol.apis import ApiKey
 
 # Wait until the set of brokers has not changed for this long: several may start one after the
@@ -63,7 +64,14 @@ class InternalReplicas:
         await self._background.wait()
 
     def _follow(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        if delta.changed_brokers or not delta.changed_topics.isdisjoint(OWN_TOPICS):
+        may_have_grown = (RESOURCE_BROKER, "") in delta.changed_configs and (
+            AUTO_REPLICATION in image.broker_configs(self._settings.node_id)
+        )
+        if (
+            may_have_grown
+            or delta.changed_brokers
+            or not delta.changed_topics.isdisjoint(OWN_TOPICS)
+        ):
             self._changed_ms = self._clock.monotonic_ms()
             if not self._is_waiting and any(self._wanted(image, name) for name in OWN_TOPICS):
                 self._is_waiting = True
@@ -102,7 +110,7 @@ class InternalReplicas:
             or topic.partitions[0].leader != self._settings.node_id
         ):
             return None
-        factor = OWN_TOPICS[name](self._settings).replication_factor
+        factor = OWN_TOPICS[name](with_auto_replication(self._settings, image)).replication_factor
         # A partition that is being reassigned counts as 0, which rules out the topic.
         counts = {
             0 if partition.reassigning else len(partition.replicas)
@@ -121,13 +129,7 @@ class InternalReplicas:
 
         # The minimum ISR was lowered to the number of replicas when the topic was created.
         if min_isr is not None and former < min_isr:
-            change = {"name": MIN_ISR, "config_operation": 0, "value": str(min(min_isr, factor))}
-            resource = {"resource_type": RESOURCE_TOPIC, "resource_name": name, "configs": [change]}
-            fields = {"resources": [resource], "validate_only": False}
-            answer = await self._channel.request(
-                ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=REQUEST_TIMEOUT_MS
-            )
-            _check(*answer.responses)
+            await set_configs(self._channel, RESOURCE_TOPIC, name, {MIN_ISR: min(min_isr, factor)})
 
         partitions = [
             {"partition_index": number, "replicas": replicas}
@@ -143,6 +145,21 @@ class InternalReplicas:
         )
         _check(answer, *(result for response in answer.responses for result in response.partitions))
         logger.info("%s gets %d replicas instead of %d", name, factor, former)
+
+
+async def set_configs(
+    channel: ControllerRequests, resource_type: int, name: str, values: Mapping[str, int]
+) -> None:
+    """Ask the controller to set configs of one resource. Raises ApiError."""
+    changes = [
+        {"name": key, "config_operation": 0, "value": str(value)} for key, value in values.items()
+    ]
+    resource = {"resource_type": resource_type, "resource_name": name, "configs": changes}
+    fields = {"resources": [resource], "validate_only": False}
+    answer = await channel.request(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=REQUEST_TIMEOUT_MS
+    )
+    _check(*answer.responses)
 
 
 def _check(*results: Any) -> None:

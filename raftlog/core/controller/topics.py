@@ -18,7 +18,7 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, check, check_together
 from raftlog.config.types import text_of
 from raftlog.core.controller import archive, mirrors
-from raftlog.core.controller.placement import Rng, place
+from raftlog.core.controller.placement import Rng, place, with_auto_replication
 from raftlog.core.decision import Deciding, Decision, gathered
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.configs import BrokerConfigs, ConfigSource
@@ -299,7 +299,8 @@ def _automatic_assignments(
         )
     if partitions < -1 or partitions == 0:
         raise InvalidPartitions("Number of partitions was set to an invalid non-positive value.")
-    factor = settings.default_replication_factor if factor == -1 else factor
+    if factor == -1:
+        factor = with_auto_replication(settings, image).default_replication_factor
     partitions = settings.num_partitions if partitions == -1 else partitions
     if partitions > PARTITIONS_PER_REQUEST_MAX:
         raise error_for(

@@ -7,11 +7,13 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftlog.ids import (
+    AUTO_REPLICATION,
     GAPS_TOPIC_PREFIX,
     GROUP_METADATA_TOPIC,
     JOB_TOPIC_PREFIX,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
+    REPLICATION_MAX,
     TRANSACTION_STATE_TOPIC,
 )
 from raftlog.text.display import duration_text, size_text
@@ -26,6 +28,7 @@ from .replicas import INTERNAL, replica_counts, replicas_wanted
 SHARED_SETTINGS: Final = (
     "auto.create.topics.enable",
     "default.replication.factor",
+    AUTO_REPLICATION,
     "num.partitions",
     "min.insync.replicas",
     "unclean.leader.election.enable",
@@ -275,7 +278,7 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
         return
     settings = brokers[0]
     count = facts.machine_count(facts.brokers)
-    factor = _number(settings, "default.replication.factor")
+    factor = _default_factor(settings, count)
     minimum = _number(settings, "min.insync.replicas")
     if factor > count:
         yield _too_many(
@@ -284,7 +287,7 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
             factor,
             "topics can only be created with an own number of replicas",
         )
-    elif minimum > factor and count > 1:
+    elif minimum > factor > 0 and count > 1:
         yield Finding(
             Level.WARNING,
             (
@@ -299,6 +302,35 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
         # raftlog lowers the factor to the number of brokers, so this affects only Kafka.
         if not facts.is_raftlog and topic not in existing and _number(settings, name) > count:
             yield _too_many(facts, name, _number(settings, name), effect)
+
+
+def _default_factor(settings: Mapping[str, Setting], machine_count: int) -> int:
+    """Return the number of replicas of a new topic, or 0 if the broker does not tell it."""
+    grown = min(_number(settings, AUTO_REPLICATION), machine_count)
+    return max(_number(settings, "default.replication.factor"), grown)
+
+
+def replication_notes(facts: Facts) -> list[str]:
+    """Name the defaults that suit a smaller cluster. The owner may have chosen them."""
+    settings = next(filter(None, (facts.broker_settings or {}).values()), {})
+    count = min(facts.machine_count(facts.brokers or ()), REPLICATION_MAX)
+    factor = _default_factor(settings, count)
+    command = "raftlog configs set broker default"
+    if 0 < factor < count and not _number(settings, AUTO_REPLICATION):
+        fix = "raise it in the file of each node"
+        if AUTO_REPLICATION in settings:
+            fix = f"`{command} {AUTO_REPLICATION}=1` lets it follow the machines"
+        return [
+            f"new topics could have {count} replicas, "
+            f"but default.replication.factor is {factor}: {fix}"
+        ]
+    has_grown = _number(settings, AUTO_REPLICATION) == count == REPLICATION_MAX
+    if has_grown and _number(settings, "min.insync.replicas") == 1:
+        return [
+            "a single replica may acknowledge records: when no topic has just two replicas, "
+            f"run `{command} min.insync.replicas=2`"
+        ]
+    return []
 
 
 def _too_many(facts: Facts, name: str, factor: int, effect: str) -> Finding:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, file_error
 from raftlog.client.files import replace_file
-from raftlog.ids import new_kafka_id
+from raftlog.ids import REPLICATION_MAX, new_kafka_id
 from raftlog.text import properties
 from raftlog.text.lists import join_list, split_paths
 
@@ -28,7 +28,6 @@ DATA_DIRECTORY: Final = "data"
 FOLDER: Final = "security"  # Has the secrets of a cluster that was created with --secure.
 AUTHORITY_FILE: Final = "ca.pem"  # In that folder.
 CERTIFICATE_FILE: Final = "node.pem"  # In the directory of the node.
-REPLICATION_MAX: Final = 3
 ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1")  # Each node's certificate is valid for these, too.
 CONTROLLER: Final = "CONTROLLER"

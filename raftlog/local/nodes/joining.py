@@ -44,10 +44,12 @@ from raftlog.local.files.node_files import (
     FOLDER,
     OF_ONE_NODE,
     check_data_directory,
+    cluster_settings,
     directories_of,
     metrics_address,
     read_properties,
 )
+from raftlog.local.growth import has_unchosen_replication, let_replication_grow
 from raftlog.local.security.authority import Authority
 from raftlog.local.security.protection import (
     ADMIN,
@@ -58,6 +60,7 @@ from raftlog.local.security.protection import (
 )
 from raftlog.system.files import copy_file, patiently, sync_directory
 from raftlog.system.sockets import check_unshared
+from raftlog.text.addresses import is_loopback
 from raftlog.text.shell import shell_command
 
 from .neighbours import Neighbour, find_neighbours, remember_node
@@ -129,6 +132,11 @@ def add_node(
         if other.node_id not in {*taken, node_id}
         for address in other.addresses
     ]
+    machines = machines_of(brokers, known, asked=brokers.node_ids())
+    machine_count = len({machines.get(number, number) for number in known})
+    may_grow = overrides.keys().isdisjoint(cluster_settings(1)) and has_unchosen_replication(
+        brokers, machine_count=machine_count
+    )
     node = prepare_joining_node(
         brokers,
         directory,
@@ -140,7 +148,8 @@ def add_node(
         reserved=reserved,
     )
     remember_node(directory)
-    return replace(node, warning=_beside_plain_node(directory))
+    note = let_replication_grow(brokers) if may_grow else None
+    return replace(node, warning=_beside_plain_node(directory), replication_note=note)
 
 
 def _default_node_id(
@@ -189,6 +198,7 @@ def prepare_joining_node(
     # Read the settings of a running broker, and the addresses of all others.
     voters = find_voters(brokers)
     peers = [broker for broker in registered if broker.broker_id != node_id]
+    _check_voters_in_reach(voters, [broker.host for broker in peers])
     template_id = next(broker.broker_id for broker in peers if not broker.is_fenced)
     settings = static_configs(brokers, template_id)
     truststore = Path(settings.get("ssl.truststore.location") or "")
@@ -245,6 +255,22 @@ def prepare_joining_node(
             overrides={**more, **overrides},
             running=Running(sorted(others), metrics),
             authority_key=authority_key,
+        )
+
+
+def _check_voters_in_reach(voters: Mapping[int, str], hosts: Sequence[str]) -> None:
+    """Raise ClientError if the controllers listen only inside the machine of the other brokers."""
+    if any(why_not_free(host, 0) != errno.EADDRNOTAVAIL for host in hosts):
+        return
+    # The brokers may advertise a proxy. Then a controller's port is in use on this machine.
+    places = [address.rpartition(":") for address in voters.values()]
+    if places and all(
+        is_loopback(host) and why_not_free(host, int(port)) is None for host, _, port in places
+    ):
+        raise ClientError(
+            f"the controllers listen on {', '.join(voters.values())}, which this machine can't "
+            "reach: give them their machine's address in listeners and controller.quorum.voters, "
+            "and restart them; see `raftlog docs grow-to-three-machines`"
         )
 
 

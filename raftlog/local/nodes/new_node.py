@@ -151,6 +151,7 @@ class PreparedNode:
     is_durable: bool = False
     further_ids: tuple[int, ...] = ()  # The other brokers of its machine that are in its directory.
     warning: str | None = None
+    replication_note: str | None = None  # How the replication of new topics changes.
     archive_notes: tuple[str, ...] = ()
     # Why this machine can't use the archive of its cluster at present.
     archive_problem: str | None = None

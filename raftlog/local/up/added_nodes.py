@@ -212,7 +212,8 @@ class Spreading:
     `events` receives progress messages for the user.
     """
 
-    def __init__(self, servers: str, *, config: Path | None) -> None:
+    def __init__(self, servers: str, *, config: Path | None, grows_replication: bool) -> None:
+        self._grows_replication = grows_replication
         self.events: queue.SimpleQueue[str] = queue.SimpleQueue()
         self._session = Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)
 
@@ -224,9 +225,13 @@ class Spreading:
         from raftlog.admin.moves.placement import plan_moves
         from raftlog.admin.moves.survey import survey
         from raftlog.client.brokers import Brokers
+        from raftlog.local.growth import let_replication_grow
 
         try:
             with Brokers(self._session) as brokers:
+                if self._grows_replication:
+                    # The metadata overrides the min.insync.replicas in the files.
+                    self.events.put(let_replication_grow(brokers))
                 found = survey(brokers)
                 if all(found.hosted(node) for node in found.racks.keys() - found.cordoned):
                     return

@@ -69,6 +69,7 @@ class ClusterFiles(NamedTuple):
     is_new: bool
     is_durable: bool = False  # All nodes flush each record during this run.
     shares_flushes: bool = False  # Among the replicas on one disk, only the leader flushes.
+    has_more_replicas: bool = False  # New nodes have raised default.replication.factor.
     notes: tuple[str, ...] = ()  # Messages for the user about the archive.
     console_port: int | None = None  # None: no console runs.
     registry_port: int | None = None  # None: no schema registry runs.
@@ -107,6 +108,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     former = read_last_start(directory)
     if former is None and found:
         former = describe(directory, found, base_port_of(directory, found, expected=base_port))
+    former_factors = _replication_factors(configs)
     numbers = _prepare_nodes(options, found, protection)
     for number in () if found else numbers:
         edit_properties(config_of(directory, number), default_offsets_retention(options.settings))
@@ -147,10 +149,15 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
             for number in numbers
         ),
         shares_flushes=shares_flushes,
+        has_more_replicas=_replication_factors(configs) != former_factors,
         notes=archive.notes,
         console_port=console_port if options.console else None,
         registry_port=registry_port if options.registry else None,
     )
+
+
+def _replication_factors(configs: Sequence[Path]) -> set[str | None]:
+    return {read_properties(path).get("default.replication.factor") for path in configs}
 
 
 def _prepare_nodes(

@@ -51,12 +51,14 @@ class SideServices:
         console_port: int | None,
         registry_port: int | None,
         has_new_nodes: bool,
+        grows_replication: bool = False,
     ) -> None:
         """`directory` is the cluster's directory. A service whose port is None does not run."""
         self._directory = directory
         self._console_port = console_port
         self._registry_port = registry_port
         self._has_new_nodes = has_new_nodes
+        self._grows_replication = grows_replication
         self._console: LazyConsole | None = None
         self._registry: EmbeddedRegistry | None = None
         self._spreading: Spreading | None = None
@@ -101,7 +103,9 @@ class SideServices:
             self._jobs = LocalJobs(self._directory, servers, config)
             found[JOBS] = f"{self._directory / JOBS_FILE}, with the log {self._jobs.log_path}"
         if self._has_new_nodes:
-            self._spreading = Spreading(servers, config=config)
+            self._spreading = Spreading(
+                servers, config=config, grows_replication=self._grows_replication
+            )
             self._spreading.start()
         write_services(self._directory, found)
         self._addresses = found

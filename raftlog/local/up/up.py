@@ -23,7 +23,13 @@ from typing import Final
 from raftlog.client.errors import ClientError
 from raftlog.local.files.archive_options import of_store
 from raftlog.local.files.durability import FLUSH, SHARED_DISK, shared_disk
-from raftlog.local.files.node_files import LOG_FILE, config_of, log_directories, read_properties
+from raftlog.local.files.node_files import (
+    LOG_FILE,
+    cluster_settings,
+    config_of,
+    log_directories,
+    read_properties,
+)
 from raftlog.local.node_reports import combined_state
 from raftlog.server.supervised import node_command
 from raftlog.system import service_manager
@@ -174,6 +180,8 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> None:
         console_port=files.console_port,
         registry_port=files.registry_port,
         has_new_nodes=has_new_nodes,
+        grows_replication=files.has_more_replicas
+        and options.settings.keys().isdisjoint(cluster_settings(1)),
     )
     for note in files.notes:
         observer.event("archive", note)

@@ -173,6 +173,12 @@ class LogCleaner:
         stable_offset = self._stable_offset(name)
         if stable_offset is None:
             return None
+        directory = self._logs.directory_of(name)
+        if directory is not None and directory.is_full:
+            # The copy must not take the last space, which would make the directory fail.
+            copy_bytes = min(log.segments.size_bytes, log.config.segment_bytes)
+            if copy_bytes > self._environment.files.space(directory.path).usable_bytes // 2:
+                return None
         if log.compaction_limit is not None:
             stable_offset = min(stable_offset, log.compaction_limit)
         plan = await assess(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 import psutil
@@ -101,16 +102,25 @@ def slow_disk(world: World) -> None:
 
 
 def disk_is_nearly_full(world: World) -> None:
-    """Nobody has limited a topic of debug logs. The shop keeps selling."""
+    """Nobody has limited a topic of debug logs. Writes wait until its records are deleted."""
     disk = world.cluster.disk
     topic = "debug-logs"
     world.admin.create_topic(topic, configs={"segment.bytes": 1024 * 1024})
     lines = [(b"", world.random.randbytes(LOG_RECORD_BYTES)) for _ in range(LOG_RECORDS)]
     world.keyed_topics.write(topic, lines, age_s=2 * 24 * 3600).allow_expiry()
-    with disk.small(round(disk.used_bytes() / (1 - FREE_SHARE))), world.trouble(NEARLY_FULL):
+    with (
+        disk.small(round(disk.used_bytes() / (1 - FREE_SHARE))),
+        world.trouble(NEARLY_FULL),
+        ThreadPoolExecutor(1) as pool,
+    ):
+        world.expect_finding(NEARLY_FULL, saying="producers are refused")
+        writing = pool.submit(world.keyed_topics.write, topic, [(b"", b"a new line")])
         world.expect_finding(NEARLY_FULL)
-        world.wait_for_bills(world.customers.order(20))
+        assert not writing.done(), "a nearly full disk has taken a record"
         world.health.follow_advice(NEARLY_FULL, when="frees space", confirms=True)
+        writing.result()
+        world.wait(lambda: not world.health.names(NEARLY_FULL), "the disk to have room")
+        world.wait_for_bills(world.customers.order(20))
 
 
 @contextlib.contextmanager

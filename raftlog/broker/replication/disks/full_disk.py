@@ -40,7 +40,9 @@ LOOKS_PER_MARGIN: Final = 16  # Replicas on the same disk write the same bytes a
 LOOK_BYTES_MAX: Final = 4 * 1024 * 1024
 FOLLOWER_SHARE: Final = 1 / 8  # Of the margin.
 RETENTION_INTERVAL_MS: Final = 2000
-OFFER_INTERVAL_MS: Final = 60_000  # The other disks may be full, too.
+# The lead may come back, because the other disks are full, too. Offers then back off.
+OFFER_PAUSE_MS_FIRST: Final = 1000
+OFFER_PAUSE_MS_MAX: Final = 120_000
 # Only whole segments can be deleted. So a segment ends early if it is large for the space left.
 SEGMENTS_PER_FREE_SPACE: Final = 16
 SEGMENT_BYTES_MIN: Final = 1024 * 1024
@@ -74,7 +76,8 @@ class FullDisks:
         self._free_bytes: dict[LogDirectory, int] = {}
         # What followers may still append to each full directory.
         self._allowed_bytes: Counter[LogDirectory] = Counter()
-        self._next_offers_ms: dict[TopicPartition, int] = {}
+        # When the next offer of the lead is due, and the pause after it.
+        self._offers: dict[TopicPartition, tuple[int, int]] = {}
         self._is_freeing = False
 
     def require_room(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
@@ -82,8 +85,12 @@ class FullDisks:
         if self._full_directory(partition, size_bytes, now_ms) is None or partition.leading is None:
             return
         partition.has_lacked_room = True
-        if now_ms >= self._next_offers_ms.get(partition.name, now_ms):
-            self._next_offers_ms[partition.name] = now_ms + OFFER_INTERVAL_MS
+        due_ms, pause_ms = self._offers.get(partition.name, (now_ms, OFFER_PAUSE_MS_FIRST))
+        if now_ms >= due_ms:
+            self._offers[partition.name] = (
+                now_ms + pause_ms,
+                min(2 * pause_ms, OFFER_PAUSE_MS_MAX),
+            )
             self._background.spawn(self._offer_lead(partition))
         raise KafkaStorageError(
             f"the disk of broker {self._hosted.node_id} is nearly full, "
@@ -167,7 +174,7 @@ class FullDisks:
             await self._clock.sleep_ms(RETENTION_INTERVAL_MS)
             await self._run_retention()
         self._is_freeing = False
-        self._next_offers_ms.clear()
+        self._offers.clear()
 
     async def _offer_lead(self, partition: Partition) -> None:
         """Pass the lead to the next in-sync replica on another machine, if there is one."""
