@@ -35,7 +35,7 @@ from benchmarks.cluster import (
 )
 from benchmarks.cold_reading import cold_reading
 from benchmarks.comparing import Comparison, Kinds
-from benchmarks.durable import both_flush, durable, slow_flushes
+from benchmarks.durable import NotDurable, both_flush, durable
 from benchmarks.growth import emptied_broker
 from benchmarks.reading import reading
 from benchmarks.replication import idle_partitions, replication
@@ -57,7 +57,6 @@ WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
     "requests": small_requests,
     "durable": durable,
     "both-flush": both_flush,
-    "slow-flushes": slow_flushes,
     "idle-partitions": idle_partitions,
     # These share single nodes.
     "produce-cpu": produce_cpu,
@@ -133,16 +132,23 @@ def main() -> int:
             "and mark the rows that have fallen back by more than 5 %%"
         ),
     )
-    parser.add_argument("--no-kafka", action="store_true", help="compare only with --commit")
+    parser.add_argument("--no-kafka", action="store_true", help="leave out Apache Kafka")
+    parser.add_argument(
+        "--no-durable",
+        action="store_true",
+        help="with --only durable: also measure raftlog without flushes",
+    )
     parser.add_argument(
         "--no-compiled", action="store_true", help="leave out the rows of compiled nodes"
     )
     options = parser.parse_args()
     CompiledCluster.is_measured = not options.no_compiled
-    if options.no_kafka and not options.commit:
-        parser.error("--no-kafka needs --commit")
+    if options.no_kafka and not (options.commit or options.no_durable):
+        parser.error("--no-kafka needs --commit or --no-durable")
+    if options.no_durable and options.only != ["durable"]:
+        parser.error("--no-durable needs --only durable")
     names = [name for name in WORKLOADS if name in (options.only or WORKLOADS)]
-    kinds = [LocalCluster]
+    kinds = [LocalCluster, NotDurable] if options.no_durable else [LocalCluster]
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # As Ctrl-C: the nodes are stopped.
     with tempfile.TemporaryDirectory(prefix="raftlog-kafka-") as directory:
         try:

@@ -260,7 +260,10 @@ def small_requests(
     measures: list[list[Measure]] = [[] for _ in kinds]
     with ExitStack() as stack:
         flushes = kinds[0].flushes
-        compiled = [flushing(kind) if flushes else kind for kind in compiled_kinds()]
+        compiled = [
+            flushing(kind, shares=kinds[0].shares_flushes) if flushes else kind
+            for kind in compiled_kinds()
+        ]
         if nodes == 1:
             clusters = [stack.enter_context(running_cluster(nodes, kind)) for kind in kinds]
         else:

@@ -26,6 +26,7 @@ from manual import comparison_plot, comparison_summary, comparison_table, pages
 from manual.comparison_table import Row, Workload, make_row
 from manual.markdown import between
 
+from benchmarks.durable import NotDurable
 from benchmarks.measures import Measure, number
 from raftlog.client.errors import ClientError, file_error
 from raftlog.client.files import replace_file
@@ -60,7 +61,9 @@ class Result:
         cells = []
         for row in self.rows(other):
             has_fallen = (
-                other != KafkaCluster.name and row.ratio is not None and row.ratio < RATIO_MIN
+                other not in (KafkaCluster.name, NotDurable.name)
+                and row.ratio is not None
+                and row.ratio < RATIO_MIN
             )
             cells.append([*row, row.ratio_text + " FELL BACK" * has_fallen])
         return ["what", LocalCluster.name, other, "times as good"], cells

@@ -1,5 +1,6 @@
 """Clusters of real processes for scripts and tests.
 
 They run raftlog, another commit of it, Apache Kafka, an S3 server, PostgreSQL, PgBouncer, or
-Debezium. slow_flushes.py imitates a slow disk for them.
+Debezium. slow_flushes.py delays their flushes. imitated_device.py, which needs root, is a whole
+disk that is slow, counts its writes, or loses power.
 """

@@ -97,6 +97,7 @@ class LocalCluster:
 
     name: ClassVar[str] = "raftlog"
     flushes: ClassVar[bool] = False  # See `flushing`.
+    shares_flushes: ClassVar[bool] = False
     login: ClientLogin | None = None  # A subclass with TLS or logins sets it.
 
     def __init__(
@@ -123,6 +124,7 @@ class LocalCluster:
             "offsets.topic.replication.factor": replicas,
             "default.replication.factor": replicas,
             **({"log.flush.interval.messages": "1"} if self.flushes else {}),
+            **({"log.flush.shared.disk": "local"} if self.shares_flushes else {}),
             **(settings or {}),
         }
         cluster_id = new_kafka_id()
@@ -311,9 +313,12 @@ def cpu_s(pid: int) -> float:
 
 
 @functools.cache
-def flushing(kind: type[LocalCluster]) -> type[LocalCluster]:
-    """Return a kind of cluster whose nodes flush each record before they acknowledge it."""
-    return type(f"Flushing{kind.__name__}", (kind,), {"flushes": True})
+def flushing(kind: type[LocalCluster], *, shares: bool = False) -> type[LocalCluster]:
+    """Return a kind of cluster whose nodes flush each record before they acknowledge it.
+
+    With `shares`, only leaders do, as in a new cluster of `raftlog up`.
+    """
+    return type(f"Flushing{kind.__name__}", (kind,), {"flushes": True, "shares_flushes": shares})
 
 
 @contextlib.contextmanager

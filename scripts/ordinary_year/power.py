@@ -1,4 +1,4 @@
-"""Checks a cluster after a power cut, before any client has written to it again.
+"""Ends processes as a power cut does, and checks the cluster before any client writes again.
 
 It reads the cluster with librdkafka.
 """
@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
+import psutil
 from confluent_kafka import Consumer, TopicPartition
 
 from tests.waiting import PATIENCE, WAIT_S, GaveUp, eventually
@@ -48,3 +49,23 @@ def check_position(settings: Mapping[str, str], group: str) -> None:
                 f"group {group} is at offset {position.offset} of orders-{position.partition}, "
                 f"which ends at {end}"
             )
+
+
+def kill_at_once(
+    processes: list[psutil.Process], *, meanwhile: Callable[[], None] = lambda: None
+) -> None:
+    """Stop all first, so that none can react to the end of another."""
+    for process in processes:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.suspend()
+    for process in reversed(processes):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.kill()
+    meanwhile()
+    eventually(lambda: not any(map(_has_threads, processes)), "the processes to end")
+
+
+def _has_threads(process: psutil.Process) -> bool:
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1
+    return False

@@ -12,6 +12,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from clusters.compiler import NoCompiler
+from clusters.imitated_device import NoDevice
 from clusters.local_cluster import remove_later, running_cluster
 from ordinary_year import power
 from ordinary_year.programs import BILLING, INVOICES, WEB
@@ -23,9 +25,12 @@ from raftlog.local.ports import free_ports
 from tests.waiting import eventually
 
 from . import copies
+from .device_trial import DeviceTrial
 from .guides import GUIDES, Ports, installed_disk
 from .virtual_machine import SLOW_S, NotTested, VirtualMachine, built_image
 
+DEVICE: Final = "device"
+DEFAULT_CUTS: Final = {DEVICE: 50} | dict.fromkeys(GUIDES, 3)
 PORT_COUNT: Final = 16
 ORDERS_BEFORE_A_CUT: Final = 50
 RUSH_S_MAX: Final = 5.0
@@ -129,17 +134,20 @@ class Trial:
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/power-cuts")
-    parser.add_argument("guides", nargs="*", metavar="systemd | containers")
-    parser.add_argument("--cuts", type=int, default=20)
+    parser.add_argument("guides", nargs="*", metavar="device | systemd | containers")
+    parser.add_argument("--cuts", type=int)
+    parser.add_argument("--no-replay", action="store_true")
     parser.add_argument("--no-durable", action="store_true")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--base-port", type=int)
     parser.add_argument("--dir", type=Path)
     options = parser.parse_intermixed_args(arguments)
 
-    if unknown := set(options.guides) - set(GUIDES):
+    if unknown := set(options.guides) - set(DEFAULT_CUTS):
         parser.error(f"no guide is called {min(unknown)}")
-    if options.cuts < 1:
+    if options.no_replay and options.guides != [DEVICE]:
+        parser.error("--no-replay works only with `device`")
+    if options.cuts is not None and options.cuts < 1:
         parser.error("--cuts must be at least 1")
     if options.dir and options.dir.exists():
         parser.error(f"{options.dir} exists; --dir needs a new directory")
@@ -157,9 +165,12 @@ def try_guide(guide: str, directory: Path, options: argparse.Namespace) -> None:
 
     directory.mkdir(parents=True)
     with contextlib.ExitStack() as stack:
-        trial = Trial(stack, guide, directory, options)
+        if guide == DEVICE:
+            trial = DeviceTrial(stack, directory, options)
+        else:
+            trial = Trial(stack, guide, directory, options)
         report("set up", "the shop sells")
-        for number in range(1, options.cuts + 1):
+        for number in range(1, (options.cuts or DEFAULT_CUTS[guide]) + 1):
             report(f"cut {number}", trial.cut())
         report("end", trial.finish())
 
@@ -168,10 +179,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     directory = (options.dir or Path(tempfile.mkdtemp(prefix="raftlog-power-"))).resolve()
     try:
-        for guide in dict.fromkeys(options.guides or GUIDES):
-            try_guide(guide, directory / guide, options)
-    except NotTested as reason:
-        print(f"NOT TESTED: power cuts in a virtual machine, because {reason}")
+        for guide in dict.fromkeys(options.guides or DEFAULT_CUTS):
+            try:
+                try_guide(guide, directory / guide, options)
+            except (NotTested, NoDevice, NoCompiler) as reason:
+                print(f"NOT TESTED: power cuts of `{guide}`, because {reason}")
     except (*FAILURES, KeyboardInterrupt) as error:
         print(f"FAILED: {str(error) or 'interrupted'}\nthe disk and the logs are in {directory}")
         return 1

@@ -8,10 +8,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-import psutil
-
 from raftlog.system.processes import terminate
-from tests.waiting import WAIT_S, eventually
+from tests.waiting import WAIT_S
 
 from .. import power
 from ..event import Event
@@ -80,7 +78,7 @@ def power_cut(world: World) -> None:
         box.disk.write_back()
         with world.customers.rushing(at_least=ORDERS_BEFORE_A_STOP):
             _note_restarts(world)
-            _kill([*box.processes(), *world.programs.processes()])
+            power.kill_at_once([*box.processes(), *world.programs.processes()])
         world.programs.kill(world.programs.running())
         box.up.wait()
         box.disk.lose_unflushed()
@@ -150,21 +148,6 @@ def _start_shop(world: World) -> None:
     world.programs.start(BILLING, WORKERS)
     world.programs.start(INVOICES)
     world.programs.start(WEB)
-
-
-def _kill(processes: list[psutil.Process]) -> None:
-    """Stop all first, so that none can react to the end of another."""
-    for process in processes:
-        process.suspend()
-    for process in reversed(processes):
-        process.kill()
-    eventually(lambda: not any(map(_has_threads, processes)), "the processes to end")
-
-
-def _has_threads(process: psutil.Process) -> bool:
-    with contextlib.suppress(psutil.NoSuchProcess):
-        return process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1
-    return False
 
 
 EVENTS: Final = tuple(
