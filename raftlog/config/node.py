@@ -668,7 +668,7 @@ class Settings(ArchiveSettings):
         5000,
         (
             "The time between two writes of the high-watermark checkpoint. Unless you set it, a "
-            "write waits up to a minute while no log has a new segment."
+            "write waits up to five minutes while no log has a new segment."
         ),
         minimum=1,
     )

@@ -104,7 +104,8 @@ if TYPE_CHECKING:
 
 # A coordinator must know whether its records were committed. Its clients stop waiting sooner.
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
-CHECKPOINT_DELAY_MS_MAX: Final = 60_000
+# With one minute, three nodes and one record a second wrote 1.1 GB a day (`scripts/bench disk`).
+CHECKPOINT_DELAY_MS_MAX: Final = 300_000
 PARTITIONS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop.
 
 logger = logging.getLogger(__name__)

@@ -61,7 +61,7 @@ def test_high_watermarks_wait_for_a_new_segment_or_for_their_time(tmp_path: Path
             assert [await saved_after_a_record() for _ in range(2)] == [1, 1]
             broker.log().roll()
             assert [await saved_after_a_record() for _ in range(2)] == [3, 3]
-            broker.manager._checkpoint_due_ms -= 60_000
+            broker.manager._checkpoint_due_ms -= 300_000
             assert await saved_after_a_record() == 5
 
     asyncio.run(main())
