@@ -8,5 +8,6 @@ It uses only what users have: commands, jobs, `Admin` and `work`. Start in table
     rule.py       checks the answer, the status and `doctor`, and follows the advice
     world.py      the clusters of one event, which all readers meet together
     programs.py   what runs in a reader's process
+    planted.py    takes a check out, which the contract must notice
     processes.py  processes that start quickly; preloaded.py has their imports
 """

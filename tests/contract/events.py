@@ -17,6 +17,10 @@ from tests.waiting import WAIT_S, eventually
 
 from .readers import Capture, Group, Mirror, Queue, Reader
 from .rule import (
+    COMPACTED,
+    DELETED,
+    LOST,
+    RECREATED,
     Health,
     check_named,
     check_reported,
@@ -105,6 +109,7 @@ def overtaken(world: World) -> None:
     world.open()
     _deliver(world, 10)
     world.ledger.expired = world.write(5)
+    world.cause = DELETED
     world.site.admin.delete_records(world.topics, before_offset="latest")
     world.time += MINUTE
     world.write(5)
@@ -145,6 +150,7 @@ def compacted(world: World) -> None:
     cluster = world.site.cluster
     _deliver(world, 10)
     world.ledger.deleted = {1}
+    world.cause = COMPACTED
     world.send([world.record(1, None)])
     eager = {"delete.retention.ms": 1, "segment.ms": 1000, "min.cleanable.dirty.ratio": 0}
     for topic in world.topics:
@@ -159,6 +165,7 @@ def recreated(world: World) -> None:
     """The topic is deleted and created again, and grows beyond the readers' offsets."""
     world.open()
     world.ledger.withdrawn = _deliver(world, 10)
+    world.cause = RECREATED
     world.site.admin.delete_topics([reader.topic for reader in world.readers])
     for topic in world.topics:
         world.site.admin.create_topic(topic)
@@ -176,6 +183,7 @@ def truncation(world: World) -> None:
     _deliver(world, 10)
     cluster.stop(3)
     world.ledger.withdrawn = _deliver(world, 5)
+    world.cause = LOST
     cluster.stop(2)
     cluster.restart(3)
     eventually(lambda: {*map(cluster.leader_of, world.topics)} == {3}, "the elections")
@@ -201,6 +209,7 @@ def older_files(world: World) -> None:
     shutil.copytree(files, world.directory / "copy")
     cluster.restart(1)
     world.ledger.withdrawn = _deliver(world, 5)
+    world.cause = LOST
     cluster.stop(1)
     shutil.rmtree(files)
     shutil.copytree(world.directory / "copy", files)
@@ -214,9 +223,11 @@ def restore(world: World) -> None:
     archive.mkdir()
     world.open({"archive.url": str(archive), "archive.interval.ms": 3_600_000})
     _deliver(world, 10)
+    world.ledger.repeatable = world.write(3)
     world.site.run("cluster archive")
     shutil.copytree(archive, left, ignore=shutil.ignore_patterns(".*"))
     world.ledger.withdrawn = _deliver(world, 5)
+    world.cause = LOST
     world.site.cluster.close()
     run_here("restore", str(left), "--dir", str(new), "--nodes=1", "--yes")
     world.site = Site(world.stack, in_kit(new))
@@ -259,6 +270,7 @@ def lagging(world: World) -> None:
     _deliver(world, 10)
     assert _mirror(world, standby, "--groups") == 0
     world.ledger.withdrawn = _deliver(world, 5)
+    world.cause = LOST
     _promote(world, standby, "--force")
     world.write(10)
 
@@ -314,6 +326,7 @@ def _deliver(world: World, count: int, *, as_job: bool = False) -> set[int]:
     """Write records, and let each reader run until it has them. Return their ids."""
     ids = world.write(count)
     world.each(lambda reader: reader.catch_up() if as_job else reader.run_once())
+    world.ledger.read = set(world.ledger.written)
     return ids
 
 

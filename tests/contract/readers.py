@@ -12,6 +12,9 @@ from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+import psycopg
+from psycopg.rows import dict_row
+
 from raftlog import NotFound, Record
 from tests.tables.lakes import Lake
 from tests.waiting import eventually
@@ -30,6 +33,7 @@ class Reader:
 
     def __init__(self, row: str, world: World) -> None:
         self.row = row
+        self.cell = world.cells[row]
         self.name = f"my_{row}"
         self.topic = f"shop.public.{self.name}"
         self.world = world
@@ -228,16 +232,21 @@ class Sink(Job):
         return {"sink": self.topic, self._form: self._place, "interval": "1", **upsert}
 
     def answer(self) -> list[int]:
+        return _ids(self._rows(self.name))
+
+    def taken_back(self) -> list[int]:
+        """Return the ids in its table of bad records."""
+        return _ids(json.loads(row["_raw_value"]) for row in self._rows(f"{self.name}_errors"))
+
+    def _rows(self, name: str) -> list[dict[str, Any]]:
         if self._form == "postgres":
-            found = self.world.copies.run(f"select to_jsonb(t) from {self.name} t")
-            return _ids(row for (row,) in found)
-        table = Lake(self._form, self._path).open()
-        rows = (
-            table.to_pyarrow_dataset().to_table()
-            if self._form == "delta"
-            else table.scan().to_arrow()
-        )
-        return _ids(rows.to_pylist())
+            with psycopg.connect(self._place, row_factory=dict_row) as connection:
+                return connection.execute(f"select * from {name}").fetchall()
+        table = Lake(self._form, self._path.with_name(name)).open()
+        is_delta = self._form == "delta"
+        return (
+            table.to_pyarrow_dataset().to_table() if is_delta else table.scan().to_arrow()
+        ).to_pylist()
 
 
 class PatternSink(Sink):

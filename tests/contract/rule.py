@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from raftlog.types import Finding, JobStatus
 from tests.waiting import eventually
 
-from .readers import Capture, Job, Reader
+from .readers import Capture, Job, Reader, Sink
 from .table import EXACT, GAP, SAYS, STOPS, WARNS
-from .world import World
+from .world import Site, World
 
 # These checks name topics, but say nothing about their readers.
 ABOUT_REPLICAS: Final = (
@@ -28,6 +28,11 @@ ABOUT_REPLICAS: Final = (
     "under-replicated",
     "unclean-elections",
 )
+# How a job that stops must name the cause.
+LOST: Final = r"lost the offsets \d+ to \d+|lost records|was replaced|was restored"
+RECREATED: Final = "created again"
+DELETED: Final = "10 to 14"
+COMPACTED: Final = "delete.retention.ms"
 IDLE_SLOT: Final = "does not read its replication slot"  # True of each capture that has ended.
 
 
@@ -156,22 +161,34 @@ def check_only_the_loss(reader: Reader) -> None:
 def resume(world: World) -> None:
     """Start each reader after the event, and hold it to its cell of the table."""
 
-    def having(*cells: str) -> list[Reader]:
-        return [reader for reader in world.readers if world.cells[reader.row] in cells]
+    remedies: set[tuple[Site, str]] = set()  # The mirrors of a cluster share one.
 
-    first = {
-        EXACT: check_exact,
-        WARNS: check_exact,
-        SAYS: _check_warning,
-        STOPS: follow_advice,
-        GAP: follow_advice,
-    }
-    then = {STOPS: check_exact, GAP: _clear_gap}
+    def having(*cells: str) -> list[Reader]:
+        return [reader for reader in world.readers if reader.cell in cells]
+
+    def check_start(reader: Reader, health: Health) -> None:
+        checks = {
+            EXACT: check_exact,
+            WARNS: check_exact,
+            SAYS: _check_warning,
+            STOPS: follow_advice,
+            GAP: follow_advice,
+        }
+        checks[reader.cell](reader, health)
+
+    def check_after_advice(reader: Reader, health: Health) -> None:
+        if reader.cell == GAP:
+            remedies.add((reader.site, _check_gap(reader, health)))
+        else:
+            check_exact(reader, health)
+        if isinstance(reader, Sink) and world.cause == LOST:
+            assert sorted(reader.taken_back()) == sorted(world.ledger.withdrawn)
+
     world.each(lambda reader: reader.catch_up())
-    examine(world, lambda reader, health: first[world.cells[reader.row]](reader, health))
-    examine(
-        world, lambda reader, health: then[world.cells[reader.row]](reader, health), having(*then)
-    )
+    examine(world, check_start)
+    examine(world, check_after_advice, having(STOPS, GAP))
+    for site, command in remedies:
+        site.run(f"{command} --yes")
     examine(world, check_quiet, having(GAP))
 
 
@@ -188,9 +205,15 @@ def follow_advice(reader: Job, health: Health) -> None:
     name = stopped[0].name
     reader.advice = stopped[0].last_error
     assert reader.run_command(name) == 1, "the plain command does not stop"
+    if not isinstance(reader, Capture):
+        assert re.search(reader.world.cause, reader.advice), f"a wrong cause: {reader.advice}"
+        assert sorted(reader.answer()) == sorted(reader.world.ledger.read), (
+            "it has stopped too late"
+        )
     if "--accept-loss" in reader.advice:
         assert reader.run_command(name, "accept-loss") == 0, "--accept-loss has failed"
     else:
+        assert reader.run_command(name, "accept-loss") == 1
         deletion = re.search(r"raftlog (topics delete [\w.]+)", reader.advice)
         assert deletion, f"no advice to follow: {reader.advice}"
         reader.site.run(f"{deletion[1]} --yes")
@@ -198,9 +221,8 @@ def follow_advice(reader: Job, health: Health) -> None:
     reader.catch_up()
 
 
-def _clear_gap(reader: Reader, health: Health) -> None:
-    """The gap has outlasted a restart of the job. Only the user ends the report."""
+def _check_gap(reader: Reader, health: Health) -> str:
+    """The gap has outlasted a restart of the job. Return the command that ends its report."""
     check_only_the_loss(reader)
     check_reported(reader, health)
-    # The mirrors of a cluster get the same advice.
-    reader.site.run(health.fix("topics delete") + " --yes --if-exists")
+    return health.fix("topics delete")

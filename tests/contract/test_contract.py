@@ -11,9 +11,11 @@ from typing import Any, TypeAlias
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
 
+from raftlog.pipeline.positions import Continue
 from tests.postgres.conftest import installed
 
 from . import events, rule
+from .planted import Bug
 from .processes import Process
 from .readers import READERS
 from .table import COLUMNS, REASONS
@@ -21,6 +23,7 @@ from .world import World
 
 Failures: TypeAlias = Callable[..., dict[str, Exception]]
 
+NO_POSITION_CHECK = Bug("raftlog.pipeline.positions:check", Continue())
 CELLS = [
     pytest.param(event, row, marks=pytest.mark.long)
     for event, column in COLUMNS.items()
@@ -77,3 +80,26 @@ def test_cell(event: str, row: str, live_through: Failures, request: pytest.Fixt
 def test_the_table_has_each_reader() -> None:
     for column in COLUMNS.values():
         assert column.keys() == READERS.keys()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("event", "row", "bug", "symptom"),
+    [
+        ("older_files", "delta_append", NO_POSITION_CHECK, "it has not stopped"),
+        ("compacted", "filter", NO_POSITION_CHECK, "it has not stopped"),
+        ("overtaken", "delta_append", Bug("raftlog.pipeline.gaps:note_gap"), "doctor is silent"),
+        (
+            "near",
+            "group",
+            Bug("raftlog.doctor.checks.clients:check_lost_records", ()),
+            "doctor does not advise",
+        ),
+    ],
+)
+def test_a_missing_check_is_noticed(
+    event: str, row: str, bug: Bug, symptom: str, live_through: Failures
+) -> None:
+    with bug.planted():
+        failures = live_through(event, row, wrap=bug.wrap)
+    assert symptom in str(failures.get(row))

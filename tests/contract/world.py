@@ -52,6 +52,7 @@ class Ledger:
     """What has happened to each id. The right answers follow from it."""
 
     written: set[int] = field(default_factory=set)
+    read: set[int] = field(default_factory=set)  # By all readers, before the event.
     expired: set[int] = field(default_factory=set)  # Removed before any reader had them.
     withdrawn: set[int] = field(default_factory=set)  # Read, and then lost by the cluster.
     deleted: set[int] = field(default_factory=set)  # By a tombstone.
@@ -79,6 +80,7 @@ class World:
         self.wrap = wrap
         self.ledger = Ledger()
         self.failures: dict[str, Exception] = {}
+        self.cause = ""  # A pattern for the error of each job that stops.
         self.partition_count = 1
         self.is_captured = False  # True if the capture writes the topics of all readers.
         self.readers: list[Reader] = [READERS[row](row, self) for row in cells]
