@@ -746,15 +746,8 @@ class Settings(ArchiveSettings):
         (
             "A committed offset is deleted this long after the group became empty, "
             "or after the commit if the consumer has no group. "
-            "The files of a new cluster set a year."
-        ),
-        minimum=1,
-    )
-    offsets_throwaway_retention_minutes: int = setting(
-        2**31 - 1,
-        (
-            "A shorter `offsets.retention.minutes` for groups whose names have a UUID, or begin "
-            "with `console-consumer-` or `perf-consumer-`. The files of a new cluster set a week."
+            "The files of a new cluster set 576000, which is 400 days. "
+            "With exactly that value, throwaway groups are deleted after a week."
         ),
         minimum=1,
     )

@@ -20,7 +20,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.ids import METADATA_TOPIC, new_kafka_id
+from raftlog.ids import (
+    METADATA_TOPIC,
+    new_kafka_id,
+)
 from raftlog.local.files.durability import FLUSH_SETTINGS
 from raftlog.local.files.machine_files import start_command
 from raftlog.local.files.node_files import (
@@ -34,7 +37,6 @@ from raftlog.local.files.node_files import (
     node_numbers,
     voters_of,
 )
-from raftlog.local.files.offsets_retention import OFFSETS_RETENTION
 from raftlog.local.monitoring.prometheus import ALERTS_FILE
 from raftlog.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE
 from raftlog.local.nodes.new_node import (
@@ -246,11 +248,7 @@ def _up_options(
         advertise=options.advertise,
         secure=is_secure,
         insecure=options.insecure,
-        settings={
-            name: settings[name]
-            for name in (*FLUSH_SETTINGS, *OFFSETS_RETENTION)
-            if name in settings
-        },
+        settings={name: settings[name] for name in FLUSH_SETTINGS if name in settings},
     )
 
 

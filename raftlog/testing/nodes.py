@@ -14,8 +14,7 @@ from raftlog.config.node import Settings
 from raftlog.config.types import text_of
 from raftlog.environment import Environment, Files
 from raftlog.errors import RaftlogError
-from raftlog.ids import NodeId
-from raftlog.local.files.offsets_retention import default_offsets_retention
+from raftlog.ids import OFFSETS_RETENTION_MINUTES_NEW, OFFSETS_RETENTION_SETTING, NodeId
 from raftlog.server.node import Node
 from raftlog.testing.clock import AdvancedClock, date_new_records
 from raftlog.testing.faults.faults import Faults
@@ -167,7 +166,7 @@ class NodeStarter:
             "log.dirs": join_list([f"{self._directory}/node-{node_id}"]),
             "default.replication.factor": replication_factor,
             "offsets.topic.replication.factor": replication_factor,
-            **default_offsets_retention(self._settings),
+            OFFSETS_RETENTION_SETTING: str(OFFSETS_RETENTION_MINUTES_NEW),
         }
         if self._racks:
             own["broker.rack"] = self._racks[self._node_ids.index(node_id) % len(self._racks)]

@@ -3,7 +3,6 @@
 node_files.py       `server.properties` and `meta.properties` of one node
 machine_files.py    the settings and directories of a machine with several brokers
 durability.py       makes a new cluster on one machine flush each record
-offsets_retention.py  makes a new cluster keep offsets longer than records
 archive_options.py  turns `--archive` into settings, and checks the store
 moved_paths.py      corrects absolute paths after a directory was moved or copied
 """

@@ -18,7 +18,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.files import replace_file
-from raftlog.ids import MACHINE_SETTING, new_kafka_id
+from raftlog.ids import (
+    MACHINE_SETTING,
+    OFFSETS_RETENTION_MINUTES_NEW,
+    OFFSETS_RETENTION_SETTING,
+    new_kafka_id,
+)
 from raftlog.local.files.archive_options import (
     NEW_CLUSTER,
     URL,
@@ -58,7 +63,6 @@ from raftlog.local.files.node_files import (
     voters_of,
     write_properties,
 )
-from raftlog.local.files.offsets_retention import OFFSETS_RETENTION, default_offsets_retention
 from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.local.security.protection import CLUSTER_ID_FILE, LISTENER, Protection
 from raftlog.text.shell import shell_command
@@ -324,8 +328,8 @@ def _offsets_retention(request: _Request, cluster_id: str) -> dict[str, str]:
         return {}
     if neighbours := find_neighbours(request.directory, cluster_id):
         settings = read_properties(neighbours[0].directory / CONFIG_FILE)
-        return {name: settings[name] for name in OFFSETS_RETENTION if name in settings}
-    return default_offsets_retention(request.overrides)
+        return {name: settings[name] for name in settings if name == OFFSETS_RETENTION_SETTING}
+    return {OFFSETS_RETENTION_SETTING: str(OFFSETS_RETENTION_MINUTES_NEW)}
 
 
 def _with_defaults(

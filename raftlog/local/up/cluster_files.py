@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.client.errors import ClientError, InvalidArgument, reason_of
-from raftlog.ids import new_kafka_id
+from raftlog.ids import OFFSETS_RETENTION_MINUTES_NEW, OFFSETS_RETENTION_SETTING, new_kafka_id
 from raftlog.local.files.archive_options import choose_archive
 from raftlog.local.files.durability import EACH_RECORD, FLUSH, NEVER, default_durability, is_durable
 from raftlog.local.files.machine_files import check_not_machine
@@ -37,7 +37,6 @@ from raftlog.local.files.node_files import (
     read_properties,
     write_properties,
 )
-from raftlog.local.files.offsets_retention import default_offsets_retention
 from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.local.security.protection import LISTENER, Protection
 from raftlog.registry.embedded import PORT_DEFAULT as REGISTRY_PORT_DEFAULT
@@ -110,8 +109,6 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
         former = describe(directory, found, base_port_of(directory, found, expected=base_port))
     former_factors = _replication_factors(configs)
     numbers = _prepare_nodes(options, found, protection)
-    for number in () if found else numbers:
-        edit_properties(config_of(directory, number), default_offsets_retention(options.settings))
     archive.write([config_of(directory, number) for number in numbers])
     if options.durable is not None:
         set_durable(directory, numbers, options.durable)
@@ -310,6 +307,7 @@ def prepare(
             more={},
             listener_name=name,
         )
+        pairs[OFFSETS_RETENTION_SETTING] = str(OFFSETS_RETENTION_MINUTES_NEW)
         pairs["metrics.listener"] = f"{place.host}:{port + 2 * len(numbers)}"
         if place.advertised != place.host:
             pairs["advertised.listeners"] = f"{name}://{place.advertised}:{port}"

@@ -55,17 +55,17 @@ def test_a_new_cluster_and_the_nodes_that_it_gets_later(
     assert durable_nodes(tmp_path) == [expected] * 3
 
 
-def test_only_a_new_cluster_keeps_offsets_for_a_year(tmp_path: Path, up: Up) -> None:
+def test_only_a_new_cluster_keeps_offsets_for_400_days(tmp_path: Path, up: Up) -> None:
     def days() -> list[int]:
         configs = sorted(tmp_path.rglob("server.properties"))
         return [load(path.read_text()).offsets_retention_minutes // (24 * 60) for path in configs]
 
     assert up("--nodes", "1") == 0
-    assert days() == [365]
+    assert days() == [400]
     edit_properties(config_of(tmp_path, 1), {"offsets.retention.minutes": None})
     assert up("--nodes", "2") == 0
     assert init(tmp_path / "other", 1, ONE_MACHINE) == 0
-    assert days() == [7, 7, 365]
+    assert days() == [7, 7, 400]
 
 
 @pytest.mark.parametrize("choice", ["--durable", f"--set {FLUSH}=1", "an earlier release"])

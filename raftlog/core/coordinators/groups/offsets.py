@@ -24,12 +24,13 @@ from raftlog.core.coordinators.groups.records import (
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
-from raftlog.ids import Offset, ProducerId, TopicId, is_throwaway
+from raftlog.ids import OFFSETS_RETENTION_MINUTES_NEW, Offset, ProducerId, TopicId, is_throwaway
 
 # Members of the consumer protocol need at least this version of OffsetCommit.
 MEMBER_EPOCHS_FROM: Final = 9
 # In OffsetCommit v2-4, this asks for the retention of the broker's setting.
 DEFAULT_RETENTION_MS: Final = -1
+THROWAWAY_RETENTION_MINUTES: Final = 7 * 24 * 60
 # An unchanged offset is written again after this time, or after this share of its retention.
 # Its timestamp decides when it expires, and tells monitors that the group is alive.
 REFRESH_MS_MAX: Final = 300_000
@@ -202,8 +203,8 @@ class Offsets:
         Source: KIP-211.
         """
         minutes = context.settings.offsets_retention_minutes
-        if is_throwaway(group.group_id):
-            minutes = min(minutes, context.settings.offsets_throwaway_retention_minutes)
+        if minutes == OFFSETS_RETENTION_MINUTES_NEW and is_throwaway(group.group_id):
+            minutes = THROWAWAY_RETENTION_MINUTES
         retention_ms = minutes * 60_000
         now_ms = context.now.trusted_wall_ms(retention_ms)
         places = []
