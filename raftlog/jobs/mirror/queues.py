@@ -20,7 +20,7 @@ from raftlog.admin.queries.configs import (
     describe_several,
 )
 from raftlog.admin.queries.groups import SHARE, describe_group, list_groups
-from raftlog.admin.queries.offsets import EARLIEST, known_offsets
+from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.admin.queries.shares import ShareOffset, set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
@@ -71,7 +71,19 @@ def read_queues(brokers: Brokers, names: Sequence[GroupId] | None = None) -> Que
                 found |= share_offsets(brokers, [name], with_batches=True, errors=errors)
             except NotAuthorized as error:
                 errors[name] = error
-    return Queues(found, errors)
+    return Queues({name: _past_finished(brokers, name, at) for name, at in found.items()}, errors)
+
+
+def _past_finished(brokers: Brokers, name: GroupId, positions: Positions) -> Positions:
+    """Move the start of a partition without lag to its end. Kafka's can be a finished job."""
+    done = [key for key, at in positions.items() if at.lag == 0 and at.batches is None]
+    ends = known_offsets(brokers, done, LATEST) if done else {}
+    if all(positions[key].start == end for key, end in ends.items()):
+        return positions
+    # Only a lag from after these ends proves that no job has arrived before them.
+    again = share_offsets(brokers, [name])[name]
+    moved = {key: ShareOffset(ends[key], 0) for key in ends if key in again and again[key].lag == 0}
+    return {**positions, **moved}
 
 
 class Progress(NamedTuple):

@@ -9,9 +9,22 @@ from typing import Any
 import pytest
 
 from raftlog import Admin, ClientError, Reject
+from raftlog.testing import Cluster
 from tests.kafka_node import running_kafka
+from tests.mirror.mirror_helpers import Pair
 from tests.queues.workers import working
 from tests.waiting import eventually
+
+
+def check_move_to_raftlog(servers: str) -> None:
+    """The finished queue arrives with its settings, and no job runs again."""
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+        pair = Pair(servers, cluster.bootstrap_servers)
+        assert "not copied" not in pair.copy("*", "--groups")
+        assert "the share group jobs continues" in pair.command("promote")
+        assert admin.describe_group("jobs").lag == 0
+        configs = admin.describe_configs("group", "jobs")
+        assert configs["share.record.lock.duration.ms"].value == "15000"
 
 
 @pytest.mark.long
@@ -42,5 +55,6 @@ def test_an_outage_and_a_slow_job_cost_nothing(
         assert sorted(done) == list(range(99))
         assert len(tries) <= 300
         assert [each.value for each in admin.consume("dlq.jobs")] == [b"99"]
+        check_move_to_raftlog(servers)
     assert "the worker delays failed jobs itself" in caplog.text
     assert "lock" not in "".join(caplog.messages)
