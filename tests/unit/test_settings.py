@@ -105,6 +105,8 @@ def test_the_same_settings_are_dynamic_as_in_kafka() -> None:
         "log.validate.all.batches",  # Kafka always does.
         "group.streams.assignment.interval.ms",
         "archive.history.ms",
+        "auto.replication.factor",
+        "log.dir.min.free.bytes",
         "remote.fetch.max.wait.ms",
         "remote.list.offsets.request.timeout.ms",
         "remote.log.manager.copy.max.bytes.per.second",

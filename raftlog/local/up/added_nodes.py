@@ -209,16 +209,19 @@ def _repeats(path: Path, names: Iterable[str]) -> bool:
 class Spreading:
     """Rebalances the partitions in a background thread if a broker has no replicas.
 
-    `events` receives progress messages for the user.
+    `events` receives the kind and the text of each message for the user.
     """
 
     def __init__(self, servers: str, *, config: Path | None, grows_replication: bool) -> None:
         self._grows_replication = grows_replication
-        self.events: queue.SimpleQueue[str] = queue.SimpleQueue()
+        self.events: queue.SimpleQueue[tuple[str, str]] = queue.SimpleQueue()
         self._session = Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)
 
     def start(self) -> None:
         threading.Thread(target=self._run, name="spreading", daemon=True).start()
+
+    def _tell(self, text: str, *, kind: str = "rebalance") -> None:
+        self.events.put((kind, text))
 
     def _run(self) -> None:
         from raftlog.admin.moves.balance import carry_out
@@ -231,7 +234,7 @@ class Spreading:
             with Brokers(self._session) as brokers:
                 if self._grows_replication:
                     # The metadata overrides the min.insync.replicas in the files.
-                    self.events.put(let_replication_grow(brokers))
+                    self._tell(let_replication_grow(brokers), kind="replication")
                 found = survey(brokers)
                 if all(found.hosted(node) for node in found.racks.keys() - found.cordoned):
                     return
@@ -243,12 +246,12 @@ class Spreading:
                     machines=found.machines,
                 )
                 if changes := found.changes(plan):
-                    self.events.put(
+                    self._tell(
                         f"moving {counted(len(changes), 'partition')}, so that all nodes have some"
                     )
                     carry_out(brokers, found, plan, rate_bytes=0)
-                    self.events.put("the partitions are distributed evenly")
+                    self._tell("the partitions are distributed evenly")
         except ClientError as error:
-            self.events.put(
+            self._tell(
                 f"could not distribute the partitions: {error}; try `raftlog cluster rebalance`"
             )

@@ -129,7 +129,7 @@ class SideServices:
         if self._console is not None:
             self._console.tick()
         while self._spreading is not None and not self._spreading.events.empty():
-            yield "rebalance", self._spreading.events.get()
+            yield self._spreading.events.get()
 
     def close(self, *, impatient: Callable[[], bool] = lambda: False) -> None:
         self._is_closed.set()

@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 from storage_helpers import T0, TOPIC_ID, ManualClock, config_of, last_end_offset, run, settings_for
 
-from raftlog.environment import Environment, Network
+from raftlog.environment import Environment, Network, Space
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_headers
@@ -142,6 +142,20 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
             await until(
                 lambda: "second" not in (tmp_path / "cleaner-offset-checkpoint").read_text()
             )
+
+    run(main())
+
+
+def test_a_full_disk_is_compacted_only_if_the_copy_has_room(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as world:
+            world.fill("prices")
+            world.logs.directories[0].is_full = True
+            with mock.patch.object(
+                world.logs.environment.files, "space", return_value=Space(1 << 30, 100)
+            ):
+                assert not await world.cleaner.clean_dirtiest()
+            assert await world.cleaner.clean_dirtiest()
 
     run(main())
 
