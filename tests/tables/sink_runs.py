@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -28,14 +29,14 @@ def numbered(*numbers: Any) -> list[str]:
 def follow(
     cluster: Cluster, topic: str, lake: Lake, *steps: Callable[[], object], **options: Any
 ) -> list[str]:
-    """Run a sink that takes the next step whenever it has caught up, and then stops.
+    """Run a sink that takes the next step whenever it would pause, and then stops.
 
     Return its warnings.
     """
     warnings: list[str] = []
     left = list(steps)
 
-    def pause() -> None:
+    def pause(*_: object) -> None:
         if not left:
             raise Stopped
         left.pop(0)()
@@ -51,7 +52,8 @@ def follow(
             warn=warnings.append,
         )
         sink._pause = pause  # type: ignore[method-assign]
-        assert not sink.run()
+        with mock.patch("raftlog.jobs.runtime.retries.pause", pause):
+            assert not sink.run()
     return warnings
 
 
