@@ -63,6 +63,7 @@ LATER_CAUGHT = (
     "mirror-open-to-producers",
     "mirrored-batches-renumbered",
     "backoffs-do-not-grow",
+    "journal-is-not-replayed",
 )
 
 pytestmark = pytest.mark.usefixtures("quiet")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import shutil
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -25,6 +26,7 @@ from ordinary_year.payments import Payments
 from ordinary_year.sites import office
 
 from raftlog.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
+from raftlog.storage.journal import layout
 
 ORDER = {"id": "1", "customer": "anna", "cents": 1200}
 BILL = b'{"currency":"EUR","id":"1","customer":"anna","cents":1200}'
@@ -80,6 +82,17 @@ def test_a_power_cut_takes_what_was_not_flushed(tmp_path: Path) -> None:
     assert disk.lose_unflushed() == 3 * len("lost")
     left = {path.name: path.read_text() for path in root.iterdir()}
     assert left == {"old": "written back", "flushed": "safe", "new": ""}
+
+    commits = [layout.encode(layout.Commit(number, 0, 0, []), 1) for number in range(3)]
+    empty = bytes(layout.BLOCK_BYTES)
+    journal = root / layout.FOLDER / layout.journal_name(1)
+    journal.parent.mkdir()
+    journal.write_bytes(commits[0] + 2 * empty)
+    disk.write_back()
+    journal.write_bytes(b"".join(commits))
+    subprocess.run(["sync", journal], env=os.environ | disk.variables, check=True)
+    disk.lose_unflushed()
+    assert journal.read_bytes() == commits[0] + commits[1] + empty
 
 
 @pytest.mark.parametrize(
