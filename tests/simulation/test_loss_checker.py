@@ -67,6 +67,12 @@ def test_a_log_ends_at_its_first_damaged_or_missing_batch() -> None:
     }
 
 
+def test_the_records_in_a_journal_count() -> None:
+    sample = Path(__file__).parents[1] / "released/log-journal-1"
+    files = {path.relative_to(sample).as_posix(): path.read_bytes() for path in sample.glob("*/*")}
+    assert list(map(len, content_of(files).logs.values())) == [8, 8]
+
+
 def test_a_record_that_no_fault_destroyed_is_lost() -> None:
     cluster = Cluster()
     assert cluster.problems(0, 1, 2) == []

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import shutil
-import os
 import subprocess
 import sys
 from collections import Counter

@@ -9,6 +9,7 @@ import re
 import struct
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from aiokafka.record.util import calc_crc32c
 
@@ -19,6 +20,12 @@ CRC_END: Final = 21  # The CRC covers all from here.
 LOG: Final = re.compile(r"([\w.-]+)-(\d+)/\d{20}\.log")
 # Other stray logs do not count: nobody is told of them.
 ASIDE: Final = re.compile(r"aside\+[^/]+-stray/\d{20}\.log")
+# Of a commit in a journal: generation, size, CRC. Of an entry: ticket, segment, position, size.
+FRAME: Final = struct.Struct(">QII")
+ENTRY: Final = struct.Struct(">QqII")
+FIRST_ENTRY: Final = 20
+BLOCK_BYTES: Final = 4096
+TICKET: Final = re.compile(r"(.+)/raftlog-journal-(\w+)\.tmp")
 
 
 class Stored(NamedTuple):
@@ -41,6 +48,7 @@ def content_of(files: Mapping[str, bytes]) -> Content:
 
     A log ends at its first damaged or missing batch. Internal topics are left out.
     """
+    files = _with_journal(files)
     content = Content({}, {}, {}, {})
     ends: dict[tuple[str, int], int] = {}
     for path in sorted(path for path in files if not path.startswith("__")):
@@ -62,6 +70,30 @@ def content_of(files: Mapping[str, bytes]) -> Content:
                     HEADER.unpack_from(files[path])[2],
                 )
     return content
+
+
+def _with_journal(files: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the files with the records that a power cut has left only in the journal."""
+    logs = {int(found[2], 16): found[1] for found in map(TICKET.fullmatch, files) if found}
+    restored = dict(files)
+    for journal in (files[path] for path in files if path.startswith("raftlog-journal/")):
+        for ticket, base_offset, position, data in sorted(_entries_in(journal)):
+            path = f"{logs.get(ticket)}/{base_offset:020}.log"
+            old = restored.get(path, b"")
+            if position <= len(old):
+                restored[path] = old[:position] + data + old[position + len(data) :]
+    return restored
+
+
+def _entries_in(journal: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+    for start in range(FRAME.size, len(journal), BLOCK_BYTES):
+        _, size, crc = FRAME.unpack_from(journal, start - FRAME.size)
+        body = journal[start : start + size]
+        rest = body[FIRST_ENTRY:] if crc32(body) == crc else b""
+        while rest:
+            ticket, base_offset, position, size = ENTRY.unpack_from(rest)
+            yield ticket, base_offset, position, rest[ENTRY.size : ENTRY.size + size]
+            rest = rest[ENTRY.size + size :]
 
 
 def records_in(batches: bytes) -> Iterator[Stored]:
