@@ -119,7 +119,7 @@ def clicks_get_a_field(world: LiveWorld) -> None:
 
 def bad_clicks(world: LiveWorld) -> None:
     """Both queries set them aside and continue."""
-    world.health.set_causes(_differs(SLOW), _differs(PAGES))
+    world.health.set_causes(_differs(SLOW), _differs(PAGES), _differs(LAKE))
     for value in BAD_VALUES:
         world.clicks.send_bad(value)
         world.clicks.send(100)
@@ -145,7 +145,7 @@ def retention_cuts_windows(world: LiveWorld) -> None:
     # After a restart, no window is in memory.
     world.stop_jobs()
     world.start_jobs()
-    world.health.set_causes(_differs(PAGES))
+    world.health.set_causes(_differs(PAGES), _differs(LAKE))
     world.pages.lacks += clicks.send_at(old.time_ms)
     clicks.send(100)
     _give_up_set_aside(world, PAGES, world.pages, explaining="retention has deleted")
@@ -157,7 +157,7 @@ def query_changes(world: LiveWorld) -> None:
     world.clicks.send(300)
     world.wait_for_results()
     stopped = Cause("jobs", f"job {PAGES} has stopped")
-    world.health.set_causes(stopped)
+    world.health.set_causes(stopped, _differs(LAKE))
     world.stop_jobs()
     world.pages.query = NEW_PAGES_QUERY
     world.start_jobs()
@@ -165,7 +165,8 @@ def query_changes(world: LiveWorld) -> None:
 
     world.stop_jobs()
     # The sink may look for the new topic before the query has created it.
-    world.health.set_causes(stopped, Cause("jobs", f"job {LAKE} is retrying"), _differs(PAGES))
+    retrying = Cause("jobs", f"job {LAKE} is retrying")
+    world.health.set_causes(stopped, retrying, _differs(PAGES), _differs(LAKE))
     world.pages = Figure(NEW_PAGES_QUERY, "pages-and-devices", lacks=world.clicks.deleted())
     with world.clicks.flowing():
         world.start_jobs()
