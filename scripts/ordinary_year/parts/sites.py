@@ -17,6 +17,7 @@ from tests.kafka_node import running_old_kafka
 from tests.waiting import WAIT_S, eventually
 
 from ..health import Cause
+from ..programs import BILLING
 from ..sites.moving_shop import PATTERNS, MovingShop
 from ..sites.office import PARTITIONS, Office
 from ..sites.world import JOB, SitesWorld
@@ -144,6 +145,8 @@ def shop_loses_its_sites(world: SitesWorld) -> None:
         for site in (world.standby, world.main):
             _fail_over_shop(world, shop, site.servers)
         _restore_shop(world, shop)
+        for site in (world.main, world.standby):
+            site.admin.delete_groups(BILLING)
 
 
 def _fail_over_shop(world: SitesWorld, shop: MovingShop, target: str) -> None:
