@@ -182,7 +182,8 @@ def resume(world: World) -> None:
         else:
             check_exact(reader, health)
         if isinstance(reader, Sink) and world.cause == LOST:
-            assert sorted(reader.taken_back()) == sorted(world.ledger.withdrawn)
+            saved = sorted(reader.taken_back())
+            assert saved == sorted(world.ledger.withdrawn), f"of the lost rows, it keeps {saved}"
 
     world.each(lambda reader: reader.catch_up())
     examine(world, check_start)

@@ -24,8 +24,16 @@ from .world import World
 Failures: TypeAlias = Callable[..., dict[str, Exception]]
 
 NO_POSITION_CHECK = Bug("raftlog.pipeline.positions:check", Continue())
+
+
+def marks_of(event: str, row: str) -> list[pytest.MarkDecorator]:
+    if COLUMNS[event][row].endswith("*"):
+        return [pytest.mark.soak]
+    return [] if event == "overtaken" and row in ("group", "chain") else [pytest.mark.long]
+
+
 CELLS = [
-    pytest.param(event, row, marks=pytest.mark.long)
+    pytest.param(event, row, marks=marks_of(event, row))
     for event, column in COLUMNS.items()
     for row, cell in column.items()
     if cell not in REASONS
@@ -46,7 +54,7 @@ def live_through(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Failures]
     def run(event: str, *rows: str, **options: Any) -> dict[str, Exception]:
         if event == "upstream":
             rows += ("capture",)
-        cells = {row: COLUMNS[event][row] for row in rows}
+        cells = {row: COLUMNS[event][row].rstrip("*") for row in rows}
         with ExitStack() as stack:
             directory = tmp_path_factory.mktemp(event)
             world = World(stack, directory, cells, postgres=postgres, idle=idle, **options)

@@ -121,7 +121,8 @@ class World:
         if any(isinstance(reader, Mirror) for reader in self.readers):
             self.centre = self.new_site(start_time=start_time)
             self._sites.append(self.centre)
-        self.time = self.site.cluster.clock.now() - timedelta(minutes=10)  # Of the next records.
+        # The time of the next records. They share a window, unless an event adds a minute.
+        self.time = self.site.cluster.clock.now().replace(second=0) - timedelta(minutes=10)
         for reader in self.readers:
             self.stack.callback(reader.kill)
             if self._has_table(reader):
@@ -146,6 +147,7 @@ class World:
         """Give each reader the next ids, and return them."""
         first = len(self.ledger.written) + 1
         ids = range(first, first + count)
+        self.time += timedelta(milliseconds=1)
         self.ledger.written.update(ids)
         self.send([self.record(each, {"id": each}) for each in ids])
         for reader in filter(self._has_table, self.readers):

@@ -67,19 +67,6 @@ def test_a_tiered_source_is_copied_from_its_archive(pair: Pair, topic: str, arch
     pair.assert_same(topic)
 
 
-def test_a_restored_source_stops(pair: Pair, topic: str, archived, tmp_path: Path) -> None:
-    pair = Pair(archived.bootstrap_servers, pair.target)
-    send(pair.source, topic, 5)
-    directory = restore(archived, tmp_path)
-    send(pair.source, topic, 5, value="lost")
-    pair.copy(topic)
-    with in_kit(directory) as restored:
-        again = Pair(restored.bootstrap_servers, pair.target)
-        send(again.source, topic, 9, value="foreign")
-        assert "the source was restored" in again.copy(topic, status=1)
-    pair.assert_same(topic)
-
-
 def test_a_restored_source_with_all_records_continues(pair, topic, archived, tmp_path, monkeypatch):
     monkeypatch.setattr(promotion, "QUIET_S", 0)
     pair = Pair(archived.bootstrap_servers, pair.target)

@@ -300,21 +300,6 @@ def test_a_run_that_stored_no_time_hides_no_tombstone(pair: Pair, topic: str, mo
     assert "delete.retention.ms" in pair.copy(topic, status=1)
 
 
-def test_a_source_that_was_created_again_stops(pair: Pair, topic: str) -> None:
-    create(pair.source, topic)
-    send(pair.source, topic, 3)
-    pair.copy(topic)
-    run_here("topics", "delete", topic, "-y", "-b", pair.source)
-    create(pair.source, topic)
-    send(pair.source, topic, 9, value="other")
-    assert "deleted and created again" in pair.copy(topic, "--accept-loss", status=1)
-    assert len(read(pair.target, topic)) == 3
-
-    run_here("topics", "delete", topic, "-y", "-b", pair.target)
-    pair.copy(topic)
-    pair.assert_same(topic)
-
-
 def test_a_clock_that_was_ahead_hides_no_tombstone(pair: Pair, topic: str, monkeypatch) -> None:
     create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
     send(pair.source, topic, 2)

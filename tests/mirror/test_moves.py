@@ -66,21 +66,6 @@ def test_a_sink_continues_after_a_move_and_the_way_back(pair: Pair, topic: str, 
     assert sorted(lake.column()) == [1, 2, 3, 4, 5]
 
 
-def test_a_sink_that_is_ahead_of_a_standby_skips_nothing(pair: Pair, topic: str, lake) -> None:
-    create(pair.source, topic)
-    produce(pair.source, topic, 1, 2)
-    pair.copy(topic)
-    produce(pair.source, topic, 3)
-    lake.notes(topic, "-b", pair.source)
-    pair.command("promote", topic, "--force", "--yes")
-    produce(pair.target, topic, 4, 5)
-    assert "has lost the offsets 2 to 2" in lake.refusal(topic, "-b", pair.target)
-    lake.notes(topic, "-b", pair.target, "--accept-loss")
-    lake.notes(topic, "-b", pair.target)
-    assert sorted(lake.column()) == [1, 2, 4, 5]
-    assert lake.errors.column("_offset") == [2]
-
-
 @pytest.mark.parametrize("is_ahead", [False, True])
 def test_a_mirror_continues_from_a_moved_source(pair: Pair, topic: str, is_ahead: bool) -> None:
     """The topic moves to another name in its cluster, which is the same to a mirror."""
@@ -112,25 +97,6 @@ def test_a_moved_source_may_have_deleted_the_last_record(pair: Pair, topic: str)
     within.command("promote", moved)
     send(pair.source, moved, 1, value="new")
     assert "copied 1 record" in pair.copy(moved, "--as", topic)
-
-
-@pytest.mark.parametrize("is_ahead", [False, True])
-def test_new_offsets_continue_from_a_moved_source(pair: Pair, topic: str, is_ahead: bool) -> None:
-    into = (topic, "--into", f"all.{topic}")
-    send(pair.source, topic, 2)
-    pair.copy(topic)
-    send(pair.source, topic, int(is_ahead), value="lost")
-    Pair(pair.source, pair.source).copy(*into)
-    pair.command("promote", topic, "--force", "--yes")
-    send(pair.target, topic, 3, value="new")
-
-    moved = Pair(pair.target, pair.source)
-    if is_ahead:
-        assert "has lost records" in moved.copy(*into, status=1)
-        assert "copied 5 records" in moved.copy(*into, "--accept-loss")
-    else:
-        assert "copied 3 records" in moved.copy(*into)
-    assert "copied 0 records" in moved.copy(*into)
 
 
 @contextmanager

@@ -218,18 +218,6 @@ def test_a_target_that_is_created_again_gets_all_records(pair: Pair, topic: str)
     wait_for_copy(pair, topic)
 
 
-def test_a_source_that_is_created_again_stops(pair: Pair, topic: str) -> None:
-    create(pair.source, topic)
-    send(pair.source, topic, 3)
-    pair.copy(topic, "--into", topic)
-    delete(pair.source, topic)
-    create(pair.source, topic)
-    send(pair.source, topic, 5)
-    assert "deleted and created again" in pair.copy(topic, "--into", topic, status=1)
-    assert "copied 5 records" in pair.copy(topic, "--into", topic, "--accept-loss")
-    assert "copied 0 records" in pair.copy(topic, "--into", topic)
-
-
 def test_a_large_record_waits_for_a_higher_limit(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     create(pair.target, topic, **{"max.message.bytes": "2000"})

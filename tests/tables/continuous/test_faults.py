@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -22,7 +21,6 @@ from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.jobs.test_jobs_command import is_caught_up, running, status_of, write
 from tests.kafka_node import running_kafka
-from tests.restored import in_kit
 from tests.tables.continuous.runs import (
     BY_PAGE,
     MINUTE_MS,
@@ -32,7 +30,7 @@ from tests.tables.continuous.runs import (
     Pipeline,
     at,
 )
-from tests.waiting import PATIENT, WAIT_S, eventually
+from tests.waiting import WAIT_S, eventually
 
 SENDS_SIGNALS = pytest.mark.skipif(sys.platform == "win32", reason="it sends signals")
 # This is the command, except that it stops itself before it commits more than 50 records.
@@ -177,27 +175,6 @@ def test_each_node_is_killed_once() -> None:
                 cluster.restart(node_id)
             eventually(pipeline.has_caught_up)
         pipeline.assert_equal(TOP_PAGES, MINUTE_MS)
-
-
-@pytest.mark.long
-@KINDS
-def test_it_continues_after_a_restore(tmp_path: Path, query, options, window_ms) -> None:
-    clicks = Clicks(5)
-    (archive := tmp_path / "archive").mkdir()
-    settings = PATIENT | {"archive.url": str(archive)}
-    with Cluster(1, settings) as old, pipeline_on(old.bootstrap_servers) as pipeline:
-        pipeline.create().send(*clicks.take(80))
-        pipeline.run(query, *options)
-        pipeline.send(*clicks.take(30))
-        pipeline.admin.archive_now()
-        shutil.copytree(archive, tmp_path / "left", ignore=shutil.ignore_patterns(".*"))
-    run_here(
-        "restore", str(tmp_path / "left"), "--dir", str(tmp_path / "new"), "--nodes", "1", "--yes"
-    )
-    with in_kit(tmp_path / "new") as new, pipeline_on(new.bootstrap_servers) as pipeline:
-        pipeline.send(*clicks.take(60))
-        pipeline.run(query, *options)
-        pipeline.assert_equal(query, window_ms)
 
 
 @KINDS

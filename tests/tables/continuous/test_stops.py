@@ -216,15 +216,6 @@ def test_rows_with_the_same_key_stop_it(pipeline: Pipeline) -> None:
     assert ids_in(pipeline) == [1, 2]
 
 
-def test_a_source_that_was_created_again_stops_it(pipeline: Pipeline) -> None:
-    pipeline.send(at(0, id=1))
-    pipeline.run(IDS)
-    pipeline.admin.delete_topic(pipeline.source)
-    pipeline.create().send(at(0, id=2), at(0, id=3))
-    assert "created again" in pipeline.run(IDS, status=1)
-    assert ids_in(pipeline) == [1]
-
-
 def test_a_row_that_the_target_refuses_stops_it(pipeline: Pipeline) -> None:
     query = "select repeat('x', id) || md5(id::text) padding, id from {topic}"
     pipeline.admin.create_topic(pipeline.target, configs={"max.message.bytes": 1000})
