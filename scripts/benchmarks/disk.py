@@ -56,7 +56,12 @@ def slow_device(device: ImitatedDevice, cluster: LocalCluster, runs: int) -> lis
 
 def wear(device: ImitatedDevice, cluster: LocalCluster, seconds: int) -> Iterator[Measure]:
     """Yield the bytes a day of one record a second, also with a consumer, and of an idle one."""
-    group = {"group.id": "display", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    group = {
+        "group.id": "display",
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+        "max.poll.interval.ms": 1000 * DAY_S,
+    }
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, **group})
     leader = cluster.nodes[cluster.leaders(TOPIC)[0]]
 
