@@ -146,7 +146,7 @@ def shop_loses_its_sites(world: SitesWorld) -> None:
             _fail_over_shop(world, shop, site.servers)
         _restore_shop(world, shop)
         for site in (world.main, world.standby):
-            site.admin.delete_groups(BILLING)
+            site.run(f"raftlog groups delete {BILLING} --yes")
 
 
 def _fail_over_shop(world: SitesWorld, shop: MovingShop, target: str) -> None:
