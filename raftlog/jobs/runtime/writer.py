@@ -16,6 +16,7 @@ from raftlog.admin.queries.groups import Commit
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
+from raftlog.extras import needed_for
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
@@ -29,6 +30,7 @@ TRANSACTION_S_MAX: Final = 60
 ABORT_S_MAX: Final = 1.0
 BATCH_BYTES_MAX: Final = 1_000_000
 BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
+REBOOTSTRAP_VERSION_MIN: Final = 0x020A0000  # Before 2.10, librdkafka refuses the setting.
 # Another attempt would get these errors again.
 LASTING_CODES: Final = (
     Code.MESSAGE_TOO_LARGE,
@@ -83,8 +85,7 @@ class TransactionalWriter:
             "queue.buffering.max.kbytes": QUEUE_KIB_MAX,
             "queue.buffering.max.messages": 0,
             "allow.auto.create.topics": False,
-            # Otherwise `send_offsets` hangs after all brokers were down. A new writer bootstraps.
-            "metadata.recovery.strategy": "none",
+            **_without_rebootstrap(),
             "delivery.report.only.error": True,
             "on_delivery": self.on_delivery,
         }
@@ -164,6 +165,15 @@ class TransactionalWriter:
         found = error_of_kind(error, f"can't write into {topic}: {reason}")
         is_lasting = error.code() in LASTING_CODES or isinstance(found, NotAuthorized)
         return found if is_lasting else Unreachable(str(found))
+
+
+def _without_rebootstrap() -> dict[str, str]:
+    """With it, `send_offsets` hangs after all brokers were down. A new writer bootstraps anyway."""
+    with needed_for("sending records"):
+        from confluent_kafka import libversion
+
+    is_known = libversion()[1] >= REBOOTSTRAP_VERSION_MIN
+    return {"metadata.recovery.strategy": "none"} if is_known else {}
 
 
 def _is_purge(error: KafkaError) -> bool:
