@@ -20,15 +20,18 @@ from psycopg.rows import dict_row
 
 import raftlog
 from raftlog import Admin, Record
+from raftlog.jobs.runtime import retries
 from raftlog.jobs.sink.bad_records.repair import Repair
 from raftlog.jobs.sink.changes.builder import ChangeBuilder
 from raftlog.jobs.sink.output import Output
 from raftlog.jobs.sink.source import cursor
+from raftlog.pipeline.gaps import read_gaps
+from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone, unreadable
 from tests.tables.lakes import FORMATS, Lake
-from tests.waiting import PATIENT, eventually
+from tests.waiting import PATIENT, WAIT_S, eventually
 
 from .databases import Database
 
@@ -692,7 +695,11 @@ def test_a_value_that_only_looks_like_a_placeholder_is_kept(table: Table) -> Non
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
 @pytest.mark.parametrize(("mode", "ids"), [((), [0, 3]), (("--upsert",), [3])])
 def test_a_first_copy_moves_on_when_retention_overtakes_it(
-    table: Table, monkeypatch: pytest.MonkeyPatch, mode: tuple[str, ...], ids: list[int]
+    table: Table,
+    cluster: Cluster,
+    monkeypatch: pytest.MonkeyPatch,
+    mode: tuple[str, ...],
+    ids: list[int],
 ) -> None:
     for key in range(4):
         table.produce(change("c", key, n=key))
@@ -708,3 +715,32 @@ def test_a_first_copy_moves_on_when_retention_overtakes_it(
     notes = run_here("sink", table.topic, "--postgres", table.place.url, "--until-end", *mode)[1]
     assert "offsets 1 to 2 were deleted" in notes
     assert list(table.values()) == ids
+    assert ("emptying" in notes) == bool(mode)
+    with TableClient(cluster.bootstrap_servers, timeout_s=WAIT_S) as client:
+        topic = "_gaps.sink-postgres-orders"
+        gaps = read_gaps(client.brokers, topic) if client.brokers.leaders([topic]) else []
+    assert any(gap.link.source == table.topic for gap in gaps) == (not mode)
+
+
+@long
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_a_rebuild_is_repeated_until_another_copy_releases_a_deleted_row(
+    table: Table, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table.topic = f"compacted-{table.topic}"
+    config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    cluster.create_topic(table.topic, config=config | {"delete.retention.ms": "1"})
+    table.follow(change("c", 1, n=1))
+    table.place.run("ALTER TABLE orders ADD UNIQUE (id)")
+    table.place.run("CREATE TABLE items (parent int REFERENCES orders (id), _offset bigint)")
+    table.place.run("INSERT INTO items VALUES (1, 0)")
+    table.produce(Record(None, key=change("d", 1).key, partition=0))
+
+    def is_compacted() -> bool:
+        table.produce(change("u", 2, n=2))
+        return 1 not in {record.offset for record in table.admin.consume(table.topic)}
+
+    eventually(is_compacted)
+    monkeypatch.setattr(retries, "pause", lambda *_: table.place.run("DELETE FROM items"))
+    assert "can't remove a row" in table.follow().notes
+    assert table.values() == {2: 2}

@@ -13,6 +13,7 @@ import time
 from raftlog.jobs.runtime import retries
 from raftlog.jobs.runtime.work import stop_at
 from raftlog.pipeline.positions import Loss, Position, Reason
+from raftlog.tables.changes.parsing import warn_of_deleted_start
 from raftlog.tables.scan import Offsets
 
 from .bad_records.errors_table import retire_bad_records
@@ -101,14 +102,23 @@ class LossGuard:
         is_first_copy = self._output.layout.origin is None and all(
             loss.resume_offset <= cursor.first_ends.get(n, 0) for n, loss in losses.items()
         )
+        holes = losses.keys() & cursor.last_records  # The table has earlier records of these.
         for partition, loss in losses.items():
             if is_first_copy:
-                self._output.warn(f"{loss.problem}; the first copy begins after them")
+                self._output.warn(f"{loss.problem}; the first copy continues after them")
+                if partition in holes and not self._copy:
+                    self._output.note_gap(loss.problem)
             else:
                 self._output.report_loss(loss.problem)
             cursor.seek(partition, loss.resume_offset)
-        if losses and is_first_copy and self._copy:
-            self._copy.start_empty()  # The deleted records may have changed its rows.
+        if holes and is_first_copy and self._copy:
+            self._output.warn(
+                f"emptying {self._output.store.place} and filling it again, "
+                "because the deleted records may have changed its rows"
+            )
+            self._copy.start_empty()
+        elif losses and is_first_copy and self._copy:
+            warn_of_deleted_start(cursor.topic, self._output.warn_once)
 
     def check_chunk(self, covered: Offsets, turn: Turn, *, has_holes: bool) -> bool:
         """Return False after a recovery. The scan must then start again."""

@@ -114,8 +114,17 @@ class PostgresStage:
         )
 
     def commit(self, state: State) -> None:
-        if self.unfinished:  # The other copy may need the new rows before it releases the old.
+        """Commit an unfinished stage too, but with a state that leads to another rebuild.
+
+        The other copy may need the new rows before it releases the old ones.
+        """
+        if self.unfinished and state.layout.origin:
             state = state._replace(layout=without_snapshot(state.layout))
+        elif self.unfinished:  # At the old position, the sink finds the missed deletes again.
+            assert self._store.state is not None
+            state = self._store.state._replace(
+                layout=state.layout, bad_count=state.bad_count, records_ahead=state.last_records
+            )
         self._store.write(state, lambda: None)
 
     def close(self) -> None:
