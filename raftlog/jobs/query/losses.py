@@ -29,8 +29,8 @@ class Losses:
     ) -> None:
         # After the first start, a partition that ends too early is more likely a stale answer.
         self._has_begun = False
-        # True from a start without offsets until the query has caught up.
-        self.is_first_copy = False
+        # Where the source ended at a start without offsets. The first copy ends there.
+        self.first_ends: Mapping[int, int] = {}
         self._output = output
         self._client = client
         self._options = options
@@ -93,15 +93,16 @@ class Losses:
             if isinstance(
                 loss := check(position.of_partition(number), source, now_ms=now_ms), Loss
             ):
-                self._accept(loss, has_records=number in position.last_records)
+                self._accept(loss, number, has_records=number in position.last_records)
                 position = position.moved(number, loss.resume_offset)
                 if loss.reason is Reason.MISSED_DELETES:
                     position = position.with_facts(caught_up_ms=now_ms)
         return position
 
-    def _accept(self, loss: Loss, *, has_records: bool) -> None:
+    def _accept(self, loss: Loss, number: int, *, has_records: bool) -> None:
         # A query that had begun a little later would not have got these records either.
-        is_late_start = loss.reason is Reason.DELETED and self.is_first_copy
+        is_first_copy = loss.resume_offset <= self.first_ends.get(number, 0)
+        is_late_start = loss.reason is Reason.DELETED and is_first_copy
         is_accepted = self._options.accepts_loss and not (loss.may_be_stale and self._has_begun)
         if loss.reason is Reason.RECREATED:
             target = self._options.target
@@ -112,6 +113,9 @@ class Losses:
         if loss.reason not in (Reason.DELETED, Reason.MISSED_DELETES):
             self._output.take_back(loss.problem)
         elif has_records or not is_late_start:
+            self._output.note_gap(loss.problem)
+        # The new records before the position are never read, and may belong to new windows.
+        if loss.reason is Reason.REPLACED and self._options.window_ms:
             self._output.note_gap(loss.problem)
 
 

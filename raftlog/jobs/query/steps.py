@@ -88,7 +88,8 @@ class ContinuousQuery:
         self._wider_types: str | None = None  # They have new fields, and are not committed yet.
         self._may_widen = self._options.target is not None
         self._losses = Losses(client, options, output, signals.warn)
-        self._goal: Offsets | None = None  # With `until_end`, it stops at the end of these.
+        self._goal: Offsets = {}  # It reads to the end of these. `until_end` keeps the first.
+        self._goal_ms = 0  # The source had these offsets at this time, or a little later.
         self._read_count = 0
         self._lag: int | None = None
         self._done_s: float | None = None  # All that the source had then is committed.
@@ -163,12 +164,13 @@ class ContinuousQuery:
         topic = client.find(query.topic)
         self._scanner = stack.enter_context(closing(Scanner(client.session(), topic, signals)))
         stored = self._output.start(topic, query.fingerprint)
-        self._losses.is_first_copy |= stored is None
         position = stored or self._first_position(topic)
         if position is None:
             return False
 
         topic = client.find(query.topic)
+        if stored is None:
+            self._losses.first_ends = {n: kept.stop for n, kept in topic.offsets.items()}
         source = self._source = self._open_source(topic, position.facts.types)
         if stored is None and options.target and not (options.types or source.is_text):
             signals.warn(f"the types of {topic.name} are now fixed: {source.declaration or 'none'}")
@@ -247,7 +249,6 @@ class ContinuousQuery:
 
     def _follow(self) -> None:
         topic = self._find()
-        self._goal = self._goal or topic.offsets
         unread = self._unread(topic)
         with closing(self._rows_in(unread)) as rows:
             self._output.skip_written(unread, rows)
@@ -268,8 +269,7 @@ class ContinuousQuery:
             self._lag = count_of(self._unread(topic))
             if not self._lag:
                 self._done_s = began_s
-                self._losses.is_first_copy = False
-                self._position = self._with_time(self._position, topic)
+                self._position = self._with_time(self._position)
                 if self._options.until_end:
                     return
                 # The larger a window, the longer it takes. This leaves half of a core to others.
@@ -278,17 +278,20 @@ class ContinuousQuery:
             self._signals.polling()
 
     def _find(self) -> Topic:
-        self._found_ms = int(time.time() * 1000)
-        return self._client.find(self._query.topic)
+        """Look at the source, and move the goal to its end."""
+        now_ms = int(time.time() * 1000)
+        topic = self._client.find(self._query.topic)
+        if not (self._goal and self._options.until_end):
+            self._goal = topic.offsets
+            self._goal_ms = now_ms
+        return topic
 
-    def _with_time(self, position: Position, topic: Topic) -> Position:
+    def _with_time(self, position: Position) -> Position:
         """Note when a query that passes deletes on has begun, or has last had all records."""
         is_first = position.facts.caught_up_ms is None and position.last_records
-        is_at_end = all(
-            position.offsets.get(n, 0) >= each.stop for n, each in topic.offsets.items()
-        )
+        is_at_end = all(position.offsets.get(n, 0) >= each.stop for n, each in self._goal.items())
         is_due = self._passes_deletes and (is_first or is_at_end)
-        return position.with_facts(caught_up_ms=self._found_ms) if is_due else position
+        return position.with_facts(caught_up_ms=self._goal_ms) if is_due else position
 
     def _rows_in(self, offsets: Offsets) -> Generator[pa.Table]:
         with closing(self._chunks(offsets)) as chunks:
@@ -303,9 +306,8 @@ class ContinuousQuery:
 
     def _unread(self, topic: Topic) -> Offsets:
         """Return the offsets that are not in the result yet. Raises PossibleLoss."""
-        assert self._goal is not None
         self._position = self._losses.before_step(self._position, topic)
-        goal = self._goal if self._options.until_end else topic.offsets
+        goal = self._goal
         return {
             n: range(self._position.offsets.get(n, 0), min(goal.get(n, range(0)).stop, kept.stop))
             for n, kept in topic.offsets.items()
@@ -339,7 +341,7 @@ class ContinuousQuery:
             reasons |= self._windows.compute(topic, read, batches)
 
         offsets = {number: each.stop for number, each in read.items()}
-        position = self._with_time(Position(facts, offsets, epochs, lasts), topic)
+        position = self._with_time(Position(facts, offsets, epochs, lasts))
         bad = _bad_records(topic.name, batches, reasons)
         self._output.commit(position, bad)
         self._position = position

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any
@@ -14,6 +15,7 @@ from confluent_kafka import TopicPartition
 from raftlog.admin.queries.groups import stable_commits_of
 from raftlog.jobs.query import steps
 from raftlog.jobs.query.options import Options
+from raftlog.jobs.query.position import position_in
 from raftlog.jobs.query.query import Query
 from raftlog.jobs.query.rows_ahead import RowsAhead
 from raftlog.jobs.query.target import Target
@@ -119,7 +121,7 @@ def test_a_compacted_target_ends_with_the_newest_row(is_compacted: bool, count: 
 
 @pytest.mark.parametrize("partition", [0, 1])
 def test_another_last_record_stops_it(pipeline: Pipeline, partition: int) -> None:
-    """Windows are computed again, but the rows of a filter stay."""
+    """The other records before the offset are never read, and may belong to new windows."""
     command = (COUNT, *BY_MINUTE) if partition else (IDS,)
     pipeline.send(at(0, partition, id=1))
     pipeline.run(*command)
@@ -127,7 +129,7 @@ def test_another_last_record_stops_it(pipeline: Pipeline, partition: int) -> Non
     assert "an earlier copy of its files" in pipeline.run(*command, status=1)
     pipeline.run(*command, "--accept-loss")
     pipeline.run(*command)
-    assert len(gaps(pipeline)) == 1 - partition
+    assert len(gaps(pipeline)) == 1
 
 
 @pytest.mark.parametrize(
@@ -146,3 +148,36 @@ def test_which_queries_pass_deletes_on(text: str, expected: bool) -> None:
     with closing(Query(Options(text=text, target="out"), ["t"], warn=print)) as query:
         query.bind(columns)
         assert query.passes_deletes(columns) == expected
+
+
+def test_a_run_until_the_end_has_caught_up_although_records_keep_coming(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise an hourly run would stop after a day, as if it had missed deletes."""
+    pipeline.send(at(0, id=0))
+    pipeline.run("from {topic}")
+    pipeline.send(at(0, id=1))
+    times_ms = [int(time.time() * 1000)]
+
+    def send(*_: object) -> None:
+        times_ms.append(int(time.time() * 1000))
+        pipeline.send(at(0, id=2))
+
+    monkeypatch.setattr(Target, "skip_written", send)
+    pipeline.run("from {topic}")
+    with TableClient(pipeline.servers, timeout_s=WAIT_S) as client:
+        position = position_in(stable_commits_of(client.brokers, pipeline.group), pipeline.source)
+    assert times_ms[0] <= position.facts.caught_up_ms <= times_ms[1]
+
+
+@pytest.mark.parametrize(("start", "status"), [(1, 0), (2, 1)])
+def test_a_first_run_skips_only_records_from_before_its_start(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, start: int, status: int
+) -> None:
+    def overtake(*_: object) -> None:
+        pipeline.send(at(0, id=1))
+        pipeline.admin.delete_records({(pipeline.source, 0): start})
+
+    pipeline.send(at(0, id=0))
+    monkeypatch.setattr(Target, "skip_written", overtake)
+    assert "deleted before they were read" in pipeline.run(IDS, status=status)
