@@ -40,23 +40,39 @@ def test_a_standby_follows_a_recreated_topic_and_keeps_the_old_one(pair: Pair, t
     assert "_deleted" not in fail_over(pair)
 
 
+def test_an_emptied_source_leaves_the_standby_ready(pair: Pair, topic: str) -> None:
+    names = (topic, f"{topic}.figures")
+    for name in names:
+        send(pair.source, name, 5)
+    commit(pair.source, topic, 3)
+    pair.copy(*names, "--groups")
+    for name in names:
+        delete(pair.source, name)
+        send(pair.source, name, 1)
+    assert "fail over" in pair.copy(*names, "--groups", status=1)
+    assert "had stopped" not in fail_over(pair, *names)
+    assert len(read(pair.target, topic)) == 5
+    assert committed(pair.target, topic).offset == 3
+
+
 def test_an_interrupted_move_deletes_nothing(pair: Pair, topic: str, monkeypatch) -> None:
     def refuse(*_) -> None:
         raise ClientError("not now")
 
     send(pair.source, topic, 3)
-    pair.copy(topic)
+    send(pair.source, f"{topic}.other", 1)
+    pair.copy(f"{topic}*")
     old = read(pair.source, topic)
     delete(pair.source, topic)
     send(pair.source, topic, 1, value="new")
     monkeypatch.setattr("raftlog.jobs.mirror.mirror.copy_within", lambda *_, **__: None)
-    assert "does not have all" in pair.copy(topic, "--groups", status=1)
+    assert "does not have all" in pair.copy(f"{topic}*", "--groups", status=1)
     monkeypatch.undo()
     monkeypatch.setattr(old_copies, "delete_topic_by_id", refuse)
-    assert "not now" in pair.copy(topic, "--groups", status=1)
+    assert "not now" in pair.copy(f"{topic}*", "--groups", status=1)
     assert read(pair.target, topic) == old
     monkeypatch.undo()
-    assert read(pair.target, kept_topic(pair.copy(topic, "--groups"))) == old
+    assert read(pair.target, kept_topic(pair.copy(f"{topic}*", "--groups"))) == old
     pair.assert_same(topic)
 
 

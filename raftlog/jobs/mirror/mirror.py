@@ -376,7 +376,7 @@ class Mirror:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
             elif isinstance(target, Recreated):
-                if refusal := self._old_copies.replace(name, target):
+                if refusal := self._old_copies.replace(name, target, targets.values()):
                     refusals[name] = refusal
             elif isinstance(target, ClientError) and self._stays_stopped(name, target):
                 topics[name] = self.topics[name]

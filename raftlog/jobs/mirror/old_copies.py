@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, TypeAlias
@@ -26,7 +26,7 @@ from .losses import Reason, Stop
 from .options import MirrorOptions
 from .same_offsets import end_offsets
 from .source import SourceTopic, describe_topics
-from .target import Recreated
+from .target import Recreated, TargetTopic
 from .target_topics import set_configs
 
 PREFIX: Final = "_deleted."  # The pattern `*` does not match it.
@@ -92,10 +92,20 @@ class OldCopies:
         self._is_busy = False
         self._attempts: dict[Origin, _Attempts] = {}
 
-    def replace(self, name: TopicName, found: Recreated) -> Recreated | None:
-        """Return None while the old copy is being set aside, or else why the topic is refused."""
+    def replace(
+        self, name: TopicName, found: Recreated, targets: Iterable[TargetTopic | ClientError]
+    ) -> Recreated | None:
+        """Return None while the old copy is being set aside, or else why the topic is refused.
+
+        `targets` has the outcome of each topic of this mirror.
+        """
         if not self._options.copies_groups:
             return found
+        # A source that has lost its disks may keep its cluster id, and producers create its topics
+        # again. The standby must then stay ready for a failover.
+        if not any(isinstance(each, TargetTopic) and each.stop is None for each in targets):
+            advice = "If the source has lost its data, fail over: `raftlog docs standby-site`"
+            return Recreated(f"{found}. {advice}", found.origin)
         attempts = self._attempts.setdefault(found.origin, _Attempts())
         if not self._is_busy and attempts.due_s <= time.monotonic():
             self._is_busy = True
