@@ -264,6 +264,18 @@ def test_groups_and_queues_follow_without_the_optional_rights(source: Side, targ
     assert "settings" not in str(said)
 
 
+def test_only_a_hidden_side_topic_causes_a_warning(source: Side, target: Side) -> None:
+    for name in ("orders", "retry.billing"):
+        source.admin.create_topic(name, partitions=1)
+    allowed = ("orders", "orders_errors", "dlq.*")
+    source.allow("mirror", "read describe-configs", topics=allowed)
+    options = MirrorOptions(patterns=(*allowed, "retry.billing"), until_end=True)
+    reports = []
+    mirror = Mirror(source.session("mirror"), target.root, options, say=print)
+    mirror.run(lambda: False, reports.append)
+    assert [text.split()[0] for text in reports[-1].warnings] == ["retry.billing"]
+
+
 def test_a_promotion_needs_no_right_for_other_groups(source: Side, target: Side) -> None:
     source.admin.create_topic("orders", partitions=1)
     target.admin.create_topic("local", partitions=1)

@@ -92,6 +92,7 @@ class Mirror:
         self._refusals: Mapping[TopicName, ClientError] = {}  # Why a topic is not in `topics`.
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
+        self._missed: list[str] = []  # Those of them that need a warning.
         self._left_out: list[TopicName] = []
         self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.
@@ -204,11 +205,7 @@ class Mirror:
         warnings = [*self._held_back.warnings, *self._followers.warnings]
         # A source also hides a topic from a user who has lost the right to see it.
         unseen = "is deleted, misspelled, or hidden from this user"
-        warnings += (
-            f"{name} is not copied: it {unseen}"
-            for name in self._unseen
-            if not is_side_topic(name, self.topics)
-        )
+        warnings += (f"{name} is not copied: it {unseen}" for name in self._missed)
         warnings += (
             f"{name} is not copied, so sinks on the target can't follow the migrations of "
             "captured tables; add it to the topics of one mirror"
@@ -308,6 +305,7 @@ class Mirror:
         # Consumers need a schema before its first record arrives.
         self._followers.before_records(found.keys())
         self._follow_topics(found)
+        self._missed = self._find_missed()
         self._left_out = self._definitions_left_out(names)
         if self._options.copies_groups:
             for text in positions_left_out(names, self._options):
@@ -413,6 +411,13 @@ class Mirror:
             for pattern in expected - names
             if not any(matches(name, (pattern,)) for name in names)
         )
+
+    def _find_missed(self) -> list[str]:
+        """Return the unseen topics. A side topic may be absent, but must not be hidden."""
+        sides = {name for name in self._unseen if is_side_topic(name, self.topics)}
+        with asking("source"):
+            hidden = lacking_rights(self._source, sides, [Operation.DESCRIBE])
+        return [name for name in self._unseen if name in hidden or name not in sides]
 
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic. It is reset after a new topic id or a cleared stop."""
