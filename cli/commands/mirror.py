@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import closing, nullcontext
 from functools import partial
 from pathlib import Path
@@ -178,7 +178,7 @@ def mirror(
         raise InvalidArgument(f"name the source with --from{other_way}")
     source_session = _session_of(source, source_config, "--from", session)
     if is_promotion:
-        return partial(_promote, session, source_session, target_session, options, yes=yes)
+        return partial(_promote, session, source_session, target_session, options)
     work = partial(_copy, session, source_session, target_session, options)
     check = partial(_check, source_session, target_session, options)
     return Task(target_session, open=lambda: nullcontext(work), check=check)
@@ -246,19 +246,13 @@ def _copy(
 
 
 def _promote(
-    session: CommandSession, source: Session, target: Session, options: MirrorOptions, *, yes: bool
+    session: CommandSession, source: Session, target: Session, options: MirrorOptions
 ) -> int:
     from raftlog.jobs.mirror.promotion import promote
 
-    def ask(doubts: Sequence[str]) -> None:
-        bar.close()
-        for text in doubts:
-            print_warning(text)
-        confirm("Promote the topics anyway?", yes=yes)
-
     with Brokers(source) as old, Brokers(target) as new, closing(CatchUpBar()) as bar:
         view = ReportPrinter("mirror", bar.show)
-        result = promote(old, new, options, say=view.say, report=view.show, confirm=ask)
+        result = promote(old, new, options, say=view.say, report=view.show)
     _print_promotion(session, target, result)
     return EXIT_FAILED if result.missing else EXIT_OK
 

@@ -263,6 +263,14 @@ def test_groups_and_queues_follow_without_the_optional_rights(source: Side, targ
     assert "_deleted.figures." in str(said)
     assert "settings" not in str(said)
 
+    source.allow("mirror", "describe", groups="secret")
+    sessions = source.session("mirror"), target.session("mirror")
+    assert check_mirror(*sessions, options) == []
+    with Brokers(sessions[0]) as old, Brokers(sessions[1]) as new:
+        notes = promote(old, new, options, say=print, report=print).notes
+    assert "secret has no position on the target" in str(notes)
+    assert "repeats up to" not in str(notes)
+
 
 def test_only_a_hidden_side_topic_causes_a_warning(source: Side, target: Side) -> None:
     for name in ("orders", "retry.billing"):

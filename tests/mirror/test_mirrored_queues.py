@@ -134,14 +134,11 @@ def test_workers_of_the_target_keep_their_progress(pair: Pair, queue: str) -> No
     assert state(pair.target, queue) == (10, [])
 
 
-def test_promote_asks_before_jobs_would_repeat(pair: Pair, queue: str, monkeypatch) -> None:
+def test_promote_counts_the_jobs_that_repeat(pair: Pair, queue: str, monkeypatch) -> None:
     monkeypatch.setattr(share_groups, "_batches", lambda _: {})  # As Apache Kafka answers.
     pair.copy(queue, "--groups")
-    with monkeypatch.context() as patch:
-        patch.setattr("raftlog_cli.terminal.output.is_refused", lambda: True)
-        assert "repeats up to 5 finished jobs" in pair.command("promote", queue, status=1)
-    place(pair.source, queue, 10)
-    assert "repeats" not in pair.command("promote", queue)
+    monkeypatch.setattr("raftlog_cli.terminal.output.is_refused", lambda: True)  # It must not ask.
+    assert "repeats up to 5 finished jobs" in pair.command("promote", queue)
 
 
 def test_several_brokers_take_the_state_and_the_settings_that_they_allow(pair, queue) -> None:

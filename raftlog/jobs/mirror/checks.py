@@ -155,7 +155,7 @@ class _Checks:
         with asking("source"):
             groups = read_groups(self._source, with_queues=True)
             yield from (f"source: {text}" for text in groups.doubts(self._source, partitions))
-        for name in sorted({*groups.within(partitions), *groups.queues.within(partitions)}):
+        for name in sorted(groups.within(partitions)):
             with asking("target"):
                 may_commit = _may_commit(self._target, name)
             if not may_commit:

@@ -5,7 +5,7 @@ A planned promotion loses and repeats nothing, if the clients of the source have
 1. Refuse while a transaction is open, or a group of the topics has members.
 2. Copy what is missing. A mirror that is running meanwhile does no harm.
 3. Refuse if the source has changed since step 1.
-4. Copy the groups a last time. If a queue would repeat or skip jobs, say so and ask.
+4. Copy the groups a last time. If a queue would repeat or skip jobs, say so.
 5. Remove `mirror.source` from the topics.
 6. Look at the source again, because nothing keeps a forgotten client from writing there.
 
@@ -127,12 +127,8 @@ def promote(
     *,
     say: Callable[[str], object],
     report: OnReport,
-    confirm: Callable[[Sequence[str]], object] = lambda _doubts: None,
 ) -> Promotion:
-    """Promote the mirrors of the source's topics that match. Raises ClientError.
-
-    `confirm` gets what queues would repeat or lack, and raises an exception to cancel.
-    """
+    """Promote the mirrors of the source's topics that match. Raises ClientError."""
     try:
         with asking("source"):
             cluster_id = cluster_id_of(source)
@@ -174,9 +170,8 @@ def promote(
         queues = before.queues.within(ends)
         doubts = list(copy_queues(source, target, ends, at_moment=queues, newest=before.queues))
         doubts += queue_differences(target, before.queues, ends)
-    if doubts:
-        confirm(doubts)
-        _require_same_ends(source, target, before, names)  # The answer may have taken long.
+    for text in doubts:
+        say(text)
     notes += doubts or (f"the share group {name} continues where it was" for name in queues)
     notes += _groups_ahead(target, before, ends)
     notes += (_free_name(target, name, origin, options) for name, origin in sides.items())
@@ -552,8 +547,9 @@ def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
     notes = (
         "a transaction may be here with its records in only some of its partitions",
         "groups are at the mirror's last moment, so they may read records again",
-        "share groups are not copied without --groups, or by a mirror of an earlier release: "
-        "one that no note names runs all its jobs again, or skips them",
+        "share groups are not copied without --groups, without the rights, or by a mirror of an "
+        "earlier release: one that no note names runs all its jobs again, or skips them; "
+        "see `raftlog docs standby-site`",
         "new records take offsets that may mean other records on the source",
     )
     ends = {key: each.end for key, each in bounds.items()}

@@ -235,17 +235,22 @@ def queue_differences(target: Brokers, queues: Queues, ends: Ends) -> Iterator[s
     wanted = queues.within(ends)
     copies = read_queues(target).within(dict(ends.values()))
     for name, positions in wanted.items():
+        if name not in copies:
+            yield (
+                f"the share group {name} has no position on the target. Set its start there, "
+                "or its workers repeat or skip jobs: `raftlog docs standby-site`"
+            )
+            continue
         extra_counts = []
         for key, position in positions.items():
             target_key, end_offset = ends[key]
-            copy = copies.get(name, {}).get(target_key, ShareOffset(0, end_offset))
+            copy = copies[name].get(target_key, ShareOffset(0, end_offset))
             # Kafka 4.1 reports no lag, so any job after the start may be finished.
             extra_counts.append((copy.lag or 0) - (position.lag or 0))
         if count := sum(each for each in extra_counts if each > 0):
             yield (
                 f"the share group {name} repeats up to {counted(count, 'finished job')} on the "
-                "target. Apache Kafka and earlier releases pass on only the first unfinished job; "
-                "to repeat none, let the workers finish all jobs on the source first"
+                "target. Apache Kafka and earlier releases pass on only the first unfinished job"
             )
         if count := -sum(each for each in extra_counts if each < 0):
             yield (
