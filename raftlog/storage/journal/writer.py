@@ -252,9 +252,8 @@ class Journal:
 
     async def _remove(self) -> None:
         self._close_file()
-        if self._files.exists(f"{self._directory}/{layout.FOLDER}"):
-            await self._announce(False)
-            await replay.remove_journal(self._files, self._directory)
+        await self._announce(False)
+        await replay.remove_journal(self._files, self._directory)
 
     def abandon(self) -> None:
         """Leave the journal as it is, as a crash does."""

@@ -38,6 +38,17 @@ def test_many_logs_share_one_flush_and_a_clean_stop_leaves_no_trace() -> None:
     asyncio.run(run())
 
 
+def test_a_clean_stop_leaves_no_trace_of_a_journal_that_somebody_has_removed() -> None:
+    async def run() -> None:
+        history = History()
+        await history.begin()
+        history.files.remove_tree("/a/raftlog-journal")
+        await history.manager.close()
+        assert leftovers(history) == (1, [])
+
+    asyncio.run(run())
+
+
 @pytest.mark.parametrize("is_foreseen", [True, False])
 def test_a_full_disk_gets_its_journal_later(monkeypatch, is_foreseen: bool) -> None:
     async def run() -> None:
