@@ -61,6 +61,47 @@ def test_a_cut_at_a_bad_moment(steps: runs.Steps, seed: int) -> None:
     assert not run_scene(steps, seed).problems
 
 
+class Judged(BaseException):
+    """Ends a scene whose records can't be read back."""
+
+
+def test_no_follower_is_elected_if_the_flushed_copy_has_lost_its_journal() -> None:
+    async def steps(scene: Scene) -> None:
+        await scene.write()
+        leader = scene.state.leader
+        directory = scene.cluster.nodes[leader].logs.directory_of(runs.NAME)
+        await scene.cluster.cut_power()
+        scene.cluster.disks[leader].remove_tree(f"{directory.path}/raftlog-journal")
+        await scene.start_first(leader)
+        assert scene.state.leader == NO_NODE
+        assert leader not in scene.state.last_known_elr
+        raise Judged
+
+    with pytest.raises(Judged):
+        run_scene(steps, 1)
+
+
+def test_a_second_cut_just_after_the_leader_has_deleted_all_records() -> None:
+    async def steps(scene: Scene) -> None:
+        cluster = scene.cluster
+        await cluster.cut_power()
+        await scene.start_first(1)
+        await scene.write()
+        leader = scene.state.leader
+        logs = cluster.nodes[leader].logs
+        end_offset = logs.get(runs.NAME).log_end_offset
+        logs.get(runs.NAME).advance_log_start(end_offset)
+        await logs.checkpoint_log_starts()
+        await cluster.cut_power()
+        await scene.start_first(leader)
+        assert scene.state.leader == leader
+        assert cluster.nodes[leader].logs.get(runs.NAME).log_end_offset == end_offset
+        raise Judged
+
+    with pytest.raises(Judged):
+        run_scene(steps, 1)
+
+
 @pytest.mark.long
 def test_random_cuts_with_all_clients() -> None:
     outcome = runs.simulate(1, faults_until_s=6)

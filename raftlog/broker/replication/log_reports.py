@@ -7,7 +7,8 @@ A report says where the log ends and how far it can be trusted. The trust must s
   that config changes, or until it relies on the leader's flush (core/metadata/shared_disk.py).
 - A log is untrusted if it replaces a lost one, or comes from a stale clone of a disk. It stays
   untrusted until its replica is in sync under a leader, or is in none of the ISR, the eligible
-  leader replicas (ELR) and the last known ELR.
+  leader replicas (ELR) and the last known ELR. On a shared disk, only the first counts, because
+  any replica may have had the flushed copy.
 
 Each round first saves the trust, and then sends the reports.
 """
@@ -108,6 +109,8 @@ class LogReports(OccasionalWork):
         hosted = self._hosted
         logs = self._logs
         image = hosted.image
+        broker = image.brokers.get(hosted.node_id)
+        is_disk_shared = broker is not None and broker.shared_disk is not None
         relying = []
         leaderless = []
         is_settled = True
@@ -129,7 +132,7 @@ class LogReports(OccasionalWork):
                 may_be_remembered = (
                     state.leader != NO_NODE and len(state.isr) < partition.min_insync_replicas
                 )
-                if is_in_sync or not (is_candidate or may_be_remembered):
+                if is_in_sync or not (is_candidate or may_be_remembered or is_disk_shared):
                     logs.log_trust.untrusted.discard(name)
             if self._may_rely_on_leader(partition):
                 relying.append(partition)

@@ -12,7 +12,8 @@ no other replica can have a committed record that it lacks. That is proven in on
 - A trusted member had flushed every record before it acknowledged it, and the winner's log is at
   least as complete as that member's.
 - All replicas have reported, and no member's log is untrusted. Replicas that left the ISR earlier
-  must report, too: they may have on disk what the members had only in memory.
+  must report, too: they may have on disk what the members had only in memory. If only the
+  leader has flushed (metadata/shared_disk.py), their logs must be trusted as well.
 
 Brokers of Kafka and of earlier releases can't report. The second proof only requires that they are
 able to lead, so it does not cover their logs. `Candidates.best` says when such a broker wins.
@@ -51,6 +52,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
 from raftlog.core.metadata.history import Elections
 from raftlog.core.metadata.image import MetadataImage, Partition
+from raftlog.core.metadata.shared_disk import shares_flushes
 from raftlog.errors import ErrorCode
 from raftlog.ids import (
     NO_LEADER_EPOCH,
@@ -157,6 +159,13 @@ class Candidates:
         self._is_quorum_recovered = (
             self.partition.leader_epoch > 0 and self.partition.leader_epoch % EPOCHS_SKIPPED == 0
         )
+        # The members claim to be durable as soon as a replica is out of sync. Without a claim, all
+        # were in sync until the crash, and any of them may have the flushed copy.
+        self._has_one_copy = (
+            not self._is_quorum_recovered
+            and shares_flushes(image, name.topic, self.partition.replicas)
+            and not any(report.was_durable for report in self.reports.values())
+        )
         # Brokers of Kafka and of earlier releases do not report.
         self._non_reporting = [
             node_id
@@ -238,7 +247,7 @@ class Candidates:
             return False
         return all(
             node_id in self._non_reporting or not self.reports[node_id].is_doubtful
-            for node_id in self._members
+            for node_id in (needed if self._has_one_copy else self._members)
         )
 
     def _lineage(self, node_id: NodeId, *, among: Iterable[NodeId]) -> Lineage:
@@ -248,6 +257,9 @@ class Candidates:
             node_id in self._members and (self._is_quorum_recovered or not report.is_doubtful)
         ):
             return Lineage.AGREES
+        is_emptied = report.end.last_epoch == NO_LEADER_EPOCH and not report.is_doubtful
+        if is_emptied and self._has_one_copy:
+            return Lineage.AGREES  # The leader has deleted records that only it had flushed.
         members = [self.reports[other] for other in among if other in self._members]
         ends = [member.end for member in members if not member.is_doubtful]
         return report.lineage(max(ends), self.partition.elections) if ends else Lineage.AGREES

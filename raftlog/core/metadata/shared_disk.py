@@ -8,6 +8,8 @@ These rules keep that true:
 - A follower flushes until it has a record of the current leader epoch on disk. So a cut undoes no
   truncation, and the logs can be compared. See `Partition.may_skip_flush`.
 - While a replica is out of sync or moves, all replicas flush.
+- The first node that registers after a cut leaves the ISR, but may have the flushed copy. So its
+  log must be trusted like that of a member: see `Candidates`.
 - A reassignment removes replicas only after a remaining one has flushed: see `unflushed_heirs`.
 """
 
@@ -18,7 +20,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from raftlog.core.metadata.entities import Broker
 from raftlog.core.metadata.features import ELR_FEATURE
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.ids import SCHEMAS_TOPIC, NodeId, TopicPartition
+from raftlog.ids import SCHEMAS_TOPIC, NodeId, TopicName, TopicPartition
 
 
 def is_one_flush_enough(image: MetadataImage, name: TopicPartition) -> bool:
@@ -26,14 +28,19 @@ def is_one_flush_enough(image: MetadataImage, name: TopicPartition) -> bool:
     state = image.partition(name)
     if state is None or state.reassigning or not 1 < len(state.isr) == len(state.replicas):
         return False
+    return shares_flushes(image, name.topic, state.replicas)
+
+
+def shares_flushes(image: MetadataImage, topic: TopicName, replicas: Sequence[NodeId]) -> bool:
+    """True if these replicas keep one flushed copy whenever all of them are in sync."""
     # Without this feature, the last member of the ISR leads after a cut, even with a short log.
-    if not image.features.get(ELR_FEATURE) or not _share_a_disk(state.replicas, image.brokers):
+    if not image.features.get(ELR_FEATURE) or not _share_a_disk(replicas, image.brokers):
         return False
     # An explicit choice applies to each replica.
     return not (
-        name.topic == SCHEMAS_TOPIC
-        or "flush.messages" in image.topic_configs(name.topic)
-        or any("log.flush.interval.messages" in image.broker_configs(node) for node in state.isr)
+        topic == SCHEMAS_TOPIC
+        or "flush.messages" in image.topic_configs(topic)
+        or any("log.flush.interval.messages" in image.broker_configs(node) for node in replicas)
     )
 
 

@@ -10,10 +10,13 @@ import contextlib
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
+from unittest import mock
 
+from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.core.metadata.entities import Partition
 from raftlog.ids import TopicPartition
+from raftlog.protocol.apis import ApiKey
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.checkers import Watch
@@ -93,6 +96,21 @@ class Scene(SharedDiskRun):
         for node_id in set(self.cluster.node_ids) - {without}:
             self.cluster.start(node_id)
         await asyncio.sleep(LATE_S)
+
+    async def start_first(self, node_id: int) -> None:
+        """Start all nodes after a cut. This one registers first, and so leaves a full ISR."""
+        request = ControllerChannel.request
+
+        async def in_order(channel: Any, api_key: ApiKey, fields: Any, **options: Any) -> Any:
+            if api_key is ApiKey.BROKER_REGISTRATION and fields["broker_id"] != node_id:
+                while node_id in self.state.isr:
+                    await self.cluster.wait_for_image()
+            return await request(channel, api_key, fields, **options)
+
+        with mock.patch.object(ControllerChannel, "request", in_order):
+            for each in self.cluster.node_ids:
+                self.cluster.start(each)
+            await asyncio.sleep(CALM_S)
 
     async def _start_all(self) -> None:
         for node_id in set(self.cluster.node_ids).difference(self.cluster.running):
