@@ -98,14 +98,14 @@ class AppendBuilder:
                 else changes_between(self._reader.layout, layout)
             )
             if self._reader.layout.values.is_whole and not layout.values.is_whole:
-                self.resume(layout._replace(rewrite_count=layout.rewrite_count + 1))
+                self.resume(layout.rewritten())
                 unfit = f"earlier ones that do not fit them stay in {WHOLE_VALUE_COLUMN}"
                 self._output.warn(
                     f"rewriting {self._output.store.place}: the values have fields now; {unfit}"
                 )
                 self._output.store.rewrite(self._output.state(), self._reader.rows_with_fields)
             elif changes:
-                self.resume(layout._replace(rewrite_count=layout.rewrite_count + 1))
+                self.resume(layout.rewritten())
                 self._output.warn(
                     f"rewriting {self._output.store.place}: {', '.join(map(str, changes))}"
                 )

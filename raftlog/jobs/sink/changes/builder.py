@@ -1,8 +1,8 @@
 """Builds changes from records, for a table with upserts or in PostgreSQL.
 
-Each record is either applied to the main table, or is in the
-table of bad records. With upserts, a bad record leaves the row of its key as it is. If only some of
-its values do not fit, it writes its row without them.
+Each record is either applied to the main table, or is in the table of bad records. With upserts, a
+bad record leaves the row of its key as it is. If only some of its values do not fit, it writes its
+row without them.
 """
 
 from __future__ import annotations
@@ -17,19 +17,11 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.records.captured.definitions import Definition
 from raftlog.tables.changes.arrow_rows import arrow_type
-from raftlog.tables.changes.change import (
-    PLAIN,
-    TOMBSTONE,
-    Change,
-)
+from raftlog.tables.changes.change import PLAIN, TOMBSTONE, Change
 from raftlog.tables.changes.kinds import BIGINT, NUMBER, TEXT
 from raftlog.tables.changes.layout import ChangeLayout, Column, declared_kinds
 from raftlog.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
-from raftlog.tables.changes.parsing import (
-    horizon_after,
-    obstacle,
-    warn_of_deleted_start,
-)
+from raftlog.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
 from raftlog.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.tables.declared import as_option
 from raftlog.tables.decoding import null_word_warner

@@ -135,9 +135,7 @@ class LakeTable(ChangeTable):
         is_new = self._store.state is None
         empty = table_of([], self._output.changes_layout)
         if has_new_types or migration.dropped or migration.renamed:
-            self._output.layout = self._output.layout._replace(
-                rewrite_count=self._output.layout.rewrite_count + 1
-            )
+            self._output.layout = self._output.layout.rewritten()
             self._store.rewrite(self._output.state(), partial(self._migrated, migration))
         else:
             self._store.commit(self._output.state(), empty)
@@ -146,9 +144,7 @@ class LakeTable(ChangeTable):
             self._store.commit(self._output.state(), empty)
 
     def commit_empty(self) -> None:
-        self._output.layout = self._output.layout._replace(
-            rewrite_count=self._output.layout.rewrite_count + 1
-        )
+        self._output.layout = self._output.layout.rewritten()
         self._store.rewrite(self._output.state(), lambda rows: rows[:0])
 
     def _migrated(self, migration: Migration, rows: pa.Table) -> pa.Table:

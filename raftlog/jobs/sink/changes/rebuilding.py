@@ -36,7 +36,7 @@ class Rebuild:
         self._output.commit()
         self._output.is_loaded = False  # After any error, the sink continues from the old copy.
         migration = migration_between(self._output.layout, layout)
-        self._builder.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
+        self._builder.use(layout.rewritten())
         self._output.restart(starts)
         self._cursor.complete_ms = self._cursor.found_ms
 

@@ -18,9 +18,7 @@ from raftlog.tables.changes.change import (
     unavailable_warning,
 )
 from raftlog.tables.changes.layout import ChangeLayout, Naming
-from raftlog.tables.changes.parsing import (
-    ChangeParser,
-)
+from raftlog.tables.changes.parsing import ChangeParser
 
 from ..output import Output
 from ..stores.store import State

@@ -8,6 +8,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from raftlog.backoff import Backoff
 from raftlog.tables.changes.change import Change
 from raftlog.tables.columns import OFFSET, PARTITION
 from raftlog.tables.last_records import last_records_of
@@ -20,8 +21,8 @@ from ..changes.newer_records import has_newer_records
 from ..output import Output
 from .table import PostgresTable
 
-RETRY_PAUSE_S_MIN: Final = 1.0
-RETRY_PAUSE_S_MAX: Final = 300.0
+RETRY_PAUSE_MS_FIRST: Final = 1000
+RETRY_PAUSE_MS_MAX: Final = 300_000
 
 
 class Conflicts:
@@ -31,7 +32,7 @@ class Conflicts:
         self._copy = copy
         self._table = table
         self._retry_due_s = 0.0
-        self._retry_pause_s = RETRY_PAUSE_S_MIN
+        self._backoff = Backoff(first_ms=RETRY_PAUSE_MS_FIRST, max_ms=RETRY_PAUSE_MS_MAX)
 
     def held_offsets(self) -> dict[int, int]:
         return {partition: each.change.offset for partition, each in self._table.held.items()}
@@ -78,14 +79,13 @@ class Conflicts:
         A row can arrive before its parent, or before another partition releases its unique value.
         """
         if not self._copy.unresolved.to_retry():
-            self._retry_pause_s = RETRY_PAUSE_S_MIN
+            self._backoff.reset()
             return
         is_due = self._output.options.until_end or time.monotonic() >= self._retry_due_s
         # A buffered record may be newer than a bad one.
         if is_due and self._output.progress.read_s is not None and not self._output.parts:
             self._retry_all()
-            self._retry_due_s = time.monotonic() + self._retry_pause_s
-            self._retry_pause_s = min(2 * self._retry_pause_s, RETRY_PAUSE_S_MAX)
+            self._retry_due_s = time.monotonic() + self._backoff.next_pause_ms() / 1000
 
     def _retry_all(self) -> None:
         """Repeat while that helps, because each row may be the parent of another."""

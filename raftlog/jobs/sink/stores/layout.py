@@ -184,6 +184,9 @@ class Layout(NamedTuple):
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
 
+    def rewritten(self) -> Layout:
+        return self._replace(rewrite_count=self.rewrite_count + 1)
+
     def with_fields(self, part: Part, fields: Fields) -> Layout:
         return self._replace(keys=fields) if part == "key" else self._replace(values=fields)
 
