@@ -208,9 +208,8 @@ class Target(Output):
             source = self._client.find(self._source)
             if not newest or not any(is_cut(each, source) for each in self.recall(newest).values()):
                 return
-        self.note_gap(
-            problem
-        )  # Readers of a log have got its rows, and a cut window keeps its own.
+        # Consumers may have read appended rows. A window that retention has cut can't be computed.
+        self.note_gap(problem)
 
     def note_gap(self, problem: str) -> None:
         note_gap(self._client.brokers, self._link, problem, warn=self._events.warn)

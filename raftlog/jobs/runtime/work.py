@@ -55,7 +55,10 @@ class WorkReport:
     retained_wal_bytes: int | None = None
     is_idle: bool = False  # True if it holds back the lagging records on purpose, to commit later.
     error: str | None = None  # What is failing at the moment. It is retried.
-    losses: tuple[str, ...] = ()  # Parts of the work that have stopped at a possible loss.
+    # Parts of the work that have stopped at a possible loss. A mirror's must name their topics, in
+    # a form that `_has_stopped` in pipeline/assessment.py knows.
+    losses: tuple[str, ...] = ()
+    # Their wording decides whether they are findings: see NOT_COPYING in doctor/checks/jobs.py.
     warnings: tuple[str, ...] = ()
     # Each report has all that hold now. The work finds them again after a restart.
     differences: tuple[Difference, ...] = ()
