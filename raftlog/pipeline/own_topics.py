@@ -6,11 +6,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from raftlog.admin.queries.topics import create_topics
+from raftlog.admin.queries.topics import create_if_missing, partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import AlreadyExists, ClientError
+from raftlog.client.errors import ClientError
 from raftlog.client.wire import check
-from raftlog.codes import Code
 from raftlog.protocol.batches import BatchHeader, Record, iterate_records
 
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -30,12 +29,9 @@ def has_topic(brokers: Brokers, topic: str) -> bool:
 
 def ensure_topic(brokers: Brokers, topic: str) -> None:
     """Create a topic unless it exists. Raises ClientError."""
-    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
-    if found.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
-        check(found.error_code, about=f"topic {topic}")
+    if partition_count_of(brokers, topic):
         return
-    error = create_topics(brokers, [topic], partitions=1, configs=TOPIC_CONFIGS)[topic]
-    if error is not None and not isinstance(error, AlreadyExists):
+    if error := create_if_missing(brokers, topic, partitions=1, configs=TOPIC_CONFIGS):
         check(error.code, str(error), about=f"topic {topic}")
 
 

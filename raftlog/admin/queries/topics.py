@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, NotFound, Refused, errors_about
+from raftlog.client.errors import AlreadyExists, ClientError, NotFound, Refused, errors_about
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import FIXED_PARTITIONS, TopicId, TopicPartition
@@ -29,6 +29,20 @@ AUTO_CREATE: Final = "auto.create.topics.enable"
 # Apache Kafka answers before its brokers know a change. They usually do a few milliseconds later.
 SHOWN_WAIT_S: Final = 2.0
 SHOWN_POLL_S: Final = 0.02
+
+
+def partition_count_of(brokers: Brokers, topic: str) -> int:
+    """Return 0 if the topic does not exist. Raises ClientError."""
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    if found.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
+        check(found.error_code, about=f"topic {topic}")
+    return len(found.partitions)
+
+
+def create_if_missing(brokers: Brokers, name: str, **options: Any) -> Refused | None:
+    """Like `create_topics` for one topic, but it is no error if another client was faster."""
+    error = create_topics(brokers, [name], **options)[name]
+    return None if isinstance(error, AlreadyExists) else error
 
 
 def create_topics(

@@ -11,14 +11,12 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import (
     ClientError,
     InvalidArgument,
-    NotAuthorized,
     SubjectForbidden,
     Unreachable,
 )
-from raftlog.client.lookups import TRANSACTION
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
-from raftlog.jobs.runtime.rights import may_use_topic
+from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.records.captured.definitions import definitions_topic
 
 from .catalog import table_names
@@ -50,11 +48,8 @@ def check_capture(session: Session, options: CaptureOptions) -> list[str]:
 
 def _writer_problems(options: CaptureOptions, brokers: Brokers) -> list[str]:
     """Check the transactional id and the registry. A real start tests them by using them."""
-    transactional_id = state_partition(options.name).topic
-    try:
-        brokers.retry(lambda: brokers.coordinator(transactional_id, TRANSACTION))
-    except NotAuthorized:
-        return [f"it needs WRITE on the transactional id {transactional_id}"]
+    if problems := transaction_problems(brokers, state_partition(options.name).topic):
+        return problems
     if options.format == "avro":
         with needed_for("--format avro", extra="registry"):
             from .avro_encoding import AvroEncodings

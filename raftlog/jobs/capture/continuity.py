@@ -5,12 +5,13 @@ PostgreSQL does not check that. It begins wherever its slot is, and skips the re
 
 from __future__ import annotations
 
+from raftlog.ids import CAPTURE_TOPIC_PREFIX
 from raftlog.jobs.runtime.work import PossibleLoss
 
 from .database import History, Publication, Slot
 from .losses import Loss
 from .pgoutput import lsn_text
-from .state import TOPIC_PREFIX, Identity, Position
+from .state import Identity, Position
 
 
 def check_history(identity: Identity, position: Position, history: History) -> None:
@@ -61,7 +62,7 @@ def unknown_slot(name: str, capture: str) -> Loss:
     return Loss(
         f"the database has the slot {name}, but this cluster has no capture {capture}: it has "
         "lost its data, or the slot belongs to another cluster. If the capture moves from there, "
-        f"delete the empty topic {TOPIC_PREFIX}{capture} here, and mirror and promote it. "
+        f"delete the empty topic {CAPTURE_TOPIC_PREFIX}{capture} here, and mirror and promote it. "
         "For a second capture, use another --name"
     )
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.records import PartitionClient
+from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.extras import needed_for
@@ -24,7 +25,7 @@ from raftlog.records.captured.definitions import definitions_topic, encode_defin
 
 from .options import slot_of
 from .state import Identity, state_partition
-from .topics import has_records_after, partition_count_of, read_state
+from .topics import has_records_after, read_state
 
 
 def is_capture(brokers: Brokers, name: str) -> bool:

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.work import Fenced, PossibleLoss
@@ -27,7 +28,6 @@ from .topics import (
     ensure_definitions_topic,
     ensure_state_topic,
     has_records_after,
-    partition_count_of,
     read_state,
     topic_problem,
 )

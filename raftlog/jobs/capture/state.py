@@ -31,7 +31,6 @@ from .options import distinct_topic, usual_topic
 from .pgoutput import Lsn, Transaction
 
 VERSION: Final = 1
-TOPIC_PREFIX: Final = CAPTURE_TOPIC_PREFIX
 WARNINGS_MAX: Final = 3  # For one table. They all have the same fix.
 
 
@@ -251,11 +250,11 @@ class _Version(Struct):
 
 
 def state_partition(name: str) -> TopicPartition:
-    return TopicPartition(TOPIC_PREFIX + name, 0)
+    return TopicPartition(CAPTURE_TOPIC_PREFIX + name, 0)
 
 
 def request_partition(name: str) -> TopicPartition:
-    return TopicPartition(TOPIC_PREFIX + name, 1)
+    return TopicPartition(CAPTURE_TOPIC_PREFIX + name, 1)
 
 
 def decode_state(topic: TopicName, values: Mapping[bytes, bytes]) -> State:

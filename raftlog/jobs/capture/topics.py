@@ -6,11 +6,9 @@ import zlib
 from collections.abc import Mapping
 from typing import Final
 
-from raftlog.admin.queries.topics import create_topics
+from raftlog.admin.queries.topics import create_if_missing, partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachable
-from raftlog.client.wire import check
-from raftlog.codes import Code
+from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.records.captured.definitions import definitions_topic
 from raftlog.records.fetching.ranges import offsets_of, records_in
@@ -33,14 +31,6 @@ KEYED_CONFIGS: Final = {
     "cleanup.policy": "compact",
     "min.compaction.lag.ms": str(7 * 24 * 3600 * 1000),
 }
-
-
-def partition_count_of(brokers: Brokers, topic: TopicName) -> int:
-    """Return 0 if the topic does not exist."""
-    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
-    if found.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
-        check(found.error_code, about=f"topic {topic}")
-    return len(found.partitions)
 
 
 def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = False) -> None:
@@ -84,10 +74,9 @@ def _ensure(
 ) -> int:
     if count := partition_count_of(brokers, topic):
         return count
-    error = create_topics(
-        brokers, [topic], partitions=partition_count, configs=configs, validate_only=validate_only
-    )[topic]
-    if error is not None and not isinstance(error, AlreadyExists):
+    if error := create_if_missing(
+        brokers, topic, partitions=partition_count, configs=configs, validate_only=validate_only
+    ):
         raise Refused(error.code, f"can't create the topic {topic}: {error}")
     count = partition_count_of(brokers, topic)
     if not count and not validate_only:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from raftlog.admin.queries.offsets import LATEST, OffsetAt, list_offsets
+from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotFound, Unreachable
 from raftlog.ids import Offset, TopicName, TopicPartition
@@ -27,7 +28,7 @@ from raftlog.records.sending.producers import QUEUE_KIB_MAX
 
 from .events import BATCH_BYTES_MAX, Batch, Record
 from .state import LastRecord, TableState, state_partition
-from .topics import checksum_of, partition_count_of, partition_problem, read_state
+from .topics import checksum_of, partition_problem, read_state
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError

@@ -18,6 +18,7 @@ from raftlog.config.successors import TIME_DIFFERENCE, TIME_LIMITS, with_success
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.ids import (
     BROKERS_TOPICS,
+    CAPTURE_TOPIC_PREFIX,
     MIRROR_CONFIGS,
     MIRROR_POSITIONS_PREFIX,
     MIRROR_RETENTION_CONFIG,
@@ -29,7 +30,6 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.capture.state import TOPIC_PREFIX as CAPTURE_PREFIX
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import is_definitions_topic
@@ -63,7 +63,7 @@ TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.rat
 TAKES_LETTERS: Final = dead_letter_topics.ENABLE
 MIN_ISR: Final = "min.insync.replicas"
 # Captures and mirrors with new offsets store their positions in these topics.
-STATE_PREFIXES: Final = (CAPTURE_PREFIX, MIRROR_POSITIONS_PREFIX)
+STATE_PREFIXES: Final = (CAPTURE_TOPIC_PREFIX, MIRROR_POSITIONS_PREFIX)
 
 
 @dataclass(frozen=True, kw_only=True)

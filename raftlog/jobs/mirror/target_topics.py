@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from raftlog.admin.queries.configs import DELETE, SET, TOPIC, Change, Resource, alter_configs
 from raftlog.admin.queries.topics import (
+    create_if_missing,
     create_partitions,
-    create_topics,
     default_replication_factor,
 )
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import AlreadyExists, ClientError, Refused
+from raftlog.client.errors import ClientError, Refused
 from raftlog.ids import MIRROR_CONFIGS, TopicName
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.gaps import clear_gap
@@ -67,12 +67,14 @@ def create_topic(
         count = max(count, default_replication_factor(brokers, name))
         if count >= like.replica_count and like.min_isr > 1:
             configs = {MIN_ISR: str(like.min_isr), **configs}
-    error = create_topics(
-        brokers, [name], partitions=partition_count, replication_factor=count, configs=configs
-    )[name]
-    if error is None or isinstance(error, AlreadyExists):  # Another mirror was faster.
-        return None
-    return Refused(error.code, f"can't create {name} on the target: {error}")
+    error = create_if_missing(
+        brokers, name, partitions=partition_count, replication_factor=count, configs=configs
+    )
+    return (
+        None
+        if error is None
+        else Refused(error.code, f"can't create {name} on the target: {error}")
+    )
 
 
 def ensure_targets(

@@ -6,8 +6,7 @@ from contextlib import closing
 
 from raftlog.admin.queries.topics import create_topics
 from raftlog.client.errors import NotAuthorized
-from raftlog.client.lookups import TRANSACTION
-from raftlog.jobs.runtime.rights import may_use_topic
+from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner
 
@@ -36,10 +35,7 @@ def problems_of(client: TableClient, options: Options) -> list[str]:
             for topic, error in errors.items()
             if error
         ]
-    try:
-        client.brokers.coordinator(group_of(options.target), TRANSACTION)
-    except NotAuthorized:
-        problems.append(f"it needs WRITE on the transactional id {group_of(options.target)}")
+    problems += transaction_problems(client.brokers, group_of(options.target))
     if problems:
         return problems
 

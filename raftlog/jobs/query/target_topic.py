@@ -9,9 +9,8 @@ from typing import Final
 
 from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
 from raftlog.admin.queries.offsets import bounds_of
-from raftlog.admin.queries.topics import create_topics
+from raftlog.admin.queries.topics import create_if_missing
 from raftlog.client.errors import (
-    AlreadyExists,
     InvalidArgument,
     NotAuthorized,
     NotFound,
@@ -59,10 +58,10 @@ def create(
 ) -> None:
     """Create a topic, and wait until the brokers know it. Raises ClientError."""
     brokers = client.brokers
-    error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+    error = create_if_missing(brokers, name, partitions=partition_count, configs=configs)
     if isinstance(error, NotAuthorized):
         raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
-    if error is not None and not isinstance(error, AlreadyExists):
+    if error is not None:
         raise InvalidArgument(f"can't create the topic {name}: {error}")
     say(f"created the topic {name}")
     deadline_s = time.monotonic() + brokers.timeout_s

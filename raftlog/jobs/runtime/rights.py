@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.admin.queries.topics import create_topics
+from raftlog.admin.queries.topics import create_if_missing
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import AlreadyExists, NotAuthorized
-from raftlog.client.lookups import metadata_request
+from raftlog.client.errors import NotAuthorized
+from raftlog.client.lookups import TRANSACTION, metadata_request
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.pipeline.own_topics import TOPIC_CONFIGS
@@ -25,14 +25,22 @@ def reporting_problems(brokers: Brokers, name: str) -> list[str]:
     if not may_use_topic(brokers, topic, "WRITE"):
         problems.append(f"it will have no status: it needs WRITE on the topic {topic}")
     elif not brokers.leaders([topic]):
-        error = create_topics(
-            brokers, [topic], partitions=1, configs=TOPIC_CONFIGS, validate_only=True
-        )[topic]
-        if error is not None and not isinstance(error, AlreadyExists):
+        error = create_if_missing(
+            brokers, topic, partitions=1, configs=TOPIC_CONFIGS, validate_only=True
+        )
+        if error is not None:
             problems.append(f"it will have no status: it can't create the topic {topic}: {error}")
     if not _may_join(brokers, topic):
         problems.append(f"it can't have a standby: it needs READ on the group {topic}")
     return problems
+
+
+def transaction_problems(brokers: Brokers, transactional_id: str) -> list[str]:
+    try:
+        brokers.retry(lambda: brokers.coordinator(transactional_id, TRANSACTION))
+    except NotAuthorized:
+        return [f"it needs WRITE on the transactional id {transactional_id}"]
+    return []
 
 
 def may_use_topic(brokers: Brokers, topic: str, operation: str) -> bool:

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
+from raftlog.ids import CAPTURE_TOPIC_PREFIX
 from raftlog.jobs.capture.catalog import Table, Types, read_tables, table_names
 from raftlog.jobs.capture.connections import (
     Connection,
@@ -17,7 +18,7 @@ from raftlog.jobs.capture.connections import (
 )
 from raftlog.jobs.capture.options import is_selected, slot_of
 from raftlog.jobs.capture.pgoutput import Lsn, parse_lsn
-from raftlog.jobs.capture.state import TOPIC_PREFIX, TableState
+from raftlog.jobs.capture.state import TableState
 from raftlog.jobs.capture.topics import read_state
 from raftlog.records.captured.definition_reader import DefinitionReader
 from raftlog.records.captured.values import ValueType
@@ -186,9 +187,9 @@ def find_sources(brokers: Brokers, url: str | None) -> tuple[list[Source], list[
     sources = []
     problems = []
     for topic in brokers.retry(brokers.metadata).topics:
-        if topic.name.startswith(TOPIC_PREFIX):
+        if topic.name.startswith(CAPTURE_TOPIC_PREFIX):
             try:
-                sources.append(Source(brokers, topic.name.removeprefix(TOPIC_PREFIX), url))
+                sources.append(Source(brokers, topic.name.removeprefix(CAPTURE_TOPIC_PREFIX), url))
             except NotAuthorized:
                 continue
             except ClientError as error:
