@@ -301,3 +301,8 @@ def test_a_plain_sink_gets_the_sql_for_its_rights(target: Target, database: Data
     assert f'GRANT USAGE, CREATE ON SCHEMA "public" TO "{user}";' in error
     _, error = run_here("sink", target.topic, *where, "--table", "web.clicks", status=1)
     assert f'CREATE SCHEMA "web" AUTHORIZATION "{user}";' in error
+
+
+def test_the_link_of_a_table_names_its_database_without_secrets() -> None:
+    database = Connection("postgresql://anna:secret@127.0.0.1:5/shop")
+    assert PostgresStore(database, "orders").public_place == "orders in 127.0.0.1:5/shop"

@@ -31,7 +31,9 @@ class Database(threading.local):
     """Each thread has its own connection. It is opened when it is needed, also after an outage."""
 
     def __init__(self, url: str, *, lock_wait_ms: int | None = None) -> None:
-        parse_url(url)
+        parts = parse_url(url)
+        server = ":".join(parts[name] for name in ("service", "host", "port") if name in parts)
+        self.address = f"{server}/{parts.get('dbname', '')}"
         self._url = url
         self._settings = SETTINGS | ({"lock_timeout": str(lock_wait_ms)} if lock_wait_ms else {})
         self._connection: Connection | None = None

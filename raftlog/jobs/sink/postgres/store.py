@@ -117,6 +117,11 @@ class PostgresStore(Store):
         self.database.close()
 
     @property
+    def public_place(self) -> str:
+        """The table with its database, because another database may have a copy of that name."""
+        return f"{self.place} in {self.database.address}"
+
+    @property
     def schema_name(self) -> str:
         if self._schema_name is None:
             ((self._schema_name,),) = self.database.run("SELECT current_schema()")
