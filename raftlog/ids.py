@@ -124,11 +124,12 @@ RESERVED_UUIDS_MAX: Final = 100
 
 
 def is_throwaway(group: str) -> bool:
-    """True if a group seems to be named for one run: by Kafka's tools, or with a UUID."""
+    """True if a group seems to be named for one run: by Kafka's tools, with a UUID or a time."""
     if group.startswith((SQL_GROUP_PREFIX, "sink-")):
         return False
     pattern = r"^(console|perf)-consumer-|[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}"
-    return re.search(pattern, group) is not None
+    unix_time = r"[-_.]1[7-9]\d{8}(\d{3}|\.\d+)?$"
+    return re.search(f"{pattern}|{unix_time}", group, re.IGNORECASE) is not None
 
 
 class TopicPartition(NamedTuple):

@@ -61,7 +61,7 @@ def stopped_groups(pipeline: Pipeline, *kinds: GroupKind) -> list[str]:
         name
         for name, role in pipeline.groups.items()
         if role.kind in kinds and role.reads and role.job is None
-        if pipeline.listed[name].state in WITHOUT_MEMBERS
+        if pipeline.listed[name].state in WITHOUT_MEMBERS and pipeline.can_continue(name)
     ]
 
 

@@ -52,6 +52,17 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
             job = _with_pause(pipeline, report, now_ms)
         else:
             job = _with_positions(report, own, sources, now_ms)
+            if others := pipeline.jobs_sharing_position(report):
+                warning = (
+                    f"it shares its group with {', '.join(others)}, so its lag and its losses are "
+                    "known only while it runs; give each job its own `group`"
+                )
+                job = replace(
+                    job,
+                    lag_records=report.lag_records,
+                    lag_s=job.lag_s or report.lag_s,
+                    warnings=(*job.warnings, warning),
+                )
         gaps = (gap.difference for gap in pipeline.gaps if gap.link in job.links)
         jobs.append(_with_differences(job, gaps))
     causes = _wrong_topics(pipeline, jobs)
@@ -150,7 +161,9 @@ def _wrong_topics(pipeline: Pipeline, jobs: Iterable[JobStatus]) -> dict[str, st
         if configs.get(MIRROR_STOP_CONFIG) and configs.get(MIRROR_SOURCE_CONFIG)
     }
     causes |= {
-        gap.link.target: f"a loss was accepted for {gap.link.target}" for gap in pipeline.gaps
+        gap.link.target: f"a loss was accepted for {gap.link.target}"
+        for gap in pipeline.gaps
+        if gap.is_of_topic
     }
     for job in jobs:
         tables = {each.table for each in job.differences}

@@ -18,7 +18,7 @@ import msgspec
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import Refused
-from raftlog.ids import GAPS_TOPIC_PREFIX, MIRROR_GAPS_TOPIC, TopicPartition
+from raftlog.ids import GAPS_TOPIC_PREFIX, MIRROR_GAPS_TOPIC, SQL_GROUP_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record
 from raftlog.text.display import iso_time
 from raftlog.text.passwords import without_passwords
@@ -38,6 +38,11 @@ class Gap(msgspec.Struct, frozen=True, kw_only=True):
     link: Link
     problem: str
     accepted_ms: int
+
+    @property
+    def is_of_topic(self) -> bool:
+        """False for the table of a sink, which may have the name of a topic."""
+        return self.link.group in (None, SQL_GROUP_PREFIX + self.link.target)
 
     @property
     def difference(self) -> Difference:

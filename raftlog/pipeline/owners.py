@@ -133,13 +133,14 @@ class Pipeline:
 
     @cached_property
     def gaps(self) -> list[Gap]:
+        """The accepted losses, except those of topics that are deleted or hidden."""
         gaps = []
         for topic in self._named(GAPS_TOPIC_PREFIX):
             try:
                 gaps += read_gaps(self.brokers, topic)
             except (ClientError, RaftlogError) as error:
                 self.unreadable_gaps[topic] = str(error)
-        return gaps
+        return [gap for gap in gaps if not gap.is_of_topic or gap.link.target in self.metadata]
 
     @cached_property
     def listed(self) -> dict[str, GroupSummary]:
@@ -224,6 +225,27 @@ class Pipeline:
             if job.kind != "sink" and link.target in self.metadata
             if job.kind != "mirror" or not self._is_promoted(link.target)
         ]
+
+    def jobs_sharing_position(self, sink: JobStatus) -> list[str]:
+        """Return the sinks with other tables that overwrite this one's offsets in its group."""
+        targets = {(link.group, link.source): link.target for link in sink.links}
+        return [
+            job.name
+            for job in self.reports
+            if job.kind == sink.kind == "sink"
+            if any(
+                targets.get((each.group, each.source)) not in (None, each.target)
+                for each in job.links
+            )
+        ]
+
+    def can_continue(self, group: str) -> bool:
+        """False for a standby's copy of a query or a queue, and for a query without its target."""
+        role = self.groups[group]
+        topics = {"sql": role.writes, "queue": role.reads}.get(role.kind)
+        return topics is None or not all(
+            self.mirror_config(topic, MIRROR_SOURCE_CONFIG) for topic in topics
+        )
 
     def _is_promoted(self, topic: str) -> bool:
         was_mirror = bool(self.mirror_config(topic, MIRROR_ORIGIN_CONFIG))

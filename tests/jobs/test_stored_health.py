@@ -16,8 +16,9 @@ from raftlog.admin.queries.offsets import delete_records
 from raftlog.admin.queries.shares import set_share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.ids import SINK_MARK, SQL_MARK, TopicPartition
+from raftlog.ids import MIRROR_SOURCE_CONFIG, SINK_MARK, SQL_MARK, TopicPartition
 from raftlog.jobs.runtime.health import Health
+from raftlog.jobs.runtime.removal import remove_job
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.pipeline import status
 from raftlog.pipeline.gaps import note_gap
@@ -89,7 +90,13 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
 def test_a_group_outlives_its_records_unless_it_is_a_throwaway(site: Site) -> None:
     site.fill("orders", age_s=WEEK_S - HOUR_S)
-    for group in ("billing", "console-consumer-7", f"test-{uuid.UUID(int=5)}"):
+    for group in (
+        "billing",
+        "console-consumer-7",
+        f"test-{uuid.UUID(int=5)}",
+        "a-1767225600",
+        str(uuid.UUID(int=10)).upper(),
+    ):
         site.commit(group, "orders", 2)
     site.commit("finished", "orders", 10)
     (soon,) = site.findings()
@@ -143,10 +150,45 @@ def test_a_job_that_has_ended_has_a_lag_a_margin_and_then_a_loss(site: Site) -> 
     (lost,) = site.findings()
     assert "were deleted before they were read" in lost.meaning
     site.follow(lost, "jobs remove")
+    assert site.findings() == []
+
+    site.commit(SINK.group, "orders", 2, SINK_MARK)  # A plain command.
     (of_group,) = site.findings()
     assert not any("reset-offsets" in fix.command for fix in of_group.fixes)
-    site.follow(lost, "groups delete", "-y")
+    site.follow(of_group, "groups delete", "-y")
     assert site.findings() == []
+
+
+def test_a_removed_query_is_watched_until_its_target_is_deleted(site: Site) -> None:
+    link = Link("orders", "paid", "sql-paid")
+    for topic in ("orders", "paid"):
+        site.fill(topic)
+    site.commit("sql-paid", "orders", 2, SQL_MARK)
+    site.report("filter", "sql", "ended", link)
+    note_gap(site.brokers, link, "a record is missing", warn=pytest.fail)
+    site.delete_before("orders", 5)
+    (note,) = remove_job(site.brokers, "filter")
+    assert note.endswith("raftlog groups delete sql-paid")
+    assert {each.check for each in site.findings()} == {"jobs", "lost-records"}
+
+    standby = Pipeline(site.brokers)
+    standby.mirror_configs["paid"][MIRROR_SOURCE_CONFIG] = "main"
+    assert not standby.can_continue("sql-paid")
+    site.admin.delete_topic("paid")
+    assert site.findings() == []
+
+
+def test_a_sink_gets_neither_the_lag_nor_the_gap_of_another(site: Site) -> None:
+    other = Link("orders", "orders", SINK.group)  # Its table has the name of the topic.
+    site.fill("orders")
+    site.commit(SINK.group, "orders", 10, SINK_MARK)
+    site.report("lake", "sink", "ended", SINK)
+    site.report("other", "sink", "ended", other)
+    note_gap(site.brokers, other, "a record is missing", warn=pytest.fail)
+    job = site.job("lake")
+    assert (job.lag_records, job.lag_s, job.differences) == (None, None, ())
+    assert "shares its group with other" in job.warnings[0]
+    assert remove_job(site.brokers, "other") == []
 
 
 def test_a_job_that_has_ended_notices_a_shorter_topic_and_a_new_one(site: Site) -> None:

@@ -44,14 +44,13 @@ def remove(
             raise InvalidArgument(f"{question} Without a terminal, confirm that with --yes")
         confirm(question, yes=yes)
 
-    notes = []
     with Brokers(session) as brokers:
         if is_capture(brokers, name):
             notes = remove_capture(brokers, name, url=url, keeps_slot=keeps_slot, confirm=ask)
         elif url is not None:
             raise InvalidArgument(f"--postgres needs a capture, and there is no capture {name}")
         else:
-            remove_job(brokers, name)
+            notes = remove_job(brokers, name)
     if session.as_json:
         print_json({"name": name, "removed": True, "notes": notes})
         return

@@ -151,7 +151,9 @@ def _start_or_retire(facts: Facts, job: JobStatus) -> tuple[Fix, ...]:
     if job.state in LIVE_STATES:
         return ()
     remove = shell_command("raftlog", "jobs", "remove", names=[job.name])
-    groups = [name for name, role in facts.groups.items() if role.job == job.name]
+    groups = [
+        name for name, role in facts.groups.items() if role.job == job.name and role.kind == "sql"
+    ]
     return (
         Fix("raftlog jobs run FILE", "or its own command: starts it again"),
         Fix(remove, "only if it will never run again"),
@@ -234,7 +236,7 @@ def _retention_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[
         (
             Fix(
                 "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
-                "keeps the records longer",
+                "keeps the records longer; for a compacted topic, raise delete.retention.ms",
             ),
             *_start_or_retire(facts, job),
         ),

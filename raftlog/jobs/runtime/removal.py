@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from raftlog.admin.queries.groups import describe_group
+from raftlog.admin.queries.groups import delete_group, describe_group
 from raftlog.admin.queries.topics import delete_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
+from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.status import LIVE_STATES, job_topic, read_status
+from raftlog.text.shell import shell_command
 
 
 def has_job(brokers: Brokers, name: str) -> bool:
@@ -32,15 +34,48 @@ def refuse_if_running(brokers: Brokers, name: str) -> None:
         )
 
 
-def remove_job(brokers: Brokers, name: str) -> None:
-    """Delete the topic of a job that does not run. Raises NotFound, ClientError.
+def remove_job(brokers: Brokers, name: str) -> list[str]:
+    """Delete the topic of a job that does not run, and return notes. Raises NotFound, ClientError.
 
-    Its group has no offsets, so the cluster forgets it by itself.
+    The group of its instances has no offsets, so the cluster forgets it by itself.
     """
     if not has_job(brokers, name):
         raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no job {name}")
     refuse_if_running(brokers, name)
+    groups = {}
+    with suppress(ClientError):
+        groups = _own_groups(Pipeline(brokers), name)
     delete_topic(brokers, job_topic(name))
+    return [_retire(brokers, group, kind) for group, kind in groups.items()]
+
+
+def _own_groups(pipeline: Pipeline, name: str) -> dict[str, str]:
+    """Return the kind of each group that has only the position of this job."""
+    own = {
+        (link.group, link.source)
+        for job in pipeline.reports
+        if job.name == name
+        for link in job.links
+    }
+    shared = {link.group for job in pipeline.reports if job.name != name for link in job.links}
+    return {
+        group: role.kind
+        for group, role in pipeline.groups.items()
+        if role.job == name and group not in shared
+        if all((group, topic) in own for topic in role.reads)
+    }
+
+
+def _retire(brokers: Brokers, group: str, kind: str) -> str:
+    """Delete the group of a sink, whose table has the position. A query has no other one."""
+    if kind == "sink":
+        with suppress(ClientError):
+            delete_group(brokers, group)
+            return f"deleted the group {group}, which only showed its lag"
+    return (
+        f"the group {group} keeps its position, and `raftlog doctor` still watches it. "
+        f"If it will never run again: {shell_command('raftlog', 'groups', 'delete', names=[group])}"
+    )
 
 
 def delete_topic(brokers: Brokers, topic: str) -> None:
