@@ -7,9 +7,9 @@ from contextlib import closing
 from typing import Final
 
 from raftlog.admin.queries.groups import BY_NAME_VERSION_MAX, NO_GENERATION
-from raftlog.admin.queries.topics import create_topics
+from raftlog.admin.queries.topics import create_if_missing
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import AlreadyExists, ClientError
+from raftlog.client.errors import ClientError
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey, Code
@@ -129,11 +129,10 @@ class _Checks:
                 yield from self._origins({name: names[name] for name in existing - lacking.keys()})
 
     def _creation(self, name: TopicName, count: int, configs: dict[str, str]) -> Iterator[str]:
-        errors = create_topics(
-            self._target, [name], partitions=count, configs=configs, validate_only=True
-        )
-        if errors[name] is not None and not isinstance(errors[name], AlreadyExists):
-            yield f"target: can't create {name}: {errors[name]}"
+        if error := create_if_missing(
+            self._target, name, partitions=count, configs=configs, validate_only=True
+        ):
+            yield f"target: can't create {name}: {error}"
 
     def _origins(self, topics: dict[TopicName, SourceTopic]) -> Iterator[str]:
         targets = existing_topics(self._target, topics)
