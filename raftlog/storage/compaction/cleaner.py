@@ -12,6 +12,7 @@ Source: https://kafka.apache.org/documentation/#compaction, KIP-354 (maximum lag
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -22,9 +23,11 @@ from raftlog.environment import Environment
 from raftlog.errors import KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.ids import Offset, TopicPartition
 from raftlog.storage.compaction.compaction_round import (
+    INT64_MAX,
     Abandoned,
     CompactionRound,
     LogToClean,
+    NoRoom,
     assess,
 )
 from raftlog.storage.log.log import Log
@@ -32,6 +35,7 @@ from raftlog.storage.manager import LogManager
 
 LOGS_PER_SLICE: Final = 32  # Checked between two turns of the event loop.
 BACKOFF_MS_MIN: Final = 10  # Also where log.cleaner.backoff.ms is 0: the cleaner must not spin.
+NO_ROOM_PAUSE_MS: Final = 3_600_000  # Each failed attempt writes most of the free space.
 
 logger = logging.getLogger("raftlog.storage.cleaner")  # Operators set its level by this name.
 
@@ -73,6 +77,8 @@ class LogCleaner:
         self._postponed: set[Log] = set()
         self.current: Log | None = None  # The log that is being compacted.
         self._uncleanable: set[Log] = set()
+        # For each log whose copy had no room: when that was, and how much was free.
+        self._without_room: dict[Log, tuple[int, int]] = {}
         self._task: asyncio.Task[None] | None = None
         # The loop time from which the disk traffic so far is within the allowed rate.
         self._spent_s = 0.0
@@ -123,6 +129,11 @@ class LogCleaner:
             await self._clean(name, log, plan)
         except RecordsDamaged:
             return False  # The repair comes first.
+        except NoRoom:
+            now_ms = self._environment.clock.monotonic_ms()
+            self._without_room[log] = (now_ms, self._free_bytes(log))
+            logger.warning("%s is not compacted until its disk has more room", log.directory)
+            return False
         except Abandoned:
             logger.debug("%s: the log was truncated while it was compacted", log.directory)
             return False
@@ -146,6 +157,8 @@ class LogCleaner:
         present = set(self._logs.logs.values())
         self._uncleanable &= present
         self._postponed &= present
+        for log in self._without_room.keys() - present:
+            del self._without_room[log]
 
         best: _Candidate | None = None
         for count, (name, log) in enumerate(list(self._logs.logs.items())):
@@ -171,14 +184,8 @@ class LogCleaner:
     async def _assess(self, name: TopicPartition, log: Log) -> LogToClean | None:
         """Return what a round would do for this log, or None if that is too little."""
         stable_offset = self._stable_offset(name)
-        if stable_offset is None:
+        if stable_offset is None or self._waits_for_room(log):
             return None
-        directory = self._logs.directory_of(name)
-        if directory is not None and directory.is_full:
-            # The copy must not take the last space, which would make the directory fail.
-            copy_bytes = min(log.segments.size_bytes, log.config.segment_bytes)
-            if copy_bytes > self._environment.files.space(directory.path).usable_bytes // 2:
-                return None
         if log.compaction_limit is not None:
             stable_offset = min(stable_offset, log.compaction_limit)
         plan = await assess(
@@ -188,10 +195,29 @@ class LogCleaner:
             now_ms=self._environment.clock.trusted_wall_ms(log.config.min_compaction_lag_ms),
             may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
         )
+        # A full disk takes no records, so the log would never become dirty enough.
+        directory = self._logs.directory_of(name)
+        is_full = directory is not None and directory.is_full
         is_due = plan.dirty_bytes > 0 and (
-            plan.is_overdue or plan.ratio > log.config.min_cleanable_dirty_ratio
+            is_full or plan.is_overdue or plan.ratio > log.config.min_cleanable_dirty_ratio
         )
         return plan if is_due or (plan.may_purge and log in self._postponed) else None
+
+    def _waits_for_room(self, log: Log) -> bool:
+        """True after `NoRoom`, until the pause is over or the free space has doubled."""
+        if log not in self._without_room:
+            return False
+        since_ms, free_bytes = self._without_room[log]
+        is_recent = self._environment.clock.monotonic_ms() < since_ms + NO_ROOM_PAUSE_MS
+        return is_recent and self._free_bytes(log) <= 2 * free_bytes
+
+    def _free_bytes(self, log: Log) -> int:
+        """Return the room for a copy. It has no limit if it is unknown, or the margin is off."""
+        with contextlib.suppress(StorageError):  # The next write reports a broken disk.
+            total_bytes, free_bytes = self._environment.files.space(log.directory)
+            if total_bytes and self._settings.log_dir_min_free_bytes:
+                return free_bytes
+        return INT64_MAX
 
     async def _clean(self, name: TopicPartition, log: Log, plan: LogToClean) -> None:
         started_ms = self._environment.clock.monotonic_ms()
@@ -202,7 +228,9 @@ class LogCleaner:
             clock=self._environment.clock,
             throttle=self,
             map_bytes_max=self._settings.log_cleaner_dedupe_buffer_size,
+            free_bytes=lambda: self._free_bytes(log),
         )
+        self._without_room.pop(log, None)
         await self._checkpoint_committed(name)
         clean_offset = await compaction.run()
         if compaction.has_postponed:

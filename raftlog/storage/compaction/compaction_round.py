@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Generator, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from typing import Final, Protocol, TypeVar
 
 from msgspec import Struct
@@ -40,12 +40,19 @@ from raftlog.storage.segments.unpacking import content_bytes_max, small_content
 SEGMENTS_REPLACED_MAX: Final = 64
 BATCHES_PER_SLICE: Final = 64  # Small batches copied between two turns of the event loop.
 INT64_MAX: Final = 2**63 - 1
+# A copy leaves this much of the disk free, or half of what was free at its start if that is less.
+LEFT_FREE_BYTES: Final = 32 * 1024 * 1024
+COPIES_PER_FREE_SPACE: Final = 16  # Replicas on the same disk make their copies at the same time.
 
 Result = TypeVar("Result")
 
 
 class Abandoned(Exception):
     """The round has stopped early, because the log has changed or can't be compacted now."""
+
+
+class NoRoom(Abandoned):
+    """The copy of a segment would take the last space, and so make the log directory fail."""
 
 
 class Throttle(Protocol):
@@ -143,12 +150,14 @@ class CompactionRound:
         clock: Clock,
         throttle: Throttle,
         map_bytes_max: int,
+        free_bytes: Callable[[], int] = lambda: INT64_MAX,
     ) -> None:
         self._log = log
         self._plan = plan
         self._files = files
         self._clock = clock
         self._throttle = throttle
+        self._free_bytes = free_bytes
         self._changes = log.segments.changes
         self._keys = KeyOffsets(
             start_offset=plan.first_dirty_offset,
@@ -252,7 +261,9 @@ class CompactionRound:
         # larger, and one at the end.
         index_entries_max = config.segment_index_bytes // TIME_ENTRY_BYTES - 1
         size_bytes_max = min(
-            config.segment_bytes, index_entries_max * max(config.index_interval_bytes, HEADER_BYTES)
+            config.segment_bytes,
+            index_entries_max * max(config.index_interval_bytes, HEADER_BYTES),
+            self._free_bytes() // COPIES_PER_FREE_SPACE,
         )
         groups: list[list[Segment]] = []
         size_bytes = 0
@@ -315,6 +326,8 @@ class CompactionRound:
     ) -> bool:
         """Copy the records that stay. Return whether any batch has changed."""
         changed = self._is_purging = False
+        free_bytes_min = min(self._free_bytes() // 2, LEFT_FREE_BYTES)
+        allowed_bytes = 0  # Until the next measurement.
         for segment in group:
             batch_filter.transactions.expect(
                 self._log.segments.aborted_in(segment.base_offset, segment.size_bytes)
@@ -332,10 +345,20 @@ class CompactionRound:
                         cleaned.aborted.append(transaction)
                     batch_filter.aborted.clear()
                     if kept is not None:
+                        allowed_bytes -= len(kept)
+                        if allowed_bytes < 0:
+                            allowed_bytes = self._require_room(free_bytes_min + len(kept))
                         cleaned.write((kept,))
                         cleaned.added_batch(parse_header(kept))
                         await self._throttle.spend(len(kept))
         return changed
+
+    def _require_room(self, size_bytes: int) -> int:
+        """Raise NoRoom unless this much is free. Return this copy's share of the rest."""
+        rest_bytes = self._free_bytes() - size_bytes
+        if rest_bytes < 0:
+            raise NoRoom
+        return min(rest_bytes // COPIES_PER_FREE_SPACE, LEFT_FREE_BYTES)
 
     async def _pause(self, size_bytes: int, _batch_count: int) -> None:
         await self._throttle.spend(size_bytes)

@@ -146,15 +146,47 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
     run(main())
 
 
-def test_a_full_disk_is_compacted_only_if_the_copy_has_room(tmp_path: Path) -> None:
+def leave_room(world: World, log: Log, room_bytes: int) -> Any:
+    """Imitate a disk that has this much free now, and fails if the log's files fill it."""
+
+    def used_bytes() -> int:
+        return sum(path.stat().st_size for path in Path(log.directory).glob("*.log*"))
+
+    total_bytes = used_bytes() + room_bytes
+
+    def space(_path: str) -> Space:
+        assert used_bytes() < total_bytes
+        return Space(total_bytes, total_bytes - used_bytes())
+
+    return mock.patch.object(world.logs.environment.files, "space", space)
+
+
+def test_a_full_disk_compacts_a_log_that_is_larger_than_its_room(tmp_path: Path) -> None:
     async def main() -> None:
         async with opened(tmp_path) as world:
-            world.fill("prices")
+            log = world.fill("prices", keys=40)
+            log.roll()
+            log.reconfigure(config_of(cleanup_policy=("compact",), min_cleanable_dirty_ratio=1.0))
             world.logs.directories[0].is_full = True
-            with mock.patch.object(
-                world.logs.environment.files, "space", return_value=Space(1 << 30, 100)
-            ):
+            with leave_room(world, log, 2500):
+                assert await world.cleaner.clean_dirtiest()
                 assert not await world.cleaner.clean_dirtiest()
+            assert await offsets(log) == list(range(20, 60))
+
+    run(main())
+
+
+def test_a_copy_without_room_waits_and_lets_other_logs_pass(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as world:
+            log = world.fill("prices", keys=60)
+            other = world.fill("other")
+            with leave_room(world, log, 500):
+                assert not await world.cleaner.clean_dirtiest()
+                assert await world.cleaner.clean_dirtiest()
+                assert not await world.cleaner.clean_dirtiest()
+            assert len(await offsets(other)) < 60
+            assert await offsets(log) == list(range(60))
             assert await world.cleaner.clean_dirtiest()
 
     run(main())
