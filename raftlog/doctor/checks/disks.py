@@ -90,7 +90,7 @@ def check_space(facts: Facts) -> Iterator[Finding]:
                     ),
                     "shows what takes the space",
                 ),
-                *_shrinking(topic, is_tiered=facts.is_tiered(topic)),
+                *_shrinking(facts, topic),
             ),
             tuple(f"broker {node}" for node in nodes),
         )
@@ -101,7 +101,7 @@ def _refuses_producers(facts: Facts, directory: Directory) -> bool:
     return report is not None and directory.path in report.full_directories
 
 
-def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:
+def _shrinking(facts: Facts, topic: str) -> tuple[Fix, ...]:
     """Return the commands that make a topic smaller on the disks.
 
     A tiered one need not lose records for that.
@@ -110,7 +110,9 @@ def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:
     def command(name: str, *options: str) -> str:
         return shell_command("raftlog", "topics", name, *with_options([topic], *options))
 
-    if is_tiered:
+    if "delete" not in (facts.topic_setting(topic, "cleanup.policy") or "delete"):
+        return ()  # It has no retention, and refuses `delete-records`.
+    if facts.is_tiered(topic):
         return (
             Fix(
                 command("alter", "--config", "local.retention.ms=3600000"),

@@ -919,6 +919,16 @@ def test_a_tiered_topic_on_a_full_disk_need_not_lose_records() -> None:
     ]
 
 
+def test_a_compacted_topic_on_a_full_disk_gets_no_advice_that_it_refuses() -> None:
+    full = [Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, GIB, largest="orders")]
+    (finding,) = examine(
+        changed(directories=full, topic_settings={"orders": topic(cleanup_policy="compact")})
+    )
+    assert [fix.command for fix in finding.fixes] == [
+        "raftlog cluster log-dirs --broker 1 --replicas"
+    ]
+
+
 def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:
     changes, _ = WRONG["unreachable-leaders"]
     found = examine(changed(**changes))
