@@ -123,8 +123,8 @@ class View(Observer):
         if before is None or now.controller != before.controller:
             controller = "none" if now.controller is None else f"node {now.controller}"
             self.event("controller", f"active controller: {controller}")
-        if before is None:
-            return
+        # Partitions that have no leader from the start may wait for an operator.
+        before = before or now._replace(leaderless=0)
         if now.under_replicated != before.under_replicated or now.leaderless != before.leaderless:
             self.event(
                 "partitions",

@@ -7,9 +7,10 @@ import re
 import shlex
 import socket
 from pathlib import Path
+from unittest import mock
 
 import pytest
-from raftlog_cli.commands.local.up_view import export_of
+from raftlog_cli.commands.local.up_view import View, export_of
 from raftlog_cli.main import COMMANDS, TASKS, needed_commands, run
 
 from raftlog.local.files.node_files import client_address, read_properties
@@ -17,6 +18,7 @@ from raftlog.local.ports import free_ports
 from raftlog.local.up.cluster_files import prepare, set_durable
 from raftlog.local.up.first_start import FirstStart
 from raftlog.local.up.up_options import UpOptions, place_of
+from raftlog.local.up.up_watch import ClusterView
 
 
 @pytest.fixture
@@ -541,3 +543,14 @@ def test_only_the_commands_of_the_line_are_loaded(line: str, names: list[str]) -
 
 def test_the_help_lists_each_command_under_one_task() -> None:
     assert sorted(name for names in TASKS.values() for name in names) == sorted(COMMANDS)
+
+
+@pytest.mark.parametrize("count", [0, 3])
+def test_up_reports_partitions_without_a_leader_at_its_start(
+    count: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    view = View(mock.MagicMock())
+    view.ready(mock.MagicMock(seconds=1.0))
+    for _ in range(2):
+        view.show(ClusterView(brokers=frozenset({1}), leaderless=count))
+    assert capsys.readouterr().out.count(f"without a leader: {count}") == bool(count)
