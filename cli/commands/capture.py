@@ -10,13 +10,13 @@ from typing import Annotated, Final, cast, get_args
 import typer
 
 from raftlog.admin.queries.configs import value_of
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.extras import require
 from raftlog.jobs.capture.options import (
     NOT_IN_TOPICS,
     CaptureOptions,
-    is_pattern,
     qualified,
 )
 from raftlog.jobs.runtime.job_file import NAME

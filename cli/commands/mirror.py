@@ -12,13 +12,14 @@ import typer
 
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.queries.configs import value_of
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.brokers import Brokers
 from raftlog.client.default_cluster import choose_cluster
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
-from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions, is_pattern
+from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
 from raftlog.jobs.runtime.work import OnReport, Task
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size

@@ -147,6 +147,7 @@ class Reading(NamedTuple):
     safe: int | None = None
     finished: int = 0
     has_members: bool = True
+    advised_bytes: int | None = None  # A larger `retention.bytes`, if the present one is near.
 
     @property
     def loss(self) -> Reason | None:

@@ -25,7 +25,8 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.pipeline.owners import GroupKind, Pipeline
-from raftlog.pipeline.positions import Reason
+from raftlog.pipeline.positions import KEEPS_UP_MS, Reason, advised_bytes
+from raftlog.pipeline.sources import size_limits
 from raftlog.protocol.batches import iterate_batches
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
@@ -69,12 +70,24 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
     """Return how far the groups have read, with or without members. Raises ClientError."""
     stopped = set(stopped_groups(pipeline, "consumer", "queue", "sink", "sql", "copy"))
     groups = [*active_groups(pipeline), *stopped]
-    return [
+    readings = [
         one._replace(has_members=one.group not in stopped)
         for one in readings_of(pipeline.brokers, groups, facts, now_ms=now_ms)
         # Until the promotion, a mirror would undo any change to the offsets that it copies.
         if pipeline.groups[one.group].kind != "copy"
         or not pipeline.mirror_config(one.partition.topic, MIRROR_SOURCE_CONFIG)
+    ]
+
+    ends = {one.partition: one.end for one in readings if one.lag > 0}
+    limits = size_limits(pipeline.brokers, ends, facts.topic_setting)
+    fresh = first_since(pipeline.brokers, dict.fromkeys(limits, now_ms - KEEPS_UP_MS), ends)
+    return [
+        one
+        if one.loss or (one.has_members and one.committed >= fresh.get(one.partition, 0))
+        else one._replace(
+            advised_bytes=advised_bytes(one.end - one.committed, limits.get(one.partition))
+        )
+        for one in readings
     ]
 
 

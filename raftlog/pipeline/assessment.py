@@ -18,7 +18,17 @@ from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
 
 from .links import Difference, Link
 from .owners import Pipeline
-from .positions import Loss, Position, Reason, Source, check, is_same_topic
+from .positions import (
+    KEEPS_UP_MS,
+    Loss,
+    Position,
+    Reason,
+    Source,
+    advised_bytes,
+    check,
+    is_near,
+    is_same_topic,
+)
 from .sources import sources_of
 from .status import LIVE_STATES, JobStatus
 
@@ -27,6 +37,13 @@ WORKING_STATES: Final = ("running", "differs")
 # The start of the reason for an inherited difference, and the end of that for a lost position.
 FOLLOWS: Final = "it follows"
 AT_NEXT_START: Final = ". Its next start builds it again, or says what --accept-loss would do"
+# The warnings of retention. Each follows the name of a topic.
+SIZE_IS_NEAR: Final = " may soon delete unread records; raise its retention.bytes to "
+DELETES_ARE_NEAR: Final = " may drop unread deletes (delete.retention.ms); start the job"
+NIGHTLY_PAUSE_MS_MAX: Final = 26 * 3600_000
+# A query that passes deletes on commits this for partition 0. See jobs/query/position.py.
+# A sink has that time only in its table.
+CAUGHT_UP: Final = re.compile(r'"caught_up_ms":(\d{1,19})')
 
 
 def list_jobs(brokers: Brokers) -> list[JobStatus]:
@@ -51,7 +68,7 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
         if report.kind == "mirror":
             job = _with_pause(pipeline, report, now_ms)
         else:
-            job = _with_positions(report, own, sources, now_ms)
+            job = _with_positions(pipeline, report, own, sources, now_ms)
             if others := pipeline.jobs_sharing_position(report):
                 warning = (
                     f"it shares its group with {', '.join(others)}, so its lag and its losses are "
@@ -61,7 +78,7 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
                     job,
                     lag_records=report.lag_records,
                     lag_s=job.lag_s or report.lag_s,
-                    warnings=(*job.warnings, warning),
+                    warnings=(*report.warnings, warning),
                 )
         gaps = (gap.difference for gap in pipeline.gaps if gap.link in job.links)
         jobs.append(_with_differences(job, gaps))
@@ -102,6 +119,7 @@ def _sources_of_all(
 
 
 def _with_positions(
+    pipeline: Pipeline,
     job: JobStatus,
     positions: Mapping[TopicPartition, Position],
     sources: Mapping[tuple[TopicPartition, Position], Source],
@@ -126,13 +144,42 @@ def _with_positions(
             margins_s.append(0.0 if verdict.reason is Reason.DELETED else None)
 
     left_s = min((each for each in margins_s if each is not None), default=None)
-    job = replace(job, retention_left_s=left_s) if known else job
+    warnings = (*job.warnings, *_retention_warnings(pipeline, job, known, now_ms))
+    job = replace(job, retention_left_s=left_s, warnings=warnings) if known else job
     if known and len(known) == len(positions) and job.state not in LIVE_STATES:
         job = _with_lag(job, known, now_ms)
     lost = (
         Difference(each.target, losses[each.source]) for each in job.links if each.source in losses
     )
     return _with_differences(job, lost)
+
+
+def _retention_warnings(
+    pipeline: Pipeline, job: JobStatus, known: Sequence[tuple[Position, Source]], now_ms: int
+) -> Iterator[str]:
+    if job.state not in WORKING_STATES or job.lag_s is None or job.lag_s * 1000 >= KEEPS_UP_MS:
+        advised = sorted(
+            (source.key.topic, size_bytes)
+            for each, source in known
+            if each.offset in source.offsets
+            if (size_bytes := advised_bytes(source.offsets.stop - each.offset, source.size_limit))
+        )
+        yield from (f"{topic}{SIZE_IS_NEAR}{largest}" for topic, largest in dict(advised).items())
+
+    # Deletes stay for a day by default, so a nightly job gets near that before each of its runs.
+    if job.state in ("ended", "dead") and now_ms - job.reported_ms > NIGHTLY_PAUSE_MS_MAX:
+        ages_ms = [
+            now_ms - int(caught_up[1])
+            for link in job.links
+            for commit in pipeline.commits.get(link.group or "", {}).values()
+            if (caught_up := CAUGHT_UP.search(commit.metadata))
+        ]
+        yield from {
+            source.key.topic + DELETES_ARE_NEAR
+            for each, source in known
+            if each.offset in source.offsets and source.retention.deletes_ms is not None
+            if is_near(behind=max(ages_ms, default=0), kept=source.retention.deletes_ms)
+        }
 
 
 def _with_lag(job: JobStatus, known: Sequence[tuple[Position, Source]], now_ms: int) -> JobStatus:

@@ -15,6 +15,7 @@ from raftlog.ids import NO_UUID, Offset, TopicPartition
 from raftlog.text.display import offsets_text
 
 NEAR_SHARE: Final = 0.25  # Retention is near when less than this fraction of it is left.
+KEEPS_UP_MS: Final = 60_000  # A running reader with less lag may only wait for its next commit.
 DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
 
 
@@ -47,6 +48,13 @@ class Retention(NamedTuple):
         )
 
 
+class SizeLimit(NamedTuple):
+    """The `retention.bytes` of a partition, and its average bytes per offset."""
+
+    kept_bytes: int
+    offset_bytes: float
+
+
 class Tail(NamedTuple):
     """What the source has now from the reader's last record up to its position."""
 
@@ -67,6 +75,7 @@ class Source(NamedTuple):
     retention: Retention = Retention()
     unread_ms: int | None = None  # The timestamp of the first unread record.
     is_unread_compacted: bool = False  # True if compaction has removed unread records.
+    size_limit: SizeLimit | None = None
 
 
 class Reason(Enum):
@@ -109,6 +118,23 @@ def check(position: Position, source: Source, *, now_ms: int = 0) -> Continue | 
         or _other_records(position, source)
         or _unread_removed(position, source, now_ms)
         or _margin(position, source, now_ms)
+    )
+
+
+def is_near(*, behind: float, kept: float) -> bool:
+    """True if a reader is behind by most of what a topic keeps, in time, bytes or offsets."""
+    return behind > (1 - NEAR_SHARE) * kept
+
+
+def advised_bytes(unread_count: int, limit: SizeLimit | None) -> int | None:
+    """Return a `retention.bytes` with enough room, if the present one is near."""
+    if limit is None or unread_count <= 1:  # The last offset may be a transaction's marker.
+        return None
+    unread_bytes = int(unread_count * limit.offset_bytes)
+    return (
+        2 * max(unread_bytes, limit.kept_bytes)
+        if is_near(behind=unread_bytes, kept=limit.kept_bytes)
+        else None
     )
 
 
@@ -203,5 +229,5 @@ def _margin(position: Position, source: Source, now_ms: int) -> Continue:
     ]
     return Continue(
         min((left_ms / 1000 for left_ms, _ in margins_ms), default=None),
-        any(left_ms < NEAR_SHARE * kept_ms for left_ms, kept_ms in margins_ms),
+        any(is_near(behind=kept_ms - left_ms, kept=kept_ms) for left_ms, kept_ms in margins_ms),
     )

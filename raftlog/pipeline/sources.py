@@ -6,22 +6,37 @@ partition has no leader.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
-from raftlog.admin.queries.offsets import EARLIEST, LATEST, EpochEnd, epoch_ends, known_offsets
+from raftlog.admin.queries.log_dirs import replica_sizes
+from raftlog.admin.queries.offsets import (
+    EARLIEST,
+    LATEST,
+    EpochEnd,
+    epoch_ends,
+    known_offsets,
+    local_starts,
+)
+from raftlog.admin.queries.partitions import grouped, partitions_in
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_CONFIGS, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.identity import shared_ends
 
-from .positions import Position, Retention, Source, is_same_topic
+from .positions import Position, Retention, SizeLimit, Source, is_same_topic
 
-CONFIGS: Final = ("cleanup.policy", "retention.ms", "delete.retention.ms", *MIRROR_CONFIGS)
+CONFIGS: Final = (
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "delete.retention.ms",
+    *MIRROR_CONFIGS,
+)
 LIMITS: Final = FetchLimits(32 * 1024, 4 * 1024 * 1024, wait_ms=200)
 
 
@@ -53,6 +68,7 @@ def sources_of(
         if Retention.of(configs[key.topic]).records_ms is not None
     }
     times_ms = _first_times_ms(brokers, expiring)
+    limits = size_limits(brokers, ends, lambda topic, name: configs.get(topic, {}).get(name))
     return {
         key: Source(
             key,
@@ -64,8 +80,38 @@ def sources_of(
             epoch_end=end if isinstance(end := answers.get(key), EpochEnd) else None,
             retention=Retention.of(configs[key.topic]),
             unread_ms=times_ms.get(key),
+            size_limit=limits.get(key),
         )
         for key, start in starts.items()
+    }
+
+
+def size_limits(
+    brokers: Brokers,
+    ends: Mapping[TopicPartition, int],
+    config_of: Callable[[str, str], str | None],
+) -> dict[TopicPartition, SizeLimit]:
+    """Return the limits of the partitions that have one. Sizes need DESCRIBE on the cluster."""
+    kept = {
+        key: kept_bytes
+        for key in ends
+        if "delete" in (config_of(key.topic, "cleanup.policy") or "")
+        if (kept_bytes := int(config_of(key.topic, "retention.bytes") or -1)) >= 0
+    }
+    if not kept:
+        return {}
+    starts = local_starts(brokers, list(kept))
+    asked = grouped(list(kept))
+    topics = brokers.retry(lambda: brokers.metadata(list(asked))).topics
+    leaders = {key: each.leader_id for key, each in partitions_in(topics) if key in starts}
+    sizes: dict[tuple[int, str, int], int] = {}
+    for leader in set(leaders.values()).intersection(brokers.node_ids()):
+        with suppress(ClientError):
+            sizes |= replica_sizes(brokers, [leader], asked)
+    return {
+        key: SizeLimit(kept[key], size_bytes / (ends[key] - starts[key]))
+        for key, leader in leaders.items()
+        if (size_bytes := sizes.get((leader, *key))) and starts[key] < ends[key]
     }
 
 

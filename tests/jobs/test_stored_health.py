@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import shlex
 import time
 import uuid
@@ -16,11 +17,13 @@ from raftlog.admin.queries.offsets import delete_records
 from raftlog.admin.queries.shares import set_share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
+from raftlog.doctor import reading
 from raftlog.ids import MIRROR_SOURCE_CONFIG, SINK_MARK, SQL_MARK, TopicPartition
+from raftlog.jobs.query.position import Facts, Position
 from raftlog.jobs.runtime.health import Health
 from raftlog.jobs.runtime.removal import remove_job
 from raftlog.jobs.runtime.work import WorkReport
-from raftlog.pipeline import status
+from raftlog.pipeline import assessment, status
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.testing import Cluster
@@ -119,6 +122,69 @@ def test_each_advice_ends_the_loss_of_a_group(site: Site, advice: tuple[str, ...
     site.delete_before("orders", 3)
     site.follow(*site.findings(), *advice)
     assert site.findings() == []
+
+
+def test_readers_are_warned_before_the_size_limit(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for topic in ("mails", "orders"):
+        site.admin.create_topic(topic, partitions=1, configs={"retention.bytes": 11_000})
+        site.admin.produce(topic, [random.Random(seed).randbytes(1000) for seed in range(10)])
+    site.commit("billing", "mails", 3)
+    site.commit(SINK.group, "orders", 1, SINK_MARK)
+    site.report("lake", "sink", "running", SINK, lag_records=9, lag_s=5.0)
+    assert site.findings() == []
+
+    site.commit("billing", "mails", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(reading, "active_groups", lambda _: ["billing"])
+        patch.setattr(reading, "stopped_groups", lambda *_: [])
+        assert site.findings() == []
+        patch.setattr(reading, "KEEPS_UP_MS", 0)
+        assert len(site.findings()) == 1
+
+    set_share_offsets(site.brokers, "send", {TopicPartition("mails", 0): 0})
+    site.report("lake", "sink", "ended")
+    found = {each.subjects[0]: each for each in site.findings()}
+    assert found.keys() == {"group billing", "group send", "job lake"}
+    assert "retention.ms" not in str(found)
+    for finding in found.values():
+        site.follow(finding, "retention.bytes")
+    assert site.findings() == []
+
+
+def test_the_size_is_unknown_without_the_right(site: Site) -> None:
+    site.admin.create_topic("orders", partitions=1, configs={"retention.bytes": 100})
+    site.admin.produce("orders", ["a"] * 10)
+    site.commit(SINK.group, "orders", 0, SINK_MARK)
+    site.commit("billing", "orders", 0)
+    site.report("lake", "sink", "ended", SINK)
+    assert len(site.findings()) == 2
+    site.admin.create_acls("other", operations="describe", cluster=True)
+    assert site.findings() == []
+    assert site.job("lake").lag_records == 10
+
+
+def test_a_query_that_stays_off_is_warned_of_deletes(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def findings_at(offset: int, *, hours_ago: int | None) -> list[Finding]:
+        time_ms = hours_ago and int(time.time() - hours_ago * HOUR_S) * 1000
+        facts = Facts(fingerprint="", source_id="", types="", caught_up_ms=time_ms)
+        (commit,) = Position(facts, {0: offset}).commits("users").values()
+        site.commit("sql-adults", "users", offset, commit.metadata)
+        return site.findings()
+
+    site.admin.create_topic("users", partitions=1, configs={"cleanup.policy": "compact"})
+    site.admin.produce("users", [Record(key=b"a", value=b"1")] * 3)
+    site.report("filter", "sql", "ended", Link("users", "adults", "sql-adults"))
+    assert findings_at(1, hours_ago=23) == []
+    monkeypatch.setattr(assessment, "NIGHTLY_PAUSE_MS_MAX", 0)
+    (soon,) = findings_at(1, hours_ago=23)
+    assert "delete.retention.ms" in soon.text
+    assert findings_at(1, hours_ago=12) == []
+    assert findings_at(1, hours_ago=None) == []
+    assert findings_at(3, hours_ago=23) == []
 
 
 def test_a_deleted_transaction_marker_is_only_a_note(site: Site) -> None:

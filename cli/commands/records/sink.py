@@ -14,11 +14,12 @@ import typer
 
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work
 from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
-from raftlog.jobs.sink.destinations import Tables, is_pattern, job_name_of, matching, published
+from raftlog.jobs.sink.destinations import Tables, job_name_of, matching, published
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.system.memory import release_large_buffers, share_heap
 from raftlog.text.display import counted

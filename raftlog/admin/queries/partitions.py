@@ -31,6 +31,10 @@ class Choice(NamedTuple):
     partitions: tuple[int, ...] | None = None
 
 
+def is_pattern(name: str) -> bool:
+    return not PATTERN_CHARACTERS.isdisjoint(name)
+
+
 def parse_choice(text: str) -> Choice:
     """Parse `orders` or `orders:0,2-4`. Raises InvalidArgument."""
     topic, separator, numbers = text.partition(":")

@@ -30,7 +30,11 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
         sure = [one for one in readings if not _may_be_marker(facts, one)]
         lost = [one for one in sure if one.loss is Reason.DELETED]
         endangered = [
-            one for one in sure if one.loss is None and one.lag and one.committed < (one.safe or 0)
+            one
+            for one in readings
+            if one.loss is None and one.lag
+            if one.advised_bytes
+            or (one.committed < (one.safe or 0) and not _may_be_marker(facts, one))
         ]
         # The check of queues reports what a queue without workers has lost.
         if lost and (lost[0].has_members or facts.kind_of(group) != "queue"):
@@ -84,6 +88,14 @@ def retire(groups: Sequence[str]) -> Fix:
     return Fix(command, "only if it will never run again")
 
 
+def raise_size(topic: str, size_bytes: int) -> Fix:
+    options = with_options([topic], "--config", f"retention.bytes={size_bytes}")
+    return Fix(
+        shell_command("raftlog", "topics", "alter", *options),
+        "keeps more of each partition, if the disks have room",
+    )
+
+
 def reset_command(readings: Sequence[Reading], *options: str) -> str:
     """Return the command that resets these partitions of one group."""
     texts = partitions_text([one.partition for one in readings]).split()
@@ -111,10 +123,18 @@ def _loss_finding(
     """Return the finding for some partitions of one group."""
     group = readings[0].group
     names = sorted(reading.partition for reading in readings)
-    topic = names[0].topic
+    by_time = [
+        one.partition
+        for one in readings
+        if one.committed < (one.safe or 0) or not one.advised_bytes
+    ]
+    topic = min(by_time or names).topic
     kept_ms = int(facts.topic_setting(topic, "retention.ms") or -1)
-    fixes = []
-    if kept_ms > 0:
+    advised = sorted(
+        (one.partition.topic, one.advised_bytes) for one in readings if one.advised_bytes
+    )
+    fixes = [raise_size(name, largest) for name, largest in dict(advised).items()]
+    if kept_ms > 0 and by_time:
         options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
         alter = shell_command("raftlog", "topics", "alter", *options)
         fixes.append(Fix(alter, "keeps records for twice as long"))

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.jobs.mirror.losses import Stop
-from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS
+from raftlog.pipeline.assessment import AT_NEXT_START, DELETES_ARE_NEAR, FOLLOWS, SIZE_IS_NEAR
 from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
 from raftlog.pipeline.status import LIVE_STATES, JobState, JobStatus
@@ -17,7 +17,7 @@ from raftlog.text.shell import shell_command
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
-from .clients import retire
+from .clients import raise_size, retire
 
 RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
@@ -82,7 +82,7 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
         if job.kind == "capture":
             yield from _capture_findings(job, subject)
         else:
-            yield from _warning_findings(job, subject)
+            yield from _warning_findings(facts, job, subject)
     yield from _gaps_without_job(facts)
     yield from _stopped_mirror_topics(facts)
 
@@ -162,14 +162,21 @@ def _start_or_retire(facts: Facts, job: JobStatus) -> tuple[Fix, ...]:
 
 
 def _is_finding(job: JobStatus, warning: str) -> bool:
-    return job.state in LIVE_STATES and NOT_COPYING.search(warning) is not None
+    return (
+        (job.state in LIVE_STATES and NOT_COPYING.search(warning) is not None)
+        or SIZE_IS_NEAR in warning
+        or DELETES_ARE_NEAR in warning
+    )
 
 
-def _warning_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+def _warning_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
     for warning in job.warnings:
         if _is_finding(job, warning):
             text = printable(f"{subject}: {warning}")
-            yield Finding(Level.WARNING, text, _last_report(job), (CHECK,), (subject,))
+            topic, _, size = warning.partition(SIZE_IS_NEAR)
+            larger = (raise_size(topic, int(size)),) if size.isdecimal() else ()
+            fixes = larger + _start_or_retire(facts, job) or (CHECK,)
+            yield Finding(Level.WARNING, text, _last_report(job), fixes, (subject,))
 
 
 def job_notes(facts: Facts) -> list[str]:

@@ -7,6 +7,7 @@ from contextlib import closing
 
 import psycopg
 
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import (
     ClientError,
@@ -23,7 +24,7 @@ from .catalog import table_names
 from .connections import USE_NO_POOLER, database_errors
 from .continuity import check_slot, unknown_slot
 from .database import Database, Server, Survey
-from .options import CaptureOptions, is_pattern, matches, truncation_topic
+from .options import CaptureOptions, matches, truncation_topic
 from .requirements import VERSION_MIN, Requirements, server_problems
 from .state import State, state_partition
 from .topics import ensure_definitions_topic, ensure_event_topic, ensure_state_topic, read_state

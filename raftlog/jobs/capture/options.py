@@ -86,7 +86,3 @@ def matches(name: str, pattern: str) -> bool:
 def is_selected(table: str, patterns: Iterable[str], *, excluded: Iterable[str]) -> bool:
     is_excluded = any(matches(table, pattern) for pattern in excluded)
     return not is_excluded and any(matches(table, pattern) for pattern in patterns)
-
-
-def is_pattern(text: str) -> bool:
-    return any(sign in text for sign in "*?[")

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.text.names import quoted_with_hint
 
 from .catalog import GENERATED_VERSION, Part, Table
 from .database import Server, Survey
-from .options import CaptureOptions, is_pattern, matches
+from .options import CaptureOptions, matches
 
 VERSION_MIN = 150000
 NEW_PARTITIONS = (

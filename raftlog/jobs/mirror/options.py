@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Final
 
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import BROKERS_TOPICS, MIRROR_CONFIGS, MIRROR_GAPS_TOPIC, TopicName
 
@@ -61,10 +62,6 @@ class MirrorOptions:
 
     def target_name(self, name: TopicName) -> TopicName:
         return self.into or self.names.get(name, self.prefix + name)
-
-
-def is_pattern(text: str) -> bool:
-    return any(sign in text for sign in "*?[")
 
 
 def matches(name: TopicName, patterns: tuple[str, ...]) -> bool:

@@ -10,7 +10,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.ids import Offset, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
-from raftlog.pipeline.positions import NEAR_SHARE, Continue
+from raftlog.pipeline.positions import Continue, is_near
 
 from .source import name_open_transaction
 from .topics import MirroredPartition, MirroredTopic, wall_ms
@@ -116,7 +116,7 @@ def _is_in_danger(partition: MirroredPartition, now_ms: int) -> bool:
     bounds = partition.bounds
     if bounds is None or partition.offset is None or bounds.start <= partition.skip_offset:
         return False
-    return bounds.stable_end - partition.offset > (1 - NEAR_SHARE) * (bounds.end - bounds.start)
+    return is_near(behind=bounds.stable_end - partition.offset, kept=bounds.end - bounds.start)
 
 
 class HeldBack:

@@ -17,7 +17,7 @@ from glob import glob
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftlog.admin.queries.partitions import PATTERN_CHARACTERS
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.extras import needed_for, require
 from raftlog.jobs.runtime.job_file import NAME
@@ -45,10 +45,6 @@ class TableName(NamedTuple):
 
 
 ANY_TABLE: Final = TableName("", "TABLE")  # For checks that do not depend on the name.
-
-
-def is_pattern(topics: str) -> bool:
-    return not PATTERN_CHARACTERS.isdisjoint(topics)
 
 
 def matching(pattern: str, topics: Iterable[str]) -> list[str]:
