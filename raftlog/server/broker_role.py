@@ -643,8 +643,14 @@ class BrokerRole:
         return self.lifecycle
 
     def _shows_registration(self, image: MetadataImage) -> bool:
+        lifecycle = self._started_lifecycle()
         broker = image.brokers.get(self._settings.node_id)
-        return broker is not None and broker.epoch == self._started_lifecycle().broker_epoch
+        # If the broker had to register again, the image may have the new epoch before it does.
+        return (
+            broker is not None
+            and broker.incarnation_id == lifecycle.incarnation_id
+            and broker.epoch >= lifecycle.broker_epoch
+        )
 
     def _advertised(self) -> list[Endpoint]:
         return reachable(self._settings.advertised_endpoints, self.listeners)

@@ -9,6 +9,8 @@ import asyncio
 
 import pytest
 
+from raftlog.broker.cluster.controller_channel import ControllerChannel
+from raftlog.protocol.apis import ApiKey
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.operating.events import until
 from tests.simulation.cluster.operating.machines import Machines
@@ -65,5 +67,34 @@ def test_a_killed_broker_waits_only_if_it_has_another_address(
         assert await until(
             lambda: cluster.is_ready(BROKER) and cluster.is_current(BROKER), seconds_max=limit_s
         )
+
+    virtual_time.run(main())
+
+
+def test_a_broker_that_is_unregistered_during_its_start_becomes_ready(monkeypatch) -> None:
+    """The metadata shows its second registration before the response arrives."""
+    request = ControllerChannel.request
+    epochs = []
+
+    async def answer_late(channel, api_key, fields, **options):
+        answer = await request(channel, api_key, fields, **options)
+        if api_key is ApiKey.BROKER_REGISTRATION and not answer.error_code:
+            if not epochs:
+                await request(channel, ApiKey.UNREGISTER_BROKER, {"broker_id": BROKER}, **options)
+            epochs.append(answer.broker_epoch)
+            await asyncio.sleep(1)
+        return answer
+
+    async def main() -> None:
+        cluster = await without_controller()
+        await cluster.kill(BROKER)
+        cluster.start(CONTROLLER)
+        await asyncio.sleep(10)
+        monkeypatch.setattr(ControllerChannel, "request", answer_late)
+        cluster.start(BROKER)
+        assert await until(
+            lambda: cluster.is_ready(BROKER) and cluster.is_current(BROKER), seconds_max=10
+        )
+        assert len(epochs) == 2
 
     virtual_time.run(main())
