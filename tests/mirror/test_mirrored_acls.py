@@ -22,6 +22,7 @@ from raftlog.ids import TopicPartition
 from raftlog.jobs.mirror.acls import AclCopier
 from raftlog.jobs.mirror.checks import check_mirror
 from raftlog.jobs.mirror.mirror import Mirror
+from raftlog.jobs.mirror.old_copies import _require_protection
 from raftlog.jobs.mirror.options import MirrorOptions
 from raftlog.jobs.mirror.promotion import promote
 from raftlog.jobs.runtime.work import PossibleLoss
@@ -256,6 +257,16 @@ def test_groups_and_queues_follow_without_the_optional_rights(source: Side, targ
     assert "reset those" in target.admin.describe_configs("topic", "figures")["mirror.stop"].value
 
     target.allow("mirror", "delete", topics="figures")
+    with pytest.raises(PossibleLoss, match="lacks Describe on the cluster"):
+        copy_at(2)
+    target.allow("mirror", "describe", cluster=True)
+    target.allow("bob", "all", topics="fig*", permission="deny")
+    with pytest.raises(PossibleLoss, match=r"deny bob .* would not apply to _deleted\.figures"):
+        copy_at(2)
+    assert "_deleted" not in str(target.admin.list_topics())
+
+    target.allow("bob", "read", topics="_deleted.*", permission="deny")
+    target.allow("carol", "write", topics="figures", permission="deny")
     target.allow("mirror", "alter-configs", groups="queue")
     source.allow("mirror", "describe-configs", groups="queue")
     said.clear()
@@ -270,6 +281,15 @@ def test_groups_and_queues_follow_without_the_optional_rights(source: Side, targ
         notes = promote(old, new, options, say=print, report=print).notes
     assert "secret has no position on the target" in str(notes)
     assert "repeats up to" not in str(notes)
+
+
+def test_a_topic_with_acls_is_not_moved_to_a_name_without_any(target: Side) -> None:
+    target.allow("alice", "read", topics="orders")
+    with Brokers(target.root) as brokers:
+        with pytest.raises(ClientError, match="has none"):
+            _require_protection(brokers, "orders", kept="_deleted.orders.1")
+        target.allow("alice", "read", topics="_deleted.orders.1")
+        _require_protection(brokers, "orders", kept="_deleted.orders.1")
 
 
 def test_only_a_hidden_side_topic_causes_a_warning(source: Side, target: Side) -> None:

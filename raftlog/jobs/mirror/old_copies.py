@@ -15,12 +15,13 @@ from typing import Final, TypeAlias
 
 from raftlog.admin.queries.topics import delete_topic_by_id
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.ids import GAPS_TOPIC_PREFIX, MIRROR_STOP_CONFIG, TopicName
-from raftlog.protocol.acls import Operation
+from raftlog.protocol.acls import WILDCARD, Operation, ResourceType
 from raftlog.records.identity import Origin
 
+from .acls import rules_of
 from .checks import lacking_rights
 from .losses import Reason, Stop
 from .options import MirrorOptions
@@ -51,6 +52,7 @@ def set_aside(
         raise ClientError(lacking[name])
     old = _mirror_of(target, name, origin)
     kept = f"{PREFIX}{name[:NAME_CHARS_MAX]}.{old.topic_id.hex[:8]}"
+    _require_protection(target, name, kept=kept)
     once = MirrorOptions(
         patterns=(name,), names={name: kept}, topic_configs=options.topic_configs, until_end=True
     )
@@ -61,6 +63,32 @@ def set_aside(
     _mirror_of(target, name, origin)  # A failover may have promoted it meanwhile.
     delete_topic_by_id(target, old.topic_id)
     return f"the source has deleted {origin.topic}; the target now keeps its records in {kept}"
+
+
+def _require_protection(target: Brokers, name: TopicName, *, kept: TopicName) -> None:
+    """Raise ClientError if the new name would escape ACLs that keep readers from the old one."""
+    try:
+        rules = [each for each in rules_of(target) if each.resource_type == ResourceType.TOPIC]
+    except InvalidArgument:  # The target has no authorizer.
+        return
+    except NotAuthorized:
+        raise ClientError("the user lacks Describe on the cluster, to compare ACLs") from None
+    old = [each for each in rules if each.covers(name)]
+    new = [each for each in rules if each.covers(kept)]
+    if old and not new:  # With allow.everyone.if.no.acl.found, everybody could read it.
+        raise ClientError(f"{name} has ACLs, but {kept} has none; `raftlog acls allow` adds them")
+
+    denials = {
+        each
+        for each in rules
+        if not each.allows and each.operation in (Operation.READ, Operation.ALL)
+    }
+    denied = {(each.principal, each.host) for each in denials.intersection(new)}
+    for rule in sorted(denials.intersection(old)):
+        if denied.isdisjoint({(rule.principal, rule.host), (rule.principal, WILDCARD)}):
+            raise ClientError(
+                f"the ACL '{rule}' would not apply to {kept}; add it with `raftlog acls deny`"
+            )
 
 
 def _mirror_of(target: Brokers, name: TopicName, origin: Origin) -> SourceTopic:
