@@ -88,7 +88,7 @@ class BoxDisk:
         self._room.unlink()
 
     def _journals(self) -> list[Path]:
-        return [path for path, _ in self._files() if path.parent.name == layout.FOLDER]
+        return [path for path, _ in self._files() if layout.JOURNAL_NAME.fullmatch(path.name)]
 
     def _files(self) -> Iterator[tuple[Path, os.stat_result]]:
         for folder, _, names in os.walk(self._root):

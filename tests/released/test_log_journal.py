@@ -74,7 +74,7 @@ def test_it_is_not_replayed_into_a_log_that_was_opened_without_it(data):
     ("block", "end", "untrusted"), [(6, 7, 0), (5, 6, 2), (2, 4, 2), (7, 8, 0)]
 )
 def test_only_the_last_commit_may_be_torn(data, block, end, untrusted):
-    (journal,) = (data / "raftlog-journal").iterdir()
+    (journal,) = (data / "raftlog-journal").glob("*.v1")
     with journal.open("r+b") as file:
         file.seek(block * 4096 + 100)
         file.write(b"damage")
@@ -84,7 +84,7 @@ def test_only_the_last_commit_may_be_torn(data, block, end, untrusted):
 
 @pytest.mark.parametrize("kept_bytes", [None, 0, 8192])
 def test_its_loss_is_noticed(data, kept_bytes, caplog):
-    (journal,) = (data / "raftlog-journal").iterdir()
+    (journal,) = (data / "raftlog-journal").glob("*.v1")
     if kept_bytes is None:
         shutil.rmtree(journal.parent)
     else:
@@ -93,8 +93,14 @@ def test_its_loss_is_noticed(data, kept_bytes, caplog):
     assert "may have lost their last records" in caplog.text
 
 
+def test_a_copy_without_the_tmp_files_is_noticed(tmp_path, caplog):
+    data = shutil.copytree(SAMPLE, tmp_path / "data", ignore=shutil.ignore_patterns("*.tmp"))
+    assert start_and_stop(data) == (dict.fromkeys(WHOLE, 4), 2)
+    assert "has lost its *.tmp files" in caplog.text
+
+
 def test_a_later_version_is_refused(data):
-    (journal,) = (data / "raftlog-journal").iterdir()
+    (journal,) = (data / "raftlog-journal").glob("*.v1")
     journal.rename(journal.with_suffix(".v2"))
     with pytest.raises(StorageError, match="needs a later release"):
         start_and_stop(data)

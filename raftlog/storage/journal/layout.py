@@ -15,6 +15,8 @@ FOLDER: Final = "raftlog-journal"
 VERSION: Final = 1
 JOURNAL_NAME: Final = re.compile(r"(?P<generation>[0-9a-f]{16})\.v(?P<version>\d+)")
 TICKET_NAME: Final = re.compile(r"raftlog-journal-(?P<number>[0-9a-f]{16})\.tmp")
+# An empty file beside the journal. A copy that lacks it has left out the tickets, too.
+CANARY: Final = "canary.tmp"
 BLOCK_BYTES: Final = 4096  # Each commit begins a block, so a torn one harms no earlier one.
 
 _FRAME: Final = struct.Struct(">QII")  # The generation, then the size and the CRC of the body.

@@ -27,7 +27,7 @@ class StoredJournal:
 
     entries: dict[str, list[Entry]] = field(default_factory=dict)  # By the path of the segment.
     problem: str | None = None  # Why commits may be lost.
-    logs: list[str] = field(default_factory=list)  # The directory's logs that have a ticket.
+    logs: list[str] = field(default_factory=list)  # The directory's logs that may have entries.
 
 
 def has_journal(files: Files, directory: str) -> bool:
@@ -35,7 +35,7 @@ def has_journal(files: Files, directory: str) -> bool:
 
 
 def read_journal(
-    files: Files, directory: str, logs: Iterable[str], others: Iterable[str] = ()
+    files: Files, directory: str, logs: Sequence[str], others: Iterable[str] = ()
 ) -> Generator[None, None, StoredJournal]:
     """Read the journal of a log directory, which has logs with these paths. Works in slices.
 
@@ -52,7 +52,11 @@ def read_journal(
             _add_tickets(files, log, tickets)
         yield
 
-    commits, journal.problem = yield from _read_commits(files, f"{directory}/{layout.FOLDER}")
+    folder = f"{directory}/{layout.FOLDER}"
+    commits, journal.problem = yield from _read_commits(files, folder)
+    if commits and not files.exists(f"{folder}/{layout.CANARY}"):
+        journal.problem = f"{directory} has lost its *.tmp files, which its journal needs"
+        journal.logs = [log.rpartition("/")[2] for log in logs]
     for commit in commits:
         for entry in commit.entries:
             for log in tickets.get(entry.ticket, ()):

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from typing import Final, NamedTuple
 
@@ -135,6 +135,8 @@ class Journal:
             if block % BLOCKS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         await self._write([])  # So a journal without any commit is damaged.
+        with closing(files.open(f"{folder}/{layout.CANARY}", create=True)) as canary:
+            await canary.sync_later()
         await files.sync_directory_later(folder)
         await files.sync_directory_later(self._directory)
         await self._announce(True)

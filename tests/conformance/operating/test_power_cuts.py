@@ -35,7 +35,7 @@ import os, pathlib
 def noting(flush):
     def call(fd):
         note = f"{os.fstat(fd).st_size} {os.readlink(f'/proc/self/fd/{fd}')}\\n"
-        is_journal = "/raftlog-journal/" in note
+        is_journal = note.strip().endswith(".v1")
         content = is_journal and os.pread(fd, 1 << 20, 0)
         flush(fd)
         if is_journal:
@@ -95,7 +95,7 @@ class Box:
         for log in self.home.glob(f"data/node-*/data/{topics}-*/*.log"):
             if not log.parent.name.startswith(METADATA_TOPIC):
                 os.truncate(log, min(flushed.get(log, 0), log.stat().st_size))
-        for journal in self.home.glob("data/node-*/data/raftlog-journal/*"):
+        for journal in self.home.glob("data/node-*/data/raftlog-journal/*.v1"):
             saved = self.home / journal.name
             journal.write_bytes(saved.read_bytes() if saved.exists() else b"")
         self.boot()
