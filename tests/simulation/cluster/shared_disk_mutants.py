@@ -37,7 +37,7 @@ def no_flushed_copy() -> Any:
 
 @mutant("a reassignment removes the only flushed copy at once", own_run=REMOVED)
 def flushed_copy_removed() -> Any:
-    return mock.patch.object(elections, "unflushed_heirs", return_value=frozenset())
+    return mock.patch.object(elections, "unflushed_heirs", lambda *_, **__: frozenset())
 
 
 @mutant("a leader confirms a flush before the remaining replicas have fetched", own_run=REMOVED)
