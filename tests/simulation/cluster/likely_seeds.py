@@ -11,7 +11,9 @@ from tests.simulation.cluster.simulate import ending_at_first_problem
 LIKELY_SEEDS = {
     "acknowledge-before-high-watermark": 2,
     "elect-from-outside-the-isr": 2,
-    "open-transaction-inherited": 3,
+    "alter-partition-admits-anybody": 2,
+    "open-transaction-inherited": 2,
+    "decisions-outlive-acls": 2,
     "backoffs-do-not-grow": 3,
 }
 
