@@ -73,7 +73,7 @@ def test_there_are_enough_planted_bugs() -> None:
     assert len(MUTANTS) >= MUTANTS_MIN
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", sorted(MUTANTS))
 def test_a_planted_bug_takes_the_arguments_of_the_right_code(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -107,7 +107,7 @@ def test_a_planted_bug_is_caught(name: str) -> None:
     "name",
     [
         pytest.param(name, marks=pytest.mark.long)
-        for name, planted in MUTANTS.items()
+        for name, planted in sorted(MUTANTS.items())
         if planted.scene
     ],
 )

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 FAULTS_UNTIL_S = 12.0
 PLANTED = [
     name
-    for name, planted in MUTANTS.items()
+    for name, planted in sorted(MUTANTS.items())
     if planted.own_run in [scene.of_seed for scene in SCENES]
 ]
 SLOWLY_CAUGHT = ("follower-takes-unverified-gaps",)  # Its run takes minutes.

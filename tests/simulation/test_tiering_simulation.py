@@ -63,7 +63,11 @@ async def test_the_checker_sees_commits_that_only_a_damaged_leader_knows(scene: 
 @pytest.mark.long
 @pytest.mark.parametrize(
     "name",
-    [name for name, planted in MUTANTS.items() if planted.needs_archive and name not in RARELY_MET],
+    [
+        name
+        for name, planted in sorted(MUTANTS.items())
+        if planted.needs_archive and name not in RARELY_MET
+    ],
 )
 def test_a_planted_bug_of_tiered_storage_is_caught(name: str) -> None:
     assert is_caught(name, seeds_max=SEEDS_MAX, faults_until_s=FAULTS_UNTIL_S), (

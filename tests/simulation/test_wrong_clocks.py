@@ -34,7 +34,9 @@ from tests.simulation.cluster.simulate import run_plan
 from tests.simulation.quorum.operated import OperatedCluster
 
 CLOCK_MUTANTS = [
-    name for name, bug in MUTANTS.items() if bug.planted.__module__ == clock_mutants.__name__
+    name
+    for name, bug in sorted(MUTANTS.items())
+    if bug.planted.__module__ == clock_mutants.__name__
 ]
 
 pytestmark = pytest.mark.usefixtures("quiet")

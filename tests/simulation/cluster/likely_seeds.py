@@ -15,6 +15,9 @@ LIKELY_SEEDS = {
     "open-transaction-inherited": 2,
     "decisions-outlive-acls": 2,
     "backoffs-do-not-grow": 3,
+    "follower-without-producers": 2,
+    "follower-without-epochs": 2,
+    "false-epoch-trusted": 2,
 }
 
 
