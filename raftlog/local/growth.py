@@ -18,6 +18,7 @@ from raftlog.admin.queries.configs import (
 from raftlog.client.brokers import Brokers
 from raftlog.ids import AUTO_REPLICATION, REPLICATION_MAX
 from raftlog.local.files.node_files import cluster_settings
+from raftlog.text.shell import shell_command
 
 
 def has_unchosen_replication(brokers: Brokers, *, machine_count: int) -> bool:
@@ -45,7 +46,7 @@ def let_replication_grow(brokers: Brokers) -> str:
     """Turn `auto.replication.factor` on. Return a line for the user, also if that is refused."""
     everybody = Resource(BROKER, "")
     error = alter_configs(brokers, {everybody: [Change(AUTO_REPLICATION, SET, "1")]})[everybody]
-    command = f"raftlog configs set broker default {AUTO_REPLICATION}"
+    command = shell_command("raftlog", "configs", "set", "broker", "default", AUTO_REPLICATION)
     if error is not None:
         return f"replication does not grow with the cluster ({error}): run `{command}=1`"
     return (
