@@ -73,7 +73,7 @@ def note_gap(brokers: Brokers, link: Link, problem: str, *, warn: Callable[[str]
 
 
 def clear_gap(brokers: Brokers, link: Link) -> None:
-    """End the report of a gap, because its target is built anew. Raises ClientError."""
+    """End the report of a gap, because its target is rebuilt. Raises ClientError."""
     with suppress(Refused):  # The gap then stays until the user clears it.
         if has_topic(brokers, gaps_topic(link)):
             _write(brokers, link, None)

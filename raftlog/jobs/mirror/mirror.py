@@ -92,7 +92,7 @@ class Mirror:
         self._refusals: Mapping[TopicName, ClientError] = {}  # Why a topic is not in `topics`.
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
-        self._missed: list[str] = []  # Those of them that need a warning.
+        self._missed: list[str] = []  # The ones that need a warning.
         self._left_out: list[TopicName] = []
         self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.

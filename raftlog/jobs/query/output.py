@@ -42,7 +42,7 @@ class Output:
     differences: Sequence[Difference] = ()
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()
-    retention = Retention()  # That of the source, at the last start.
+    retention = Retention()  # The source's retention at the last start.
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         """Drop what is not committed. Return where to continue, or None for a first start."""

@@ -56,7 +56,7 @@ class Output:
         self.warn_once = cache(self.warn)
         self.store = self._attached(store)
         self.errors = self._attached(store.for_errors())
-        self.layout = Layout()  # That of the buffered rows.
+        self.layout = Layout()  # The layout of the buffered rows.
         group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self.progress = Progress(Link(cursor.topic.name, store.public_place, group))
         self.lag_group = LagGroup(cursor.client, group, self.warn)
@@ -116,7 +116,7 @@ class Output:
         note_gap(self.cursor.client.brokers, self.progress.link, problem, warn=self.warn)
 
     def clear_gap(self) -> None:
-        """Call it after the main table has begun anew."""
+        """Call it after the main table has started over."""
         clear_gap(self.cursor.client.brokers, self.progress.link)
 
     # --- loading ---
@@ -162,7 +162,7 @@ class Output:
             store.keep_acceptance()
 
     def restart(self, offsets: dict[int, int]) -> None:
-        """Begin the main table anew at these offsets."""
+        """Start the main table over at these offsets."""
         self.cursor.restart(offsets)
         self.find_bad_ahead()
         self.refused = {}

@@ -71,10 +71,10 @@ class Journal:
         self._file: File | None = None
         self._generation = 0
         self._half_bytes = 0
-        self._position = 0  # Of the next commit.
+        self._position = 0  # Where the next commit begins.
         self._half_end = 0
-        self._sequence = 0  # Of the next commit.
-        self._half_sequence = 0  # Of the first commit in the current half.
+        self._sequence = 0  # The number of the next commit.
+        self._half_sequence = 0  # The number of the first commit in the current half.
         self._first_needed = 0  # The segments have all earlier commits on disk.
         self._stated_first_needed = 0  # What the last commit says about that.
         self._tickets: dict[Ticket, None] = {}  # Those that the current half has entries for.

@@ -38,7 +38,7 @@ RESUME_FACTOR: Final = 1.25  # Writes continue when this many margins are free.
 LOOK_INTERVAL_MS: Final = 1000
 LOOKS_PER_MARGIN: Final = 16  # Replicas on the same disk write the same bytes again.
 LOOK_BYTES_MAX: Final = 4 * 1024 * 1024
-FOLLOWER_SHARE: Final = 1 / 8  # Of the margin.
+FOLLOWER_SHARE: Final = 1 / 8  # The part of the margin that followers may still use.
 RETENTION_INTERVAL_MS: Final = 2000
 # The lead may come back, because the other disks are full, too. Offers then back off.
 OFFER_PAUSE_MS_FIRST: Final = 1000

@@ -84,7 +84,7 @@ class ChangeBuilder:
         self.declared = declared_kinds(output.options.types)
         # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
         self.is_declared = False
-        self.definition: Definition | None = None  # That of a captured table, with upserts.
+        self.definition: Definition | None = None  # Only for upserts of a captured table.
         self.stage: Stage | None = None  # While it is filled, no layout is committed.
         # True if compaction has removed unread records since the sink last caught up.
         self.has_met_compaction = False
