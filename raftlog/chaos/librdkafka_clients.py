@@ -32,7 +32,7 @@ from .history import IDS_PER_PROCESS, Recorder
 # than any fault.
 IDEMPOTENT_DELIVERY_TIMEOUT_MS: Final = 120_000
 # The same happens if librdkafka gives up a request: a later write may reach the new leader first,
-# which refuses the earlier one as out of order (raftlog/docs/reference/client-pitfalls.md).
+# which refuses the earlier one as out of order (`raftlog docs client-pitfalls`).
 IDEMPOTENT_REQUEST_TIMEOUT_MS: Final = 60_000
 REQUEST_TIMEOUT_MS: Final = 4000
 # A machine that hangs keeps its connections open. So the producers without idempotence time out

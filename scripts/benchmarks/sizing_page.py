@@ -1,4 +1,4 @@
-"""The generated parts of the manual's pages sizing.md and sizing-formula.md.
+"""The generated parts of `raftlog docs sizing` and `raftlog docs sizing-formula`.
 
 `scripts/bench sizing` writes the measured ones. The examples follow from the page's costs.
 """
@@ -30,8 +30,8 @@ from benchmarks.sizing_formula import (
 from raftlog.text.display import counted
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
-PAGE: Final = DOCS / "reference/sizing-formula.md"
-EXAMPLES_PAGE: Final = DOCS / "concepts/sizing.md"
+PAGE: Final = DOCS / "internals/benchmark-comparison.md"
+EXAMPLES_PAGE: Final = DOCS / "operating/sizing.md"
 ERROR_MAX: Final = 0.25
 RATE_SHARE_MIN: Final = 0.95
 FOREIGN_CORES_MAX: Final = 0.2

@@ -20,7 +20,7 @@ DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
 README: Final = "../../README.md"
 PLOT: Final = "images/benchmarks.svg"
 BENCHMARKS: Final = "reference/benchmarks.md"
-COMPARISON: Final = "reference/benchmark-comparison.md"
+COMPARISON: Final = "internals/benchmark-comparison.md"
 MODES: Final = {
     UpdateMode.READ_ONLY: "",
     UpdateMode.PER_BROKER: "broker",
@@ -115,8 +115,8 @@ GENERATED: Final = {
     },
     "reference/metrics.md": {"metrics": metrics.metrics, "alerts": metrics.alerts},
     "reference/python.md": {"library": python_names.library, "testing": python_names.test_kit},
-    "reference/sizing-formula.md": {"formula": sizing_page.formula},
-    "concepts/sizing.md": {"examples": sizing_page.current_examples},
+    COMPARISON: {"formula": sizing_page.formula},
+    "operating/sizing.md": {"examples": sizing_page.current_examples},
     BENCHMARKS: {comparison_summary.MARKER: lambda: comparison_summary.summary(comparison_page())},
     README: {comparison_summary.MARKER: lambda: comparison_summary.speeds(comparison_page())},
     PLOT: {},

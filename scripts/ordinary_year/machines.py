@@ -90,7 +90,7 @@ class Machines(ShopCluster):
         self.login = ClientLogin(self.client_settings)
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
-        """Follow guides/several-machines.md, in which the first node chooses the cluster's id."""
+        """Follow `raftlog docs several-machines`. The first node chooses the cluster's id."""
         options = [
             f"--node-id={node.node_id}",
             f"--voters={settings['controller.quorum.voters']}",

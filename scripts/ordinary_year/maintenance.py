@@ -60,7 +60,7 @@ def _stop(world: World, node: Node) -> None:
 
 
 def _start(world: World, node: Node) -> None:
-    """Start a node, and wait as guides/upgrade-a-cluster.md says."""
+    """Start a node, and wait as `raftlog docs upgrade-a-cluster` says."""
     cluster = world.cluster
 
     def is_back() -> bool:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from clusters.local_cluster import HOST
+from raftlog_cli.commands.docs import read_page
 
 from tests.manual_pages import ROOT, blocks, typed_lines
 
@@ -135,7 +136,8 @@ def installed_disk(machine: VirtualMachine, image: Path, name: str) -> Path:
 
 
 def _guide(name: str) -> str:
-    return (ROOT / "raftlog" / "docs" / "guides" / f"{name}.md").read_text(encoding="utf-8")
+    # The page on containers also covers Kubernetes.
+    return read_page(name, section="run-a-cluster-in-containers" if name == "containers" else "")
 
 
 def _tar_of(files: list[Path]) -> bytes:

@@ -1,6 +1,6 @@
 """Every API, sent by clients with different permissions, gives the answers of Apache Kafka.
 
-`raftlog/docs/reference/kafka-differences.md` has the differences.
+`raftlog docs kafka-differences` has the differences.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ SETTINGS = {
 PREFIX = "as "
 
 # The users of a case that get another answer than from Kafka.
-# raftlog/docs/reference/kafka-differences.md says why.
+# `raftlog docs kafka-differences` says why.
 DIFFERENCES = {
     "fetch-as-follower": {"needed"},
     "metadata-that-creates": {"needed"},

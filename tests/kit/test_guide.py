@@ -1,4 +1,4 @@
-"""The examples and recipes of the test kit's guides, exactly as printed.
+"""The examples and recipes of the test kit's guide, exactly as printed.
 
 Together they are one small project with tests.
 """
@@ -10,15 +10,12 @@ import os
 import re
 import subprocess
 import sys
-from importlib import resources
 from pathlib import Path
 
 import pytest
+from raftlog_cli.commands.docs import read_page
 
-GUIDE = "\n".join(
-    resources.files("raftlog").joinpath(f"docs/guides/{page}").read_text(encoding="utf-8")
-    for page in ("testing.md", "testing-recipes.md")
-)
+GUIDE = read_page("testing")
 BLOCKS = re.findall(r"```python\n(# (\S+)\n.*?)```(?:\n\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
 FILES = {name: content for content, name, _ in BLOCKS}
 # Of the tests that are meant to fail.

@@ -11,17 +11,18 @@ from typing import Any
 
 import pytest
 from clusters import debezium
+from raftlog_cli.commands.docs import read_page
 
 from raftlog import Admin
 from raftlog.local.processes import kill_processes, start_process
 from raftlog.testing import Cluster
-from tests.manual_pages import ROOT, blocks
+from tests.manual_pages import blocks
 from tests.waiting import PATIENT, eventually
 
 from .captures import Pipeline, read_messages
 from .test_capture import EVERY_TYPE
 
-PAGE = (ROOT / "raftlog/docs/reference/capture-reference.md").read_text(encoding="utf-8")
+PAGE = read_page("capture-reference")
 SECTION = PAGE.partition("\n## Differences from Debezium\n")[2].partition("\n### ")[0]
 PARTITION_COUNT = 3
 ABSENT = "absent"

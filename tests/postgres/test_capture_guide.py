@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 from clusters.postgres_server import HOST, PostgresServer
+from raftlog_cli.commands.docs import read_page
 
 from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE
 from raftlog.local.processes import kill_processes, raftlog_command, start_process
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.manual_pages import ROOT, blocks, steps
+from tests.manual_pages import blocks, steps
 from tests.tables.lakes import Lake
 from tests.waiting import WAIT_S, eventually
 
 from .databases import Database
 
-PAGE = (ROOT / "raftlog/docs/guides/capture.md").read_text(encoding="utf-8")
-GUIDE = PAGE.partition("## From a database to SQL in five minutes\n")[2].partition("\n## ")[0]
+GUIDE = read_page("capture", section="from-a-database-to-sql-in-five-minutes")
 HOME = "/home/ann"  # The directory of the guide's reader.
 
 

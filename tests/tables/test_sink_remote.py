@@ -21,15 +21,15 @@ from deltalake import DeltaTable
 from pyiceberg.catalog import load_catalog
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.utils.config import Config
+from raftlog_cli.commands.docs import read_page
 
-import raftlog
 from raftlog import Admin
 from tests.in_process import run_here
 from tests.tables.lakes import Lake
 from tests.tables.rest_catalog import rest_catalog
 from tests.tables.sink_runs import before_commit, numbered
 
-PAGE = Path(raftlog.__file__).with_name("docs") / "guides/sink-to-s3.md"
+PAGE = read_page("sink-to-s3")
 
 
 class Example(NamedTuple):
@@ -52,7 +52,7 @@ class Example(NamedTuple):
 
 def follow_page(form: str, replacements: dict[str, str], patch: pytest.MonkeyPatch) -> Example:
     """Take the example of one format, with the addresses and keys of this test."""
-    blocks = re.findall(r"```console\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
+    blocks = re.findall(r"```console\n(.*?)```", PAGE, re.DOTALL)
     (block,) = [block for block in blocks if "$ export " in block and f"--{form}" in block]
     for shown, own in replacements.items():
         block = block.replace(shown, own)

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 import typer
 from manual import pages
+from raftlog_cli.commands.docs import anchor_of, read_page
 from raftlog_cli.main import make_app, run
 
 from tests.manual_pages import FENCE, PAGES, ROOT, blocks, typed_lines
@@ -33,9 +34,9 @@ def test_generated_parts_are_current(name: str) -> None:
     )
 
 
-def anchors(path: Path) -> set[str]:
+def anchors(path: Path) -> list[str]:
     titles = re.findall(r"^#+ (.*)$", FENCE.sub("", path.read_text(encoding="utf-8")), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+    return [anchor_of(title) for title in titles]
 
 
 @each_page
@@ -68,15 +69,15 @@ def test_the_command_lists_every_page(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.parametrize(("old", "new"), ALIASES.items())
-def test_the_name_of_a_merged_page_shows_its_new_place(
-    old: str, new: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_name_of_a_merged_or_moved_page_shows_its_new_place(old: str, new: str) -> None:
     file, _, anchor = new.partition("#")
-    assert not anchor or anchor in anchors(pages.DOCS / file)
-    assert list(pages.DOCS.rglob(Path(old).name)) == []
-    for name in (Path(old).stem, f"../{old}#results"):
-        assert run(["docs", name]) == 0
-        assert capsys.readouterr().out == (pages.DOCS / file).read_text(encoding="utf-8")
+    existing = anchors(pages.DOCS / file)
+    expected = anchor or existing[0]
+    assert existing.count(expected) == 1
+    assert not (pages.DOCS / old).exists()
+
+    title = read_page(Path(old).stem).partition("\n")[0]
+    assert anchor_of(title.removeprefix("# ")) == expected
 
 
 def test_no_page_installs_a_frozen_copy_of_the_clone() -> None:

@@ -48,7 +48,9 @@ def test_uv_builds_a_clone_again_after_a_new_commit() -> None:
 
 
 def test_the_changelog_has_this_version() -> None:
-    changelog = (ROOT / "raftlog" / "docs" / "changelog.md").read_text(encoding="utf-8")
+    changelog = (ROOT / "raftlog" / "docs" / "reference" / "changelog.md").read_text(
+        encoding="utf-8"
+    )
     assert f"\n## {VERSION}\n" in changelog
 
 

@@ -14,12 +14,13 @@ from benchmarks import sizing_page
 from benchmarks.sizing import FITTED, parse_workload, predicted
 from benchmarks.sizing_fit import fit
 from benchmarks.sizing_formula import Costs, Measured, Workload, counts, needs
+from raftlog_cli.commands.docs import read_page
 
 from raftlog.client.errors import ClientError
 from tests.manual_pages import blocks
 
-PAGE = sizing_page.PAGE.read_text(encoding="utf-8")
-EXAMPLES_PAGE = sizing_page.EXAMPLES_PAGE.read_text(encoding="utf-8")
+PAGE = read_page("sizing-formula")
+EXAMPLES_PAGE = read_page("sizing")
 NETWORK = {
     "produced kB": 1000.0,
     "replicated kB": 1000.0,

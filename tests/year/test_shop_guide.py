@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 
+from raftlog_cli.commands.docs import read_page
 from shop.test_shop import client, cluster, test_an_order_gets_a_bill_and_an_invoice  # noqa: F401
 
 from tests.manual_pages import ROOT, blocks
@@ -15,7 +16,7 @@ SHOP = ROOT / "scripts/shop"
 
 
 def test_the_guide_quotes_the_shop() -> None:
-    guide = (ROOT / "raftlog/docs/guides/application.md").read_text(encoding="utf-8")
+    guide = read_page("application")
     quotes = [text for language, text in blocks(guide) if language == "python"]
     assert quotes
     for quote in quotes:

@@ -61,7 +61,7 @@ def on_post_build(*, config: Any) -> None:
 
 
 def page_url(link: str) -> str:
-    """Return the address of a link such as `guides/restore.md#steps`, from the site's root."""
+    """Return the address of a link such as `recovering/restore.md#steps`, from the site's root."""
     return link.removeprefix("index.md").replace(".md", "/")
 
 

@@ -121,7 +121,7 @@ class LiveWorld:
         eventually(all_have_said, f"the jobs of {machine.name} to say {word!r}")
 
     def stop_jobs(self) -> None:
-        """Stop the standby first, as guides/run-jobs.md says."""
+        """Stop the standby first, as `raftlog docs run-jobs` says."""
         for machine in reversed(self.programs.running()):
             self.programs.stop([machine])
 

@@ -29,7 +29,7 @@ ORDER_PARTITIONS: Final = 3
 
 
 def upgrade(world: World) -> None:
-    """Follow guides/upgrade-a-cluster.md. The last release leaves logs with gaps behind."""
+    """Follow `raftlog docs upgrade-a-cluster`. The last release leaves logs with gaps behind."""
     all_upgraded = f"brokers 1, 2, 3 run {RELEASE}"
     assert all_upgraded not in world.admin.diagnose().notes, "the nodes have this release already"
     _create(world, "suppliers", f"segment.bytes={SEGMENT_BYTES}")
@@ -71,7 +71,7 @@ def node_is_off_for_a_day(world: World) -> None:
 
 
 def machines_are_replaced(world: World) -> None:
-    """Follow guides/replace-a-node.md. In the end, each replica is a copy of a copy."""
+    """Follow `raftlog docs replace-a-node`. In the end, each replica is a copy of a copy."""
     _update_and_compact_stock(world)
     for node in _in_any_order(world):
         with stopped(world, node):
@@ -130,7 +130,7 @@ def compaction_and_scrubs(world: World) -> None:
 
 
 def directory_moves_to_a_new_disk(world: World) -> None:
-    """Follow guides/several-disks.md, but forget `--delete`: merged segments stay in the copy."""
+    """Follow `raftlog docs several-disks` without `--delete`: merged segments stay in the copy."""
     node = _in_any_order(world)[0]
     data = node.directory / DATA_DIRECTORY
     new_disk = node.directory / "new-disk"
@@ -150,7 +150,7 @@ def directory_moves_to_a_new_disk(world: World) -> None:
 
 
 def certificates_and_passwords_are_renewed(world: World) -> None:
-    """Follow guides/renew-certificates.md. No node restarts."""
+    """Follow `raftlog docs renew-certificates`. No node restarts."""
     cluster = world.cluster
     for node in _in_any_order(world):
         _renew_certificate(world, node)

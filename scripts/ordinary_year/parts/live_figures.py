@@ -199,7 +199,7 @@ def _give_up_set_aside(
 
 
 def _restart(world: LiveWorld, node: Node) -> None:
-    """Wait as guides/upgrade-a-cluster.md says. The doctor may blame the node, but no job."""
+    """Wait as `raftlog docs upgrade-a-cluster` says. The doctor may blame the node, but no job."""
     cluster = world.cluster
     world.health.set_causes(*causes_of_stop(node, logged_by=ROLE))
     # A diagnosis that loses its broker halfway skips checks, and rightly says so.

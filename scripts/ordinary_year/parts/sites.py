@@ -31,7 +31,7 @@ LINK_DOWN: Final = Cause("jobs", f"job {JOB} is retrying", logged_by="jobs", log
 
 
 def move_from_old_kafka(world: SitesWorld) -> None:
-    """Follow guides/leave-kafka.md. Another team's consumer keeps running in the old cluster."""
+    """Follow `raftlog docs leave-kafka`. Another team's consumer stays in the old cluster."""
     directory = world.directory / "kafka"
     directory.mkdir()
     with running_old_kafka(directory, OLD_RELEASE) as old:
@@ -64,7 +64,7 @@ def link_is_down(world: SitesWorld) -> None:
 
 
 def edge_shortens_its_retention(world: SitesWorld) -> None:
-    """The centre is to keep a year, as in guides/edge-to-centre.md."""
+    """The centre is to keep a year, as in `raftlog docs edge-to-centre`."""
     office = world.open_office("edge")
     world.main.run(f"raftlog topics alter {office.invoices} -c segment.bytes=40000")
     with world.mirroring(office, {"topic-config": ["retention.ms=365d"]}):
@@ -88,7 +88,7 @@ def edge_shortens_its_retention(world: SitesWorld) -> None:
 
 
 def deleted_topic_is_brought_back(world: SitesWorld) -> None:
-    """Follow guides/undo-a-mistake.md."""
+    """Follow `raftlog docs undo-a-mistake`."""
     office = world.open_office("undo")
     office.take_orders(30)
     world.main.run("raftlog cluster archive")
@@ -120,7 +120,7 @@ def failovers_while_the_mirror_lags(world: SitesWorld) -> None:
 
 
 def way_back(world: SitesWorld) -> None:
-    """Follow "Go back" in guides/standby-site.md."""
+    """Follow "Go back" in `raftlog docs standby-site`."""
     office = world.open_office("back")
     _fail_over(world, office)
     office.work(50)

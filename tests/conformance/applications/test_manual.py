@@ -22,6 +22,7 @@ from typing import Any
 
 import pytest
 from confluent_kafka import Producer
+from raftlog_cli.commands.docs import read_page
 from raftlog_cli.main import run
 
 import raftlog
@@ -30,6 +31,7 @@ from raftlog.testing import Cluster
 from tests.manual_pages import ROOT, blocks, steps
 from tests.waiting import PATIENT, WAIT_S, eventually
 
+README = (ROOT / "README.md").read_text(encoding="utf-8")
 # In the manual.
 FIRST_PORT = 9092
 CONSOLE_PORT = 8080
@@ -49,10 +51,6 @@ REPEATED = (
 VARYING_NUMBERS = ("raftlog up", "raftlog topics describe")
 # A killed node is still noticed at once.
 SETTINGS = [f"--set={name}={value}" for name, value in PATIENT.items()]
-
-
-def page(name: str) -> str:
-    return (ROOT / name).read_text(encoding="utf-8")
 
 
 class Reader:
@@ -208,7 +206,7 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 
 @pytest.mark.long
 def test_the_tutorial(reader: Reader) -> None:
-    reader.follow(page("raftlog/docs/getting-started/tutorial.md"))
+    reader.follow(read_page("tutorial"))
     assert (
         len(set((reader.directory / "invoices.txt").read_text(encoding="utf-8").splitlines())) == 4
     )
@@ -218,7 +216,7 @@ def test_the_tutorial(reader: Reader) -> None:
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_shop(reader: Reader) -> None:
     shutil.copytree(ROOT / "scripts/shop", reader.directory / "shop")
-    text = page("raftlog/docs/guides/application.md")
+    text = read_page("application")
     for printed, index in ((8000, 10), (8001, 11)):  # The cluster does not need these two ports.
         text = text.replace(f"--port {printed}", f"--port {reader.ports[index]}")
         text = text.replace(f":{printed}", f":{FIRST_PORT + index}")
@@ -228,7 +226,7 @@ def test_the_shop(reader: Reader) -> None:
 
 
 def test_the_page_of_admin(reader: Reader) -> None:
-    reader.follow(page("raftlog/docs/guides/admin.md"))
+    reader.follow(read_page("admin"))
     program = (reader.directory / "orders.py").read_text(encoding="utf-8")
     assert len(program.splitlines()) <= 30
     assert re.findall(r"^ *(?:import|from) .*", program, re.MULTILINE) == ["import raftlog"]
@@ -249,15 +247,15 @@ def enough(*result: object) -> None:
     raise Enough(*result)
 
 
-def run_example(name: str, containing: str, cluster: Cluster, names: dict[str, Any]) -> None:
+def run_example(page: str, containing: str, cluster: Cluster, names: dict[str, Any]) -> None:
     """Run the Python block of a page that contains this text, with these global names."""
     (example,) = [
-        text for language, text in blocks(page(name)) if language == "python" and containing in text
+        text for language, text in blocks(page) if language == "python" and containing in text
     ]
     example = re.sub(r"(127\.0\.0\.1|localhost):9092", cluster.bootstrap_servers, example)
     if "http://127.0.0.1:8081" in example:
         example = example.replace("http://127.0.0.1:8081", cluster.schema_registry_url)
-    exec(compile(example, name, "exec"), names)
+    exec(compile(example, "<example>", "exec"), names)
 
 
 def send(cluster: Cluster, topic: str, value: str) -> None:
@@ -269,14 +267,14 @@ def send(cluster: Cluster, topic: str, value: str) -> None:
 
 def test_the_test_in_the_readme(cluster: Cluster) -> None:
     names: dict[str, Any] = {}
-    run_example("README.md", "raftlog_cluster", cluster, names)
+    run_example(README, "raftlog_cluster", cluster, names)
     with Cluster(nodes=3) as three_nodes:
         names["test_orders_survive_a_broker"](three_nodes)
 
 
 def test_admin_in_the_readme(cluster: Cluster) -> None:
     printed: list[str] = []
-    run_example("README.md", "raftlog.Admin", cluster, {"print": printed.append})
+    run_example(README, "raftlog.Admin", cluster, {"print": printed.append})
     assert printed == ["1000 records in 6 partitions"]
 
 
@@ -284,13 +282,13 @@ def test_following_a_table(cluster: Cluster) -> None:
     send(cluster, "shop.public.items", json.dumps({"op": "c", "before": None, "after": {"id": 1}}))
     names: dict[str, Any] = {"print": enough}
     with pytest.raises(Enough) as printed:
-        run_example("raftlog/docs/guides/kafka-connect.md", "shop.public.items", cluster, names)
+        run_example(read_page("kafka-connect"), "shop.public.items", cluster, names)
     names["consumer"].close()
     assert printed.value.args == ("c", None, "->", {"id": 1})
 
 
 def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    guide = "raftlog/docs/guides/work-queues.md"
+    guide = read_page("work-queues", section="run-a-work-queue")
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
     billed = []
 
@@ -299,7 +297,7 @@ def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> No
         signal.raise_signal(signal.SIGTERM)
 
     names: dict[str, Any] = {"bill": bill, "raftlog": raftlog, "threading": threading}
-    for language, command in blocks(page(guide)):
+    for language, command in blocks(guide):
         if language == "sh":
             assert run([*shlex.split(command)[1:], "--timeout", str(WAIT_S)]) == 0
     run_example(guide, "admin = ", cluster, names)
@@ -312,7 +310,8 @@ def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_the_producer_with_a_schema(cluster: Cluster) -> None:
-    run_example("raftlog/docs/guides/registry.md", "AvroSerializer", cluster, {})
+    guide = read_page("registry", section="use-the-schema-registry")
+    run_example(guide, "AvroSerializer", cluster, {})
     assert [record.value[5:] for record in cluster.records("orders", count=1)] == [b"\x06tea"]
 
 
@@ -320,7 +319,7 @@ def test_the_producer_with_a_schema(cluster: Cluster) -> None:
 def test_the_producer_with_a_login(reader: Reader, monkeypatch: pytest.MonkeyPatch) -> None:
     (example,) = [
         text
-        for language, text in blocks(page("raftlog/docs/guides/tls-and-users.md"))
+        for language, text in blocks(read_page("tls-and-users", section="set-up-tls-and-users"))
         if language == "python"
     ]
     monkeypatch.chdir(reader.directory)

@@ -86,14 +86,15 @@ def test_a_search_leads_to_the_guide(page: Page) -> None:
     search.click()
     expect(page.locator(".md-search-result__meta")).to_have_text("Type to start searching")
     search.press_sequentially("lost quorum")
-    page.locator(".md-search-result a[href*='guides/lost-quorum/']").first.click()
+    page.locator(".md-search-result a[href*='recovering/lost-quorum/']").first.click()
     expect(page.locator(".md-content h1")).to_contain_text("Recover a lost quorum")
 
 
 def test_the_address_of_a_merged_page_leads_to_its_new_place(address: str) -> None:
     for old, new, title in [
-        ("/guides/operations/", "/#operate-a-cluster", "The raftlog manual"),
-        ("/guides/recovery/", "/guides/troubleshooting/", "What broke"),
+        ("/guides/operations/", "/#operating", "The raftlog manual"),
+        ("/guides/recovery/", "/recovering/troubleshooting/", "Troubleshooting"),
+        ("/guides/full-disk/", "/recovering/failed-disk/#free-a-full-disk", "Failed, full"),
         ("/reference/benchmark-mirror/", "/reference/benchmarks/#the-mirror", "Benchmarks"),
     ]:
         with urlopen(urljoin(address, old)) as moved:
@@ -105,7 +106,7 @@ def test_the_address_of_a_merged_page_leads_to_its_new_place(address: str) -> No
 
 @needs_chromium
 @pytest.mark.parametrize(
-    "path", ["guides/troubleshooting", "concepts/replication", "reference/configuration"]
+    "path", ["recovering/troubleshooting", "concepts/replication", "reference/configuration"]
 )
 def test_a_page_fits_on_a_phone(page: Page, path: str) -> None:
     page.set_viewport_size(PHONE)

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import psutil
 import pytest
+from raftlog_cli.commands.docs import read_page
 
-from tests.conformance.applications.test_manual import SETTINGS, Reader, page
+from tests.conformance.applications.test_manual import SETTINGS, Reader
 from tests.waiting import eventually
 
 DIRECTORIES = ("rehearsal", "before", "new")
@@ -74,8 +75,9 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 @pytest.mark.long
 def test_the_runbook(operator: Operator) -> None:
-    for name in ("backup", "undo-a-mistake", "restore"):
-        operator.follow(page(f"raftlog/docs/guides/{name}.md"))
+    operator.follow(read_page("backup", section="back-up-a-cluster"))
+    operator.follow(read_page("undo-a-mistake"))
+    operator.follow(read_page("restore", section="restore-a-cluster"))
     assert operator.type("raftlog consume orders").split()[:100] == [
         str(number) for number in range(1, 101)
     ]

@@ -25,16 +25,12 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
+from raftlog_cli.commands.docs import read_page
 
-from tests.manual_pages import ROOT, blocks
+from tests.manual_pages import blocks
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-GUIDES: Final = ROOT / "raftlog" / "docs" / "guides"
-BLOCKS: Final = [
-    block
-    for name in ("containers.md", "kubernetes.md")
-    for block in blocks((GUIDES / name).read_text(encoding="utf-8"))
-]
+BLOCKS: Final = blocks(read_page("containers"))
 (CONTAINERFILE,) = (text for language, text in BLOCKS if language == "dockerfile")
 COMPOSE_FILE, KUBERNETES_FILE = (text for language, text in BLOCKS if language == "yaml")
 IMAGE: Final = dict(line.split(" ", 1) for line in CONTAINERFILE.splitlines())

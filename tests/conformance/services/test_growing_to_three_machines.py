@@ -11,17 +11,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from raftlog_cli.commands.docs import read_page
 
 from raftlog.local.files.node_files import edit_properties
-from tests.conformance.services.containers import GUIDES, Container, Engine, Spec, what_is_missing
+from tests.conformance.services.containers import Container, Engine, Spec, what_is_missing
 from tests.manual_pages import blocks, typed_lines
 from tests.waiting import WAIT_S, eventually
 
 pytestmark = pytest.mark.long
 
-BEGINNING, THREE_NODES, ONE_NODE, SECURE = (
-    (GUIDES / "grow-to-three-machines.md").read_text(encoding="utf-8").split("\n## ")
-)
+BEGINNING, THREE_NODES, ONE_NODE, SECURE = read_page("grow-to-three-machines").split("\n## ")
 UP = "raftlog up --detach --no-console --dir /srv/shop"
 CLIENT = "raftlog -b north:9092"
 

@@ -1,4 +1,4 @@
-"""The failures that the manual lists as limits in damage-reference.md and recovery-reference.md."""
+"""The failures that the manual lists as limits in recovery-reference.md."""
 
 from __future__ import annotations
 

@@ -6,6 +6,8 @@ from raftlog_cli.commands.docs import MANUAL, docs
 from raftlog_cli.terminal import markdown
 from rich.console import Console
 
+from raftlog.client.errors import ClientError
+
 TABLE = (
     "| name | default | meaning |\n|---|---|---|\n"
     "| `a.rather.long.setting` | 100 | What it does. |\n| `b` | | Nothing. |\n"
@@ -44,4 +46,28 @@ def test_a_table_that_is_too_wide_is_a_list_with_whole_words(width, lines):
 @pytest.mark.parametrize("page", ["restore", "restore.md", "../guides/restore.md#steps"])
 def test_a_page_is_found_by_its_name_or_by_a_link_to_it(page, capsys):
     docs(SimpleNamespace(as_json=False), page)
-    assert capsys.readouterr().out == (MANUAL / "guides" / "restore.md").read_text(encoding="utf-8")
+    assert capsys.readouterr().out == (MANUAL / "recovering/restore.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [
+        ("first", "# The `first`\n\n```sh\n# A comment\n```\n\n## Steps\n"),
+        ("../guides/last.md#steps", "# The last\n\nText.\n"),
+    ],
+)
+def test_a_merged_page_is_shown_without_its_neighbours(name, shown, tmp_path, monkeypatch, capsys):
+    (tmp_path / "both.md").write_text(
+        "# Both\n\n## The `first`\n\n```sh\n# A comment\n```\n\n### Steps\n\n## The last\n\nText.\n"
+    )
+    (tmp_path / "aliases.json").write_text(
+        '{"guides/first.md": "both.md#the-first", "guides/last.md": "both.md#the-last"}'
+    )
+    monkeypatch.setattr("raftlog_cli.commands.docs.MANUAL", tmp_path)
+    docs(SimpleNamespace(as_json=False), name)
+    assert capsys.readouterr().out == shown
+
+
+def test_the_name_of_a_merged_page_is_suggested():
+    with pytest.raises(ClientError, match="similar: kubernetes"):
+        docs(SimpleNamespace(as_json=False), "kubernets")
