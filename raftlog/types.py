@@ -43,7 +43,7 @@ from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.status import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
-from raftlog.records.record import ConsumedRecord, Content, Record
+from raftlog.records.record import ConsumedRecord, Content, JobRecord, Record
 from raftlog.records.record_file import RecordFile
 
 __all__ = [
@@ -75,6 +75,7 @@ __all__ = [
     "GroupPartition",
     "GroupProgress",
     "GroupSummary",
+    "JobRecord",
     "JobState",
     "JobStatus",
     "LagReason",

@@ -27,8 +27,9 @@ class Interrupts:
         """Choose which signals are delayed.
 
         Args:
-            is_impatient: A second signal raises KeyboardInterrupt at once. Use this for steps that
-                may never end.
+            is_impatient: Ctrl-C after another signal raises KeyboardInterrupt at once. Use this for
+                steps that may never end. A second SIGTERM does not: a launcher such as `uv run`
+                forwards the one that the service manager also sends to its child.
             is_library: Delay only the KeyboardInterrupt that Python would raise anyway. SIGTERM
                 and the program's own handlers stay as they are.
         """
@@ -66,9 +67,9 @@ class Interrupts:
             ):
                 signal.signal(number, owner._previous_handlers[number])
 
-    def _received(self, *_: object) -> None:
+    def _received(self, number: int, *_: object) -> None:
         self.count += 1
-        if self._is_impatient and self.count > 1:
+        if self._is_impatient and self.count > 1 and number != signal.SIGTERM:
             self.check()
         if self._is_awaiting:
             # Python drops the exception if a finalizer is running. So `count` is not reset until

@@ -14,6 +14,7 @@ API messages
     schema_modules.py     loads those schemas quickly
     newer.py              lists the APIs and versions that kio lacks
     newer_schemas.py      their schemas, with api_versions_schema.py and share_offset_schemas.py
+    share_failure_schemas.py  acknowledgements that say why a job has failed
 
 Record batches
     batches.py            reads, validates and writes batches
@@ -31,6 +32,7 @@ Building blocks
 
 Smaller formats and constants
     consumer_protocol.py  subscriptions and assignments in classic groups
+    letter_headers.py     the headers of a dead letter
     principals.py         the principal of a request
     acls.py, quotas.py    the values in ACLs and client quotas
     lost_schemas.py       the record in `_schemas` that marks a loss

@@ -582,6 +582,16 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
         ) from None
 
 
+def record_at(header: BatchHeader, content: bytes, position: int) -> Record:
+    """Return the record at a position in the decompressed content. Raises CorruptMessage."""
+    try:
+        return next(iter(_decode(content, position, header)))
+    except (IndexError, UnicodeDecodeError):
+        raise CorruptMessage(
+            f"a record of the batch at offset {header.base_offset} is malformed"
+        ) from None
+
+
 def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Record]:
     """Yield the records from `position` on. Raises IndexError for a malformed record."""
     base_offset = header.base_offset

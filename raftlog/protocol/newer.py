@@ -30,6 +30,8 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "raftlog_read_replica": 0,
     "raftlog_hand_over": 0,
     "raftlog_scrub": 0,
+    "share_acknowledge": 2,
+    "share_fetch": 2,
     "streams_group_describe": 1,
     "streams_group_heartbeat": 1,
     "streams_group_topology_description_update": 0,
@@ -41,6 +43,8 @@ _MODULES: Final[Mapping[str, str]] = {
     "alter_share_group_offsets": "share_offset_schemas",
     "api_versions": "api_versions_schema",
     "describe_share_group_offsets": "share_offset_schemas",
+    "share_acknowledge": "share_failure_schemas",
+    "share_fetch": "share_failure_schemas",
 }
 # The request and the response of those that are private to raftlog.
 _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {

@@ -126,17 +126,6 @@ def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]
         ) from None
 
 
-def key_and_value(content: bytes, body: int) -> tuple[bytes | None, bytes | None]:
-    """Return the key and the value of a record that `place_records` has found at `body`."""
-    _timestamp_delta_ms, position = read_varint(content, body)
-    _offset_delta, position = read_varint(content, position)
-    key_bytes, position = read_varint(content, position)
-    key = content[position : position + key_bytes] if key_bytes >= 0 else None
-    value_bytes, position = read_varint(content, position + max(key_bytes, 0))
-    value = content[position : position + value_bytes] if value_bytes >= 0 else None
-    return key, value
-
-
 def with_records(
     header: BatchHeader,
     content: bytes,

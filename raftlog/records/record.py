@@ -103,6 +103,19 @@ class ConsumedRecord(Record):
     __hash__ = Record.__hash__
 
 
+class JobRecord(ConsumedRecord):
+    """The `ConsumedRecord` that a handler of `work` gets.
+
+    `attempt` counts from 1. `data` is the value as `value_type` and `registry` have decoded it, or
+    None for a tombstone.
+    """
+
+    __slots__ = ("attempt", "data")  # They are not fields, so all attempts of a job are equal.
+
+    attempt: int
+    data: Any
+
+
 def record_of(found: Consumed) -> ConsumedRecord:
     """Return the public form of a record that was read.
 

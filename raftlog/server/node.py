@@ -68,6 +68,7 @@ LOGS_CLOSE_TIMEOUT_MS: Final = 600_000
 logger = logging.getLogger(__name__)
 # Load these schemas at import. Loading them for the first request would block the event loop.
 schema_module("raftlog.protocol.newer_schemas")
+schema_module("raftlog.protocol.share_failure_schemas")
 schema_module("raftlog.protocol.share_offset_schemas")
 
 

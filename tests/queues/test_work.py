@@ -300,7 +300,7 @@ def test_workers_wait_for_their_topic_and_share_a_burst_in_one_partition(
             admin.produce("late", [raftlog.Record("job", partition=partition)] * 3)
             cluster.wait_until_consumed("late", timeout=WAIT_S)
     assert {each.message for each in caplog.records if each.name == "raftlog.work"} == {
-        "topic late does not exist yet, waiting for it"
+        "topic late does not exist yet"
     }
 
 

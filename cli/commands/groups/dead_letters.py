@@ -60,7 +60,8 @@ def dismiss(
     This dismisses all open letters, so retry them first. It lists the first 20 before it asks.
     They stay in their topic, but doctor and retry-dead-letters ignore them.
     """
-    # This import loads the protocol, which is slow.
+    # These imports load the protocol, which is slow.
+    from raftlog.protocol.letter_headers import failure_in
     from raftlog.records.dead_letters.letters import open_letters
 
     with Brokers(session) as brokers:
@@ -72,6 +73,9 @@ def dismiss(
                 value = (letter.value or b"(no value)")[:VALUE_BYTES_MAX].decode(errors="replace")
                 place = f"{letter.topic}-{letter.partition} offset {letter.offset}"
                 print_text(f"{place}: {printable(value)}")
+                exception, host = failure_in(letter.headers)
+                if exception:
+                    print_text(printable(f"  failed on {host}: {exception}"))
             if count > LISTED_MAX:
                 print_text(f"and {count - LISTED_MAX} more")
         if not dry_run:

@@ -40,16 +40,16 @@ from raftlog.errors import (
 )
 from raftlog.ids import NO_NODE, Offset, TopicName, TopicPartition
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, RecordHeaders, encode_batch
+from raftlog.protocol.batches import Record, encode_batch
+from raftlog.protocol.letter_headers import letter_headers
 
 PAUSE_MS: Final = 1_000  # After a failed attempt.
 REQUEST_TIMEOUT_MS: Final = 30_000
 RECORDS_MAX: Final = 500  # In one batch.
 RECORDS_PER_SLICE: Final = 50  # Copied in one turn of the event loop.
-# For the names of a record's headers, all lengths, and the batch's header.
-RECORD_OVERHEAD_BYTES: Final = 320
-REJECTED: Final = "Offset rejected by client."  # The texts of Kafka.
-TOO_MANY_DELIVERIES: Final = "Offset delivery count exceeded the threshold."
+BATCH_BYTES_MAX: Final = 1024 * 1024  # Only a single letter makes a batch larger.
+RECORD_OVERHEAD_BYTES: Final = 100  # For a record's lengths, and the batch's header.
+HEADER_OVERHEAD_BYTES: Final = 10
 
 _Letter: TypeAlias = tuple[Offset, DeadLetters]
 """The offset of one record, and the range of given-up records to which it belongs."""
@@ -229,23 +229,24 @@ class DeadLetterWriter:
         async with self._building:
             try:
                 for offset, given_up in letters:
-                    key, value = (
+                    job = (
                         await self._originals.find(partition, offset) if copies else NO_ORIGINAL
                     )
-                    headers = _headers(partition, given_up, offset)
-                    bare_bytes = RECORD_OVERHEAD_BYTES + sum(
-                        len(content or b"") for _, content in headers
-                    )
-                    record_bytes = bare_bytes + len(key or b"") + len(value or b"")
-                    if record_bytes > size_bytes_max:
-                        # Leave out an original that is too large. The headers say where it is.
-                        key = None
-                        value = None
-                        record_bytes = bare_bytes
-                    size_bytes += record_bytes
-                    if records and size_bytes > size_bytes_max:
+                    letter = _letter(job, partition, given_up, offset)
+                    if copies and _size_of(letter) > size_bytes_max:
+                        logger.warning(
+                            "the dead letter of %s, offset %d gets no copy of its record: "
+                            "raise max.message.bytes of topic %r to at least %d",
+                            partition.partition.name,
+                            offset,
+                            topic,
+                            _size_of(letter),
+                        )
+                        letter = _letter(NO_ORIGINAL, partition, given_up, offset)
+                    size_bytes += _size_of(letter)
+                    if records and size_bytes > min(size_bytes_max, BATCH_BYTES_MAX):
                         break
-                    records.append(Record(len(records), now_ms, key, value, headers))
+                    records.append(letter._replace(offset=len(records), timestamp_ms=now_ms))
                     if len(records) % RECORDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
             except StoreError:
@@ -308,15 +309,25 @@ def _ranges(letters: Sequence[_Letter]) -> list[Range]:
     return ranges
 
 
-def _headers(
-    partition: SharePartitionLeader, letters: DeadLetters, offset: Offset
-) -> RecordHeaders:
-    texts = {
-        "topic": partition.partition.name.topic,
-        "partition": str(partition.key.partition),
-        "offset": str(offset),
-        "group": partition.key.group_id,
-        "delivery.count": str(letters.deliveries),
-        "message": REJECTED if letters.is_rejected else TOO_MANY_DELIVERIES,
-    }
-    return tuple((f"__dlq.errors.{name}", text.encode()) for name, text in texts.items())
+def _letter(
+    job: Record, partition: SharePartitionLeader, given_up: DeadLetters, offset: Offset
+) -> Record:
+    headers = letter_headers(
+        job.headers,
+        origin=partition.partition.name,
+        offset=offset,
+        group=partition.key.group_id,
+        deliveries=given_up.deliveries,
+        is_rejected=given_up.is_rejected,
+        failure=given_up.failure,
+    )
+    return job._replace(headers=headers)
+
+
+def _size_of(letter: Record) -> int:
+    """Return an upper bound for the size of a batch with this letter."""
+    header_bytes = sum(
+        HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"")
+        for name, value in letter.headers
+    )
+    return RECORD_OVERHEAD_BYTES + len(letter.key or b"") + len(letter.value or b"") + header_bytes

@@ -515,7 +515,7 @@ class SharePartitionLeader:
         changed = self.records.acknowledge(
             member, acknowledged, self.config().rules, now_ms=self._clock.expiry_ms()
         )
-        for first, end, kind in acknowledged:
+        for first, end, kind, _ in acknowledged:
             self.counts.acknowledgements[kind] += end - first
         if not changed:
             return None

@@ -1,4 +1,4 @@
-"""Reads the original records whose keys and values are copied into dead letters.
+"""Reads the original records that are copied into dead letters.
 
 Many dead letters come from the same batch, so the most recent batches are cached, decompressed.
 """
@@ -23,18 +23,15 @@ from raftlog.errors import (
     StoreError,
 )
 from raftlog.ids import LeaderEpoch, Offset, TopicId
-from raftlog.protocol.batches import BatchHeader, parse_header
-from raftlog.protocol.partial_batches import key_and_value, place_records
+from raftlog.protocol.batches import BatchHeader, Record, parse_header, record_at
+from raftlog.protocol.partial_batches import place_records
 from raftlog.storage.segments.unpacking import unpack
 
 # The limits of the cache. It may exceed them while dead letters are being built.
 KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
 KEPT_BATCHES_MAX: Final = 64
 
-Original: TypeAlias = tuple[bytes | None, bytes | None]
-"""The key and the value."""
-
-NO_ORIGINAL: Final[Original] = (None, None)
+NO_ORIGINAL: Final = Record(0, 0, None, None)
 
 # The partition and its leader epoch. Within one epoch, the record at an offset does not change.
 _Source: TypeAlias = tuple[TopicId, int, LeaderEpoch]
@@ -51,17 +48,21 @@ class _Unpacked:
         self.header = header
         self._content = content
         self._offsets = array("q")
-        self._bodies = array("q")
+        self._starts = array("q")
         for record in place_records(header, content) if content else ():
             self._offsets.append(record.offset)
-            self._bodies.append(record.body)
+            self._starts.append(record.start)
         self.size_bytes = len(content) + 2 * self._offsets.itemsize * len(self._offsets)
 
-    def original(self, offset: Offset) -> Original:
+    def original(self, offset: Offset) -> Record:
         index = bisect_left(self._offsets, offset)
         if index == len(self._offsets) or self._offsets[index] != offset:
             return NO_ORIGINAL
-        return key_and_value(self._content, self._bodies[index])
+        try:
+            return record_at(self.header, self._content, self._starts[index])
+        except CorruptMessage as error:
+            logger.warning("a dead letter gets no copy of its record: %s", error)
+            return NO_ORIGINAL
 
 
 class Originals:
@@ -74,7 +75,7 @@ class Originals:
         self._replicas = replicas
         self._kept: list[_Unpacked] = []  # The newest first.
 
-    async def find(self, leader: SharePartitionLeader, offset: Offset) -> Original:
+    async def find(self, leader: SharePartitionLeader, offset: Offset) -> Record:
         """Return a record, or NO_ORIGINAL if it was deleted or its batch can't be opened.
 
         Raises ApiError if the log can't be read. Raises StoreError if the record is in the archive

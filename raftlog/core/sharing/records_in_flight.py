@@ -40,6 +40,7 @@ from raftlog.environment import Buffer
 from raftlog.errors import InvalidRecordState, InvalidRequest
 from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import iterate_headers
+from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 
 DELIVERY_COUNT_MAX: Final = 2**15 - 1  # An int16 in all messages.
 FINISHED_COUNT_MAX: Final = 2**31 - 1  # An int32. A gap in the log can have more offsets.
@@ -93,6 +94,7 @@ class Delivery(Struct, frozen=True, gc=False):
     is_rejected: bool = False  # By a member. Otherwise there were too many deliveries.
     is_dropped: bool = False  # True if `next_state` gives it up without a dead letter.
     failed_by: frozenset[str] = frozenset()  # The members that have released it. Not stored.
+    failure: Failure = NO_FAILURE  # For its dead letter. Not stored.
 
     def is_for_others(self, member: str, active: frozenset[str]) -> bool:
         """True if `member` has failed it, and one of the `active` members has not."""
@@ -151,6 +153,7 @@ class Acknowledged(NamedTuple):
     first: Offset
     end: Offset
     kind: Acknowledgement
+    failure: Failure = NO_FAILURE
 
 
 class StoredBatch(NamedTuple):
@@ -180,6 +183,7 @@ class DeadLetters(NamedTuple):
     end: Offset
     deliveries: int
     is_rejected: bool
+    failure: Failure = NO_FAILURE
 
 
 class Acquired(NamedTuple):
@@ -422,7 +426,7 @@ class RecordsInFlight:
         # Check everything first, so that an error changes nothing.
         spans = self._spans
         checked = -1
-        for first, end, kind in acknowledged:
+        for first, end, kind, _ in acknowledged:
             if end <= spans.start:
                 continue
             if not len(spans) or first < checked:
@@ -448,7 +452,7 @@ class RecordsInFlight:
             checked = end
 
         changed: list[Range] = []
-        for first, end, kind in acknowledged:
+        for first, end, kind, failure in acknowledged:
             first = max(first, spans.start)
             if first >= end:
                 continue
@@ -457,6 +461,8 @@ class RecordsInFlight:
                 spans.change(first, end, partial(_renewed, now_ms + rules.lock_ms))
                 continue
             spans.change(first, end, partial(_decided, kind, rules))
+            if failure.exception:
+                spans.change(first, end, partial(replace, failure=failure))
             if changed and changed[-1][1] == first:
                 changed[-1] = (changed[-1][0], end)
             else:
@@ -566,7 +572,7 @@ class RecordsInFlight:
         for range_first, range_end in ranges:
             for first, end, delivery in list(self._spans.between(range_first, range_end)):
                 if delivery.state is State.ARCHIVING and delivery.member != _TAKEN:
-                    taken.append(DeadLetters(first, end, delivery.deliveries, delivery.is_rejected))
+                    taken.append(DeadLetters(first, end, delivery.deliveries, delivery.is_rejected, delivery.failure))
                     self._spans.change(
                         first, end, lambda delivery: replace(delivery, member=_TAKEN)
                     )
@@ -686,9 +692,11 @@ def _plain(state: State, delivery: Delivery) -> Delivery:
     """Return a delivery in `state` that has no member and no lock, but keeps its count."""
     if state is State.AVAILABLE:
         return Delivery(state, delivery.deliveries, failed_by=delivery.failed_by)
-    return Delivery(
-        state, delivery.deliveries, is_rejected=delivery.is_rejected and state is State.ARCHIVING
-    )
+    if state is State.ARCHIVING:
+        return Delivery(
+            state, delivery.deliveries, is_rejected=delivery.is_rejected, failure=delivery.failure
+        )
+    return Delivery(state, delivery.deliveries)
 
 
 def _undone(delivery: Delivery) -> Delivery:

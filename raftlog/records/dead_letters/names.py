@@ -6,8 +6,9 @@ import re
 from typing import Final
 
 from raftlog.admin.retry_topics import GROUP_CHARACTERS_MAX, retry_prefix, unique_name
+from raftlog.protocol.letter_headers import PREFIX
 
-HEADER: Final = "__dlq.errors."  # The prefix of a dead letter's headers. Source: KIP-1191.
+HEADER: Final = PREFIX
 POSITION_HEADER: Final = "__raftlog.retried"
 POSITION_GROUP_SUFFIX: Final = ".dead-letters"
 TOPIC_CHARACTERS_MAX: Final = 140  # With the prefix, this fits into the name of a topic.

@@ -1,4 +1,4 @@
-"""Finds the jobs of dead letters. A letter has at most a job's key and value, never its headers."""
+"""Finds the jobs of dead letters. Apache Kafka and earlier releases copy no headers into them."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from raftlog.admin.queries.topics import describe_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotFound
 from raftlog.ids import TopicPartition
+from raftlog.protocol.letter_headers import job_headers
 
 from ..fetching.single_fetch import read_windows
 from ..text.lines import Consumed
@@ -45,7 +46,7 @@ def with_jobs(brokers: Brokers, group: str, letters: Sequence[Consumed]) -> Iter
         if job is None or not _is_original(job, letter):
             if not _has_copy(letter):
                 continue
-            job = letter._replace(headers=[])
+            job = letter._replace(headers=job_headers(letter.headers))
         headers = [header for header in job.headers if header[0] != POSITION_HEADER]
         # A job that this group has retried before keeps its first origin. In any other topic, such
         # headers belong to another job: a handler has forwarded them.
@@ -57,13 +58,14 @@ def with_jobs(brokers: Brokers, group: str, letters: Sequence[Consumed]) -> Iter
 
 
 def _has_copy(letter: Consumed) -> bool:
-    return letter.key is not None or letter.value is not None
+    return letter.key is not None or letter.value is not None or bool(job_headers(letter.headers))
 
 
 def _is_original(job: Consumed, letter: Consumed) -> bool:
     """Return False if the offset has another record now, because its topic was created again."""
     if _has_copy(letter):
-        return (job.key, job.value) == (letter.key, letter.value)
+        headers = job_headers(letter.headers) or job.headers
+        return (job.key, job.value, *job.headers) == (letter.key, letter.value, *headers)
     return (job.timestamp_ms or 0) <= (letter.timestamp_ms or 0) + CLOCK_SKEW_MS
 
 

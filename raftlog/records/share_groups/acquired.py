@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import MAGIC_POSITION
+from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
@@ -32,6 +33,7 @@ class Acknowledgement(NamedTuple):
     first: int
     end: int
     kind: int
+    failure: Failure = NO_FAILURE
 
 
 @dataclass(slots=True)

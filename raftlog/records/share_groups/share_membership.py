@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import ClientError, NotFound, Refused
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
@@ -27,6 +27,13 @@ LEAVING: Final = -1
 IDLE_S_MAX: Final = 300.0
 
 SharePlace: TypeAlias = tuple[TopicId, int]
+
+
+class GroupGone(NotFound):
+    """A member's group was deleted, or its cluster was created again.
+
+    The member must not just join again: without its settings, the group would skip records.
+    """
 
 
 class ShareMembership:
@@ -100,6 +107,8 @@ class ShareMembership:
                     # The group has removed this member. The next heartbeat joins again.
                     self._epoch = JOINING
                     self._assigned = frozenset()
+                elif code == Code.GROUP_ID_NOT_FOUND and self._epoch != JOINING:
+                    raise GroupGone(code, f"group {self._group} no longer exists") from None
                 elif is_retriable(error) or code in PASSING_CODES:
                     failing_since_s = None
                 elif isinstance(error, Refused):

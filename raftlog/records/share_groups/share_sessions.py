@@ -226,7 +226,8 @@ def _by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:
     for (topic_id, number), ranges in acknowledgements.items():
         batches = [
             {"first_offset": first, "last_offset": end - 1, "acknowledge_types": [kind]}
-            for first, end, kind in ranges
+            | failure._asdict()
+            for first, end, kind, failure in ranges
         ]
         topics[topic_id].append({"partition_index": number, "acknowledgement_batches": batches})
     return [

@@ -8,6 +8,8 @@ worker.py       the loop: fetches as many jobs as there are free threads, and re
 fetched_jobs.py turns the answer to a fetch into jobs
 locks.py        tracks the locks that the worker holds, and what to tell the brokers about them
 handlers.py     calls the user's function in threads
+decoding.py     decodes a value for that function
+django_connections.py  closes Django's old connections around each call
 """
 
 import logging

@@ -7,21 +7,24 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
-from typing import Final
+from contextlib import closing, suppress
+from typing import Any, Final
 
 from raftlog.admin.arguments import Names, names_of, one_name, whole_number
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.client.brokers import is_retriable
 from raftlog.client.default_cluster import cluster_of_call
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError, InvalidArgument, Transient
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import TIMEOUT_S_DEFAULT
 from raftlog.records.fetching.leaders import PASSING_CODES, SEARCH_PAUSE_S_MAX
-from raftlog.records.record import ConsumedRecord
+from raftlog.records.record import JobRecord
+from raftlog.records.share_groups.share_membership import GroupGone
 
 from . import logger
+from .decoding import Decoding
 from .group_setup import GroupSetup
+from .handlers import Handlers
 from .worker import Worker
 
 THREADS_MAX: Final = 1000
@@ -29,11 +32,14 @@ THREADS_MAX: Final = 1000
 
 def work(
     topic: Names,
-    handler: Callable[[ConsumedRecord], object],
+    handler: Callable[[JobRecord], object],
     *,
     group: str,
     threads: int = 1,
     time_limit_s: float = 1800,
+    value_type: Any = None,
+    registry: str | None = None,
+    until_empty: bool = False,
     stop: threading.Event | None = None,
     bootstrap_servers: str | Iterable[str] | None = None,
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
@@ -54,11 +60,19 @@ def work(
 
     Args:
         topic: One or more names.
-        handler: A function or an `async def` function that takes the record.
+        handler: A function or an `async def` function that takes the record. It never runs in the
+            thread that has called `work`.
         group: The name of the share group. Its workers share the jobs.
         threads: How many jobs run at a time, from 1 to 1,000. This also applies to coroutines.
-        time_limit_s: A job that runs this long has failed. A coroutine is cancelled. A function
-            can't be stopped, so another thread takes its place.
+        time_limit_s: A coroutine that runs this long is cancelled, and has failed. A function can't
+            be stopped, so another thread takes its place. Its result still counts for as long
+            again, and for at least 10 s.
+        value_type: Decode the JSON of each value into the record's `data`, as `dict`, a dataclass,
+            a pydantic model or another type that msgspec knows. `str` takes any UTF-8 text. A job
+            that does not fit is rejected.
+        registry: As for `Admin.consume`. The record's `data` has the decoded value.
+        until_empty: Return when each job is done or a dead letter, so also wait for retries. A
+            topic that does not exist is empty.
         stop: Set this event to stop the worker. Signals reach only a worker in the main thread.
         bootstrap_servers: As for `Admin`. Without it, the cluster is found as the commands find it.
         client_config: As for `Admin`.
@@ -80,27 +94,34 @@ def work(
     limit_s = seconds_of(time_limit_s, "time_limit_s", minimum=0.001, maximum=1_000_000)
     if stop is not None and not hasattr(stop, "is_set"):
         raise InvalidArgument(f"stop must be a threading.Event, not {type(stop).__name__}")
+    decoding = Decoding(value_type, None if registry is None else one_name(registry, "registry"))
     servers, config = cluster_of_call(bootstrap_servers, client_config)
     setup = GroupSetup(servers, client_config=config, timeout_s=timeout_s)
+    # The event loop outlives each worker, because coroutines keep their connections in it.
+    handlers = Handlers(handler, decoding.record, threads=threads, time_limit_s=limit_s)
 
-    with Interrupts(is_impatient=True) as signals:
+    def join() -> Worker:
+        queue = setup.prepare(group, topics)
+        return Worker(
+            setup.session(), queue, handlers, is_done=lambda: until_empty and setup.is_empty(queue)
+        )
+
+    with closing(handlers), Interrupts(is_impatient=True) as signals:
 
         def should_stop() -> bool:
             return signals.count > 0 or (stop is not None and stop.is_set())
 
         while not should_stop():
             try:
-                with setup:
-                    queue = setup.prepare(group, topics)
-                    session = setup.session()
-                worker = Worker(session, queue, handler, threads=threads, time_limit_s=limit_s)
+                with setup, decoding.connected(setup.session(), topics):
+                    join().run(should_stop)
+                break
             except ClientError as error:
-                if not is_retriable(error, PASSING_CODES):
+                may_pass = isinstance(error, GroupGone | Transient)
+                if not may_pass and not is_retriable(error, PASSING_CODES):
                     raise
                 logger.warning("waiting for the cluster: %s", error)
                 time.sleep(SEARCH_PAUSE_S_MAX)
-            else:
-                worker.run(should_stop)
         signals.count = 0  # The signal is handled, and must not become a KeyboardInterrupt.
 
 

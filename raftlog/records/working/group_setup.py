@@ -24,6 +24,8 @@ from raftlog.admin.dead_letter_topics import (
 from raftlog.admin.queries.configs import RESOURCE_TYPES
 from raftlog.admin.queries.features import list_features
 from raftlog.admin.queries.groups import describe_group
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
 from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused, Unreachable
@@ -32,6 +34,7 @@ from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.records.dead_letters.names import default_dead_letter_topic, retry_topic
 from raftlog.records.fetching.leaders import PASSING_CODES
+from raftlog.records.fetching.single_fetch import UNPACKED_BYTES_MAX
 from raftlog.text.shell import shell_command
 
 from . import logger
@@ -41,6 +44,7 @@ ISOLATION: Final = "share.isolation.level"
 LIMIT: Final = "share.delivery.count.limit"
 BACKOFF: Final = "share.release.backoff."
 LETTER_COPIES: Final = "errors.deadletterqueue.copy.record.enable"
+SIZE_LIMIT: Final = "max.message.bytes"
 # The nine waits add up to about seven minutes.
 ATTEMPTS: Final = 10
 FIRST_WAIT_MS: Final = 8000
@@ -87,6 +91,17 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 ) from None
             raise
 
+    def is_empty(self, queue: Queue) -> bool:
+        """Return True if the group has finished all committed jobs. Raises ClientError."""
+        partitions = list(self._brokers.leaders([*queue.topics, *queue.retry_topics]))
+        positions = share_offsets(self._brokers, [queue.group])[queue.group]
+        for key, (start, end) in bounds_of(self._brokers, partitions, is_committed=True).items():
+            position = positions.get(key, ShareOffset(start, lag=None))
+            # Kafka's position can be a finished job, so the lag counts too.
+            if max(start, position.start or 0) < end and position.lag != 0:
+                return False
+        return True
+
     def _refuse_other_type(self, group: str) -> None:
         """The broker would refuse the worker too, but only after the group was set up."""
         try:
@@ -120,7 +135,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
 
         letter_topic = own.get(TOPIC_NAME, default_dead_letter_topic(group))
         if letter_topic and level >= SHARE_VERSION_MIN:
-            self._create_letter_topic(letter_topic)
+            self.prepare_letter_topic(letter_topic)
             own |= self._set(group, configs, {TOPIC_NAME: letter_topic}, NO_LETTERS)
             own |= self._set(group, configs, {LETTER_COPIES: "true"}, "letters have no value")
 
@@ -155,7 +170,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                     allow = _allow("read", "--topic", found.name)
                     logger.warning("this worker gets no retried dead letters. %s", allow)
             elif found.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
-                logger.warning("topic %s does not exist yet, waiting for it", found.name)
+                logger.warning("topic %s does not exist yet", found.name)
             else:
                 check(found.error_code, about=f"topic {found.name}")
         return retries
@@ -182,11 +197,23 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         logger.info("group %s: set %s", group, " ".join(pairs))
         return new
 
-    def _create_letter_topic(self, topic: str) -> None:
+    def prepare_letter_topic(self, topic: str) -> None:
+        """Create a dead-letter topic, or make room for large jobs in one that exists."""
+        # The limit of the jobs' own topic is not enough, because they may be compressed there.
+        room = {SIZE_LIMIT: str(UNPACKED_BYTES_MAX)}
         (found,) = self._brokers.metadata([topic]).topics
         try:
-            if found.error_code and self.create_topic(
-                topic, partitions=1, configs={ENABLE: True, **KEEP_LETTERS}, if_not_exists=True
+            if not found.error_code:
+                with suppress(Refused):  # A worker needs no rights for this.
+                    limit = self.describe_configs("topic", topic)[SIZE_LIMIT]
+                    if limit.source != "topic" and int(limit.value or 0) < UNPACKED_BYTES_MAX:
+                        self.alter_configs("topic", topic, configs=room)
+                        logger.info("topic %s: set %s=%s", topic, SIZE_LIMIT, UNPACKED_BYTES_MAX)
+            elif self.create_topic(
+                topic,
+                partitions=1,
+                configs={ENABLE: True, **KEEP_LETTERS, **room},
+                if_not_exists=True,
             ):
                 logger.info("created the dead-letter topic %s", topic)
         except NotAuthorized as error:

@@ -4,19 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
+import socket
 import threading
-import time
+import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from queue import SimpleQueue
 from typing import Final
 
 from raftlog.client.errors import ClientError
-from raftlog.records.record import ConsumedRecord, record_of
+from raftlog.protocol.letter_headers import Failure
+from raftlog.records.record import JobRecord
+from raftlog.records.text.lines import Consumed
+from raftlog.system.clocks import monotonic_s
+from raftlog.system.loops import new_loop
 
+from . import logger
+from .django_connections import close_connections, own_orm_thread, uses_django
 from .locks import Job
 
+GRACE_S_MIN: Final = 10.0
 HUNG_MAX: Final = 100  # The most threads that may replace those of calls over the time limit.
 
 
@@ -24,33 +33,50 @@ class Reject(Exception):
     """Raise this in a handler of `work` to make the job a dead letter, without another attempt."""
 
 
+def failure_of(error: BaseException) -> Failure:
+    """Return what a dead letter says about the error of a handler."""
+    text = "".join(traceback.format_exception_only(error)).strip().removeprefix(f"{__name__}.")
+    # A file name in the message may have surrogates, which are not valid in UTF-8.
+    return Failure(text.encode(errors="replace").decode(), socket.gethostname()).shortened()
+
+
 class Handlers:
     """The running jobs. Call `close` at the end.
 
     The threads are daemons, unlike those of a ThreadPoolExecutor, so that a hung call does not keep
     the process alive. All coroutines run in one event loop, so that they can share connections.
+
+    A function can't be stopped at its time limit. It is `overdue` then, and frees its place, but
+    the job fails only after `grace_s` more. Until then no retry starts, so a late success counts.
     """
 
     def __init__(
         self,
-        handler: Callable[[ConsumedRecord], object],
+        handler: Callable[[JobRecord], object],
+        decode: Callable[[Consumed, int], JobRecord],
         *,
         threads: int,
         time_limit_s: float,
-        on_end: Callable[[], None],
+        grace_s: float | None = None,
     ) -> None:
         self.running: set[Job] = set()
+        self.overdue: set[Job] = set()
+        self.on_end: Callable[[], None] = lambda: None  # Wakes the worker, from any thread.
         self._handler = handler
+        self._is_async = inspect.iscoroutinefunction(handler)
+        self._decode = decode
         self._threads = threads
         self._time_limit_s = time_limit_s
-        self._on_end = on_end
+        self._too_slow = f"it ran for time_limit_s={time_limit_s:g}"
+        self._grace_s = max(time_limit_s, GRACE_S_MIN) if grace_s is None else grace_s
         self._waiting: deque[Job] = deque()  # Only a late answer brings more jobs than fit.
-        self._deadlines_s: dict[Job, float] = {}  # When each started job reaches its time limit.
+        # The jobs that have succeeded after their grace period, and need no other run.
+        self.succeeded_late: deque[Consumed | None] = deque(maxlen=HUNG_MAX)
         self._starting: SimpleQueue[Job | None] = SimpleQueue()
         self._ended: deque[tuple[Job, BaseException | None]] = deque()
         self._thread_count = 0
         self._call_count = 0  # The calls that have not returned, even those over the time limit.
-        self._loop = asyncio.new_event_loop()
+        self._loop = new_loop()
         self._closing = asyncio.Event()
         threading.Thread(target=self._run_loop, name="raftlog-async-jobs", daemon=True).start()
 
@@ -61,28 +87,40 @@ class Handlers:
 
     @property
     def free_count(self) -> int:
-        return max(0, self._threads - len(self.running))
+        return max(0, self._threads - len(self.running) + len(self.overdue))
+
+    @property
+    def _busy_count(self) -> int:
+        return len(self.running) - len(self._waiting) - len(self.overdue)
 
     def start(self, job: Job) -> None:
+        job.deadline_s = math.inf
         self.running.add(job)
         self._waiting.append(job)
         self._start_waiting()
 
     def take_ended(self) -> Iterator[tuple[Job, BaseException | None]]:
-        """Yield the jobs that have ended or are over the time limit, each with its error."""
+        """Yield the jobs that have ended or are past their grace period, each with its error."""
         while self._ended:
             job, error = self._ended.popleft()
             self._call_count -= 1
             if job in self.running:
                 yield self._end(job), error
-        now_s = time.monotonic()
-        for job in [job for job, deadline_s in self._deadlines_s.items() if deadline_s <= now_s]:
-            yield self._end(job), TimeoutError(f"it ran for time_limit_s={self._time_limit_s:g}")
+            elif error is None:
+                logger.warning("job %s has succeeded long after time_limit_s; raise that", job)
+                self.succeeded_late.append(job.record)
+        now_s = monotonic_s()
+        overdue = {job for job in self.running if job.deadline_s <= now_s}
+        for job in overdue - self.overdue:
+            logger.warning("job %s is overdue: %s", job, self._too_slow)
+        self.overdue = overdue
+        for job in [job for job in overdue if job.deadline_s + self._grace_s <= now_s]:
+            yield self._end(job), TimeoutError(self._too_slow)
         self._start_waiting()
 
     def check(self) -> None:
         """Raise ClientError if too many calls hang. Only the end of the process frees them."""
-        hung_count = self._call_count - len(self._deadlines_s)
+        hung_count = self._call_count - self._busy_count
         if hung_count > self._threads + HUNG_MAX:
             raise ClientError(
                 f"{hung_count} calls of the handler are over time_limit_s and have not returned; "
@@ -91,13 +129,13 @@ class Handlers:
 
     def _end(self, job: Job) -> Job:
         self.running.remove(job)
-        del self._deadlines_s[job]
+        self.overdue.discard(job)
         return job
 
     def _start_waiting(self) -> None:
-        while self._waiting and len(self._deadlines_s) < self._threads:
+        while self._waiting and self._busy_count < self._threads:
             job = self._waiting.popleft()
-            self._deadlines_s[job] = time.monotonic() + self._time_limit_s
+            job.deadline_s = monotonic_s() + self._time_limit_s
             self._starting.put(job)
             self._call_count += 1
             if self._call_count > self._thread_count:
@@ -106,35 +144,67 @@ class Handlers:
 
     def _serve(self) -> None:
         while (job := self._starting.get()) is not None:
-            self._ended.append((job, self._call(job)))
-            self._on_end()
+            self._ended.append((job, self._run(job)))
+            self.on_end()
+        close_connections(is_thread_ending=True)
 
-    def _call(self, job: Job) -> BaseException | None:
-        assert job.record is not None
+    def _run(self, job: Job) -> BaseException | None:
+        """Handle the records of a job until one fails, and return its error."""
         try:
-            result = self._handler(record_of(job.record))
-            if result is not None and inspect.isawaitable(result):
-                awaited = self._await(job, result)
-                return asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
+            while (result := self._call(job)) is None:
+                if not self._advance(job):
+                    return None
+            awaited = self._run_async(job, result)
+            return asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
         except BaseException as error:
             return error
-        return None
 
-    async def _await(self, job: Job, result: Awaitable[object]) -> BaseException | None:
-        left_s = self._deadlines_s.get(job, 0) - time.monotonic()
+    async def _run_async(self, job: Job, result: Awaitable[object] | None) -> BaseException | None:
+        """Continue `_run` in the event loop, without a change of threads for each record."""
+        try:
+            while True:
+                if result is not None:
+                    async with own_orm_thread() if uses_django() else nullcontext():
+                        await self._await(job, result)
+                if not self._advance(job):
+                    return None
+                if self._is_async:
+                    result = self._call(job)
+                else:
+                    result = await asyncio.to_thread(self._call, job)
+        except BaseException as error:
+            return error
+
+    def _advance(self, job: Job) -> bool:
+        job.deadline_s = monotonic_s() + self._time_limit_s
+        return job.advance()
+
+    def _call(self, job: Job) -> Awaitable[object] | None:
+        """Call the handler, and return its result if that has to be awaited."""
+        assert job.record is not None
+        close_connections()
+        try:
+            result = self._handler(self._decode(job.record, job.attempt))
+        finally:
+            close_connections()
+        return result if result is not None and inspect.isawaitable(result) else None
+
+    async def _await(self, job: Job, result: Awaitable[object]) -> None:
+        left_s = job.deadline_s - monotonic_s()
         if left_s <= 0 and inspect.iscoroutine(result):
             result.close()
-            return TimeoutError("it did not start, because another job blocked the event loop")
+            raise TimeoutError("it did not start, because another job blocked the event loop")
         try:
-            async with asyncio.timeout(left_s):
+            async with asyncio.timeout(left_s) as limit:
                 outcome = await result
                 # It may return work that has not run. Other awaitables are only values: the model
                 # of an ORM can return itself for ever.
                 while inspect.iscoroutine(outcome) or asyncio.isfuture(outcome):
                     outcome = await outcome
-        except BaseException as error:
-            return error
-        return None
+        except TimeoutError as error:
+            if limit.expired():
+                error.args = (self._too_slow,)
+            raise
 
     def _run_loop(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop):

@@ -9,6 +9,7 @@ from typing import Final
 
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
+from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.records.fetching.broker_threads import Address
 from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RENEWED, Acknowledgement
 from raftlog.records.share_groups.share_membership import SharePlace
@@ -39,6 +40,12 @@ class Job:
     attempt: int
     kind: int = RENEWED
     delayed_until_s: float = 0.0  # The job has ended, but its lock is renewed until then.
+    deadline_s: float = math.inf  # When its call reaches the time limit.
+    failure: Failure = NO_FAILURE
+
+    def advance(self) -> bool:
+        """After a success, move to the next record if there is one. A queue's job has only one."""
+        return False
 
     def __str__(self) -> str:
         record = self.record
@@ -99,9 +106,11 @@ class Locks:
                 alone.add(place)
             lock.sent = kind
             ranges = due.setdefault(place, [])
-            is_adjacent = ranges and ranges[-1].end == offset and ranges[-1].kind == kind
-            first = ranges.pop().first if is_adjacent else offset
-            ranges.append(Acknowledgement(first, offset + 1, kind))
+            new = Acknowledgement(offset, offset + 1, kind, lock.job.failure)
+            last = ranges[-1] if ranges else None
+            if last and (last.end, last.kind, last.failure) == (offset, kind, new.failure):
+                new = ranges.pop()._replace(end=new.end)
+            ranges.append(new)
         return due
 
     def answered(

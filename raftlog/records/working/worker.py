@@ -9,7 +9,6 @@ allow that. Otherwise jobs would wait for a busy or dead worker while others are
 from __future__ import annotations
 
 import math
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing
@@ -20,16 +19,16 @@ from raftlog.client.session import Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey
 from raftlog.records.fetching.broker_threads import Address
-from raftlog.records.record import ConsumedRecord
 from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RELEASED, RENEWED
 from raftlog.records.share_groups.share_membership import SharePlace
 from raftlog.records.share_groups.share_sessions import Answer, Plan, ShareSessions
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import counted
 
 from . import logger
 from .fetched_jobs import FetchedJobs
 from .group_setup import Queue
-from .handlers import Handlers, Reject
+from .handlers import Handlers, Reject, failure_of
 from .locks import Job, Lock, Locks
 
 TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up acknowledgements.
@@ -44,15 +43,10 @@ class Worker:
     """One member of a share group. `run` can be called once."""
 
     def __init__(
-        self,
-        session: Session,
-        queue: Queue,
-        handler: Callable[[ConsumedRecord], object],
-        *,
-        threads: int,
-        time_limit_s: float,
+        self, session: Session, queue: Queue, handlers: Handlers, *, is_done: Callable[[], bool]
     ) -> None:
-        """Join the group. Raises Unreachable."""
+        """Join the group. `is_done` is asked whenever the worker is idle. Raises Unreachable."""
+        self._is_done = is_done
         self._queue = queue
         self._timeout_s = session.timeout_s
         self._sessions = ShareSessions(
@@ -61,9 +55,8 @@ class Worker:
             [*queue.topics, *queue.retry_topics],
             on_outage=lambda: logger.warning("no broker can be reached, still trying"),
         )
-        self._handlers = Handlers(
-            handler, threads=threads, time_limit_s=time_limit_s, on_end=self._sessions.wake
-        )
+        self._handlers = handlers
+        handlers.on_end = self._sessions.wake
         self._locks = Locks()
         self._fetched_jobs = FetchedJobs(queue.retry_topics)
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
@@ -79,11 +72,13 @@ class Worker:
 
     def run(self, should_stop: Callable[[], bool]) -> None:
         """Work until told to stop. Raises ClientError, after the running jobs have ended."""
-        with closing(self._handlers), closing(self._sessions):
+        with closing(self._sessions):
             try:
                 while not should_stop():
                     self._handlers.check()
                     self._step(self._sessions.plan(with_unassigned=True))
+                    if not self._locks.held and not self._fetching and self._is_done():
+                        break
             except ClientError:
                 self._finish()
                 raise
@@ -92,11 +87,11 @@ class Worker:
     def _finish(self) -> None:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""
         logger.info("stopping after %s", counted(len(self._handlers.running), "running job"))
-        last_busy_s = time.monotonic()
+        last_busy_s = monotonic_s()
         while self._handlers.running or self._locks.held or self._sessions.asking:
             if self._handlers.running:
-                last_busy_s = time.monotonic()
-            elif time.monotonic() - last_busy_s > self._timeout_s + IDLE_WAIT_S:
+                last_busy_s = monotonic_s()
+            elif monotonic_s() - last_busy_s > self._timeout_s + IDLE_WAIT_S:
                 logger.warning("a broker does not answer, so the last jobs may run again")
                 return
             for lock in self._locks.held.values():
@@ -111,9 +106,9 @@ class Worker:
         for job, error in self._handlers.take_ended():
             self._suspects.discard(job)
             self._decide(job, error)
-        if time.monotonic() > self._alone_until_s:
+        if monotonic_s() > self._alone_until_s:
             self._suspects.clear()
-        wait_s = self._gather_until_s - time.monotonic()
+        wait_s = self._gather_until_s - monotonic_s()
         if wait_s <= 0 or self._handlers.running.isdisjoint(self._newest):
             self._send(plan)
             wait_s = TICK_S
@@ -124,7 +119,10 @@ class Worker:
         """Choose the acknowledgement of a job that has ended."""
         if error is None:
             job.kind = ACCEPTED
-        elif isinstance(error, Reject):
+            return
+        # Only the broker knows which attempt is the last: the group's limit can change.
+        job.failure = failure_of(error)
+        if isinstance(error, Reject):
             job.kind = REJECTED
             logger.error("job %s is rejected, and given up: %r", job, error)
         elif job.attempt >= self._queue.attempts_max:
@@ -132,7 +130,7 @@ class Worker:
             logger.error("job %s is given up after %d attempts", job, job.attempt, exc_info=error)
         else:
             job.kind = RELEASED
-            job.delayed_until_s = time.monotonic() + self._queue.delay_s(job.attempt)
+            job.delayed_until_s = monotonic_s() + self._queue.delay_s(job.attempt)
             self._failed.append(str(job))
             trace = error if job.attempt == 1 else None
             logger.warning(
@@ -141,7 +139,7 @@ class Worker:
 
     def _send(self, plan: Plan) -> None:
         sessions = self._sessions
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         source, wait_s = self._next_source(plan, now_s)
         for address in {source, *(lock.address for lock in self._locks.held.values())}:
             if address is None or address in sessions.asking:
@@ -194,7 +192,7 @@ class Worker:
 
     def _take_answer(self, answer: Answer) -> None:
         address = answer.request.address
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         is_fetch = answer.request.api_key == ApiKey.SHARE_FETCH
         if answer.failure is not None:
             self._locks.session_ended(address, answer.failure)
@@ -221,12 +219,18 @@ class Worker:
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
                     is_new = self._locks.add(place, offset, Lock(job, address, now_s))
                     if is_new and job.record is not None:
-                        self._handlers.start(job)
-                        self._newest.append(job)
+                        self._start(job)
         if suspects := set(filter(self._is_suspect, self._newest)):
             self._suspects |= suspects
             self._alone_until_s = now_s + ALONE_S_MAX
-        self._gather_until_s = time.monotonic() + GATHER_S
+        self._gather_until_s = monotonic_s() + GATHER_S
+
+    def _start(self, job: Job) -> None:
+        if job.record in self._handlers.succeeded_late:
+            job.kind = ACCEPTED
+        else:
+            self._handlers.start(job)
+            self._newest.append(job)
 
     def _is_suspect(self, job: Job) -> bool:
         """Return True in the last two attempts of a job that may have killed other workers.

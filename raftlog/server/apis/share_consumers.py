@@ -37,6 +37,7 @@ from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NodeId, TopicId, TopicPartitio
 from raftlog.network.connection import RequestContext
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.letter_headers import Failure
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.produce import endpoints_of
 from raftlog.server.authorization.access import Access, denied
@@ -323,7 +324,11 @@ def _acknowledged(batches: Sequence[Fields], *, may_renew: bool) -> list[Acknowl
                 "the batches of an acknowledgement must be in the order of their offsets"
             )
         last_offset = batch.last_offset
-        found += runs(batch.first_offset, last_offset, batch.acknowledge_types)
+        ranges = runs(batch.first_offset, last_offset, batch.acknowledge_types)
+        if batch.exception:
+            failure = Failure(batch.exception, batch.host).shortened()
+            ranges = (each._replace(failure=failure) for each in ranges)
+        found += ranges
     if not may_renew and any(one.kind is Acknowledgement.RENEW for one in found):
         raise InvalidRequest("the request renews locks, but does not say so")
     return found
