@@ -78,7 +78,9 @@ def work(servers: str, queue: str, count: int, *, rejected=()) -> list[int]:
 
 def letter_count(servers: str, queue: str) -> int:
     with brokers_of(servers) as brokers:
-        return len(list(open_letters(brokers, queue)))
+        letters = list(open_letters(brokers, queue))
+    assert all(("__dlq.errors.exception", b"Reject: no") in each.headers for each in letters)
+    return len(letters)
 
 
 @pytest.mark.parametrize("how", [(), ("--force",)], ids=["move", "failover"])

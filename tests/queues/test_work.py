@@ -19,7 +19,7 @@ from confluent_kafka import Producer
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Reject
 from raftlog.codes import ApiKey
-from raftlog.records.working import worker
+from raftlog.records.working import handlers, worker
 from raftlog.testing import Cluster
 from tests.admin.test_access import SETTINGS as SECURE
 from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
@@ -307,8 +307,9 @@ def test_workers_wait_for_their_topic_and_share_a_burst_in_one_partition(
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_job_over_the_time_limit_fails_and_frees_its_place(
-    cluster: Cluster, servers: str, admin: Admin, name: str, is_async: bool
+    cluster: Cluster, servers: str, admin: Admin, name: str, is_async: bool, monkeypatch
 ) -> None:
+    monkeypatch.setattr(handlers, "GRACE_S_MIN", 0)
     admin.alter_configs("group", name, configs={"share.delivery.count.limit": 2, **QUICK_RETRIES})
     admin.produce(name, ["hangs"])
     ended = threading.Event()
@@ -390,6 +391,8 @@ def test_a_missing_right_is_explained_and_skips_no_job(caplog: pytest.LogCapture
         def handle(job: Any) -> None:
             offsets.append(job.offset)
             stop.set()
+            if job.offset == 0:
+                raise Reject("card expired")
 
         raftlog.work("jobs", handle, group="billing", stop=stop, client_config=config)
         return "\n".join(each.message for each in caplog.records if each.name == "raftlog.work")
@@ -418,6 +421,8 @@ def test_a_missing_right_is_explained_and_skips_no_job(caplog: pytest.LogCapture
             assert "gets no retried dead letters" in work()
             root.create_acls("anna", operations="read", topics="retry.billing.*")
             assert work() == ""
+            (letter,) = cluster.records("dlq.billing", count=1, timeout=WAIT_S)
+            assert dict(letter.headers)["__dlq.errors.exception"] == b"Reject: card expired"
     assert offsets == [0, 1]
 
 

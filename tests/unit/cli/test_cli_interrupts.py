@@ -63,6 +63,15 @@ def test_a_second_interrupt_can_end_a_step_that_hangs() -> None:
             interrupt()
 
 
+def test_a_repeated_sigterm_is_one_request() -> None:
+    counts = []
+    with pytest.raises(KeyboardInterrupt), Interrupts(is_impatient=True) as interrupts:
+        for _ in range(2):
+            interrupt(signal.SIGTERM)
+            counts.append(interrupts.count)
+    assert counts == [1, 2]
+
+
 def test_ctrl_c_while_the_command_is_loaded_prints_nothing() -> None:
     program = """
 import os, signal, sys

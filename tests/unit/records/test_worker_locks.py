@@ -27,7 +27,7 @@ def holding(*jobs: Job) -> Locks:
 def exchange(locks: Locks, now_s: float, code: int = 0) -> object:
     due = locks.take_due(BROKER, now_s=now_s, renewal_s=10)
     locks.answered(BROKER, {PLACE: Refused(code, "refused") if code else None}, now_s=now_s)
-    return due.get(PLACE)
+    return [each[:3] for each in due[PLACE]] if due else None
 
 
 def test_one_lost_lock_does_not_cost_the_others() -> None:

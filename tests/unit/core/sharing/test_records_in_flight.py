@@ -311,8 +311,9 @@ def test_dead_letters() -> None:
 
 
 def test_runs_of_acknowledgements() -> None:
-    assert list(runs(5, 9, [1])) == [(5, 10, ACCEPT)]
-    assert list(runs(5, 9, [1, 1, 2, 0, 0])) == [(5, 7, ACCEPT), (7, 8, RELEASE), (8, 10, GAP)]
+    assert [each[:3] for each in runs(5, 9, [1])] == [(5, 10, ACCEPT)]
+    mixed = [each[:3] for each in runs(5, 9, [1, 1, 2, 0, 0])]
+    assert mixed == [(5, 7, ACCEPT), (7, 8, RELEASE), (8, 10, GAP)]
     for first, last, kinds in ((5, 9, []), (5, 9, [1, 1]), (9, 5, [1]), (5, 5, [5]), (5, 5, [-1])):
         with pytest.raises(InvalidRequest):
             list(runs(first, last, kinds))

@@ -1,0 +1,112 @@
+"""How a worker decodes a job and calls its handler, without a cluster."""
+
+from __future__ import annotations
+
+import json
+import pickle
+import subprocess
+import sys
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pydantic
+import pytest
+
+from raftlog import InvalidArgument, Reject
+from raftlog.records.record import record_of
+from raftlog.records.text.lines import Consumed
+from raftlog.records.working.decoding import Decoding
+from tests.waiting import WAIT_S
+
+DJANGO = """
+import sys, threading
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+from raftlog.records.working.handlers import Handlers, Job
+
+def succeeds(handler, count):
+    handlers = Handlers(handler, lambda *_: None, threads=1, time_limit_s=600)
+    ended = threading.Semaphore(0)
+    handlers.on_end = ended.release
+    for _ in range(count):
+        handlers.start(Job("record", 1))
+        ended.acquire()
+        ((_, error),) = handlers.take_ended()
+        assert error is None, error
+
+def store(job):
+    connection.cursor().execute("select 1")
+    connection.connection.close()  # As a restart of the database does.
+
+async def store_async(job):
+    await sync_to_async(store)(job)
+
+succeeds(id, 1)  # Django is imported, but has no settings.
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
+succeeds(store, 3)
+succeeds(store_async, 3)
+"""
+
+
+@dataclass
+class Order:
+    day: date
+    amount: Decimal
+
+
+class Item(pydantic.BaseModel):
+    count: int
+
+
+def consumed(value: bytes | None) -> Consumed:
+    return Consumed(topic="jobs", partition=0, offset=7, timestamp_ms=1, key=None, value=value, headers=[])
+
+
+@pytest.mark.parametrize(
+    ("value_type", "value", "data"),
+    [
+        (None, b"\xff", b"\xff"),
+        (str, b"text", "text"),
+        (dict, b'{"a": 1}', {"a": 1}),
+        (dict[str, object], b'{"a": 1}', {"a": 1}),
+        (Order, b'{"day": "2026-01-02", "amount": "0.10"}', Order(date(2026, 1, 2), Decimal("0.1"))),
+        (Order, None, None),
+        (Item, b'{"count": 2}', Item(count=2)),
+        (list[Item], b'[{"count": 2}]', [Item(count=2)]),
+    ],
+)
+def test_data_is_decoded_and_the_record_stays_as_it_was(value_type: Any, value, data) -> None:
+    job = pickle.loads(pickle.dumps(Decoding(value_type).record(consumed(value), 3)))
+    assert (job.data, job.attempt) == (data, 3)
+    assert job == record_of(consumed(value))
+
+
+@pytest.mark.parametrize(
+    ("value_type", "value", "problem"),
+    [
+        (str, b"\xff", "utf-8"),
+        (dict, b"\0\0\0\0\1a", "needs registry"),
+        (Order, b"{}", "day"),
+        (Item, b"{}", "count"),
+        (list[Item], b"[{}]", "count"),
+    ],
+)
+def test_a_value_that_does_not_fit_is_rejected(value_type: Any, value: bytes, problem: str) -> None:
+    with pytest.raises(Reject, match=problem):
+        Decoding(value_type).record(consumed(value), 1)
+
+
+@pytest.mark.parametrize("value_type", ["json", json, json.loads, list[Path], 3])
+def test_a_type_that_no_value_could_fit_is_refused(value_type: Any) -> None:
+    with pytest.raises(InvalidArgument, match="value_type must be"):
+        Decoding(value_type)
+
+
+def test_a_broken_connection_of_django_harms_no_later_job(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", DJANGO, tmp_path / "database"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=WAIT_S)
+    assert (ended.returncode, ended.stderr) == (0, "")
