@@ -56,28 +56,25 @@ def raising_on_hangup() -> Iterator[None]:
 def noting_signals() -> Iterator[Callable[[], bool]]:
     """Yield a function that tells whether Ctrl-C or SIGTERM has arrived.
 
-    The first signal raises nothing, so that the command can finish its work. A second one
-    interrupts it. A signal from before this context counts, too, because its KeyboardInterrupt may
-    have been dropped.
+    The first signal raises nothing, so that the command can finish its work. Ctrl-C then interrupts
+    it, but SIGTERM does not, because a launcher may repeat it. A signal from before this context
+    counts, too, because its KeyboardInterrupt may have been dropped.
     """
     before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
     has_arrived = False
 
-    def restore() -> None:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-
     def received(*_: object) -> None:
         nonlocal has_arrived
         has_arrived = True
-        restore()
+        signal.signal(signal.SIGINT, before[signal.SIGINT])
 
     for number in STOP_SIGNALS:
         signal.signal(number, received)
     try:
         yield lambda: has_arrived or was_interrupted()
     finally:
-        restore()
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def was_interrupted() -> bool:

@@ -91,7 +91,7 @@ def test_a_job_is_retried_whole_after_its_originals_are_gone(cluster, admin, is_
     admin.produce("jobs", [b"x" * 2_000_000, Record(None, headers=headers)])
     for topic in ("jobs", "retry.jobs.jobs"):
         drain(cluster, reject)
-        run_here("topics", "delete-records", topic, "--before", "2", "-y", "-b", cluster.bootstrap_servers)
+        run_here("topics", "delete-records", topic, "--offset", "0=2", "-y", "-b", cluster.bootstrap_servers)
         assert not list(admin.consume(topic))
         assert admin.retry_dead_letters("jobs").count == 2
     jobs: list[Any] = []

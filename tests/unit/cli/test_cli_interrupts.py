@@ -13,6 +13,7 @@ import pytest
 
 from raftlog.client.interrupts import Interrupts
 from raftlog.local.ports import free_ports
+from raftlog_cli.terminal.signals import noting_signals
 from tests.waiting import WAIT_S
 
 
@@ -70,6 +71,14 @@ def test_a_repeated_sigterm_is_one_request() -> None:
             interrupt(signal.SIGTERM)
             counts.append(interrupts.count)
     assert counts == [1, 2]
+
+
+def test_a_repeated_sigterm_lets_a_command_finish() -> None:
+    with Interrupts() as outer, noting_signals() as is_stopped:
+        interrupt(signal.SIGTERM)
+        interrupt(signal.SIGTERM)
+        assert is_stopped()
+        assert outer.count == 0
 
 
 def test_ctrl_c_while_the_command_is_loaded_prints_nothing() -> None:
