@@ -71,7 +71,9 @@ def test_until_empty_waits_for_retries_and_each_letter_has_its_reason(cluster, a
         ("Reject: card 0 expired", host),
         ("Reject: card 1 expired", host),
     ]
-    listed = run_here("groups", "dismiss-dead-letters", "jobs", "-n", "-b", cluster.bootstrap_servers)
+    listed, _ = run_here(
+        "groups", "dismiss-dead-letters", "jobs", "-n", "-b", cluster.bootstrap_servers
+    )
     assert f"failed on {host}: Reject: card 1 expired" in listed
 
 
@@ -91,7 +93,16 @@ def test_a_job_is_retried_whole_after_its_originals_are_gone(cluster, admin, is_
     admin.produce("jobs", [b"x" * 2_000_000, Record(None, headers=headers)])
     for topic in ("jobs", "retry.jobs.jobs"):
         drain(cluster, reject)
-        run_here("topics", "delete-records", topic, "--offset", "0=2", "-y", "-b", cluster.bootstrap_servers)
+        run_here(
+            "topics",
+            "delete-records",
+            topic,
+            "--offset",
+            "0=2",
+            "-y",
+            "-b",
+            cluster.bootstrap_servers,
+        )
         assert not list(admin.consume(topic))
         assert admin.retry_dead_letters("jobs").count == 2
     jobs: list[Any] = []
@@ -140,7 +151,9 @@ def test_an_overdue_job_frees_its_place_but_goes_to_no_other_worker(
     assert not cluster.records("dlq.jobs")
 
 
-def test_a_success_after_the_grace_period_saves_the_retry(admin, cluster, monkeypatch, caplog) -> None:
+def test_a_success_after_the_grace_period_saves_the_retry(
+    admin, cluster, monkeypatch, caplog
+) -> None:
     monkeypatch.setattr(handlers, "GRACE_S_MIN", 0)
     admin.alter_configs("group", "jobs", configs={"share.release.backoff.ms": 30_000})
     admin.produce("jobs", ["slow"])
@@ -172,7 +185,7 @@ def test_a_worker_follows_new_partitions_a_reset_and_a_new_cluster() -> None:
         with Admin(servers, timeout_s=WAIT_S) as admin:
             admin.create_topic("jobs", partitions=1, if_not_exists=True)
             if partition:
-                run_here("topics", "alter", "jobs", "--partitions", "2", "-y", "-b", servers)
+                admin.add_partitions("jobs", total=2)
             admin.produce("jobs", [Record(value, partition=partition)])
         eventually(lambda: value in runs and not cluster.lag("jobs"))
 

@@ -229,9 +229,7 @@ class DeadLetterWriter:
         async with self._building:
             try:
                 for offset, given_up in letters:
-                    job = (
-                        await self._originals.find(partition, offset) if copies else NO_ORIGINAL
-                    )
+                    job = await self._originals.find(partition, offset) if copies else NO_ORIGINAL
                     letter = _letter(job, partition, given_up, offset)
                     if copies and _size_of(letter) > size_bytes_max:
                         logger.warning(

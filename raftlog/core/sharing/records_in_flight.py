@@ -572,7 +572,11 @@ class RecordsInFlight:
         for range_first, range_end in ranges:
             for first, end, delivery in list(self._spans.between(range_first, range_end)):
                 if delivery.state is State.ARCHIVING and delivery.member != _TAKEN:
-                    taken.append(DeadLetters(first, end, delivery.deliveries, delivery.is_rejected, delivery.failure))
+                    taken.append(
+                        DeadLetters(
+                            first, end, delivery.deliveries, delivery.is_rejected, delivery.failure
+                        )
+                    )
                     self._spans.change(
                         first, end, lambda delivery: replace(delivery, member=_TAKEN)
                     )

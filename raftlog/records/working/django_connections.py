@@ -41,7 +41,7 @@ async def own_orm_thread() -> AsyncIterator[None]:
     """
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
-    async with ThreadSensitiveContext():  # type: ignore[no-untyped-call]
+    async with ThreadSensitiveContext():
         try:
             yield
         finally:

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from raftlog_cli.terminal.signals import noting_signals
 
 from raftlog.client.interrupts import Interrupts
 from raftlog.local.ports import free_ports
-from raftlog_cli.terminal.signals import noting_signals
 from tests.waiting import WAIT_S
 
 

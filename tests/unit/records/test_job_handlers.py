@@ -22,7 +22,7 @@ from raftlog.records.working.decoding import Decoding
 from tests.waiting import WAIT_S
 
 DJANGO = """
-import sys, threading
+import django, sys, threading
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
@@ -46,7 +46,9 @@ async def store_async(job):
     await sync_to_async(store)(job)
 
 succeeds(id, 1)  # Django is imported, but has no settings.
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}
+settings.configure(DATABASES={"default": database})
+django.setup()
 succeeds(store, 3)
 succeeds(store_async, 3)
 """
@@ -63,7 +65,9 @@ class Item(pydantic.BaseModel):
 
 
 def consumed(value: bytes | None) -> Consumed:
-    return Consumed(topic="jobs", partition=0, offset=7, timestamp_ms=1, key=None, value=value, headers=[])
+    return Consumed(
+        topic="jobs", partition=0, offset=7, timestamp_ms=1, key=None, value=value, headers=[]
+    )
 
 
 @pytest.mark.parametrize(
@@ -73,7 +77,11 @@ def consumed(value: bytes | None) -> Consumed:
         (str, b"text", "text"),
         (dict, b'{"a": 1}', {"a": 1}),
         (dict[str, object], b'{"a": 1}', {"a": 1}),
-        (Order, b'{"day": "2026-01-02", "amount": "0.10"}', Order(date(2026, 1, 2), Decimal("0.1"))),
+        (
+            Order,
+            b'{"day": "2026-01-02", "amount": "0.10"}',
+            Order(date(2026, 1, 2), Decimal("0.1")),
+        ),
         (Order, None, None),
         (Item, b'{"count": 2}', Item(count=2)),
         (list[Item], b'[{"count": 2}]', [Item(count=2)]),
