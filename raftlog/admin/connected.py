@@ -9,6 +9,7 @@ from types import FunctionType
 from typing import Final, Self, TypeVar
 
 from raftlog.client.brokers import Brokers
+from raftlog.client.default_cluster import cluster_of_call
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import INLINE, TIMEOUT_S_DEFAULT, Session, parse_servers
 
@@ -25,7 +26,7 @@ class Connected:
 
     def __init__(
         self,
-        bootstrap_servers: str | Iterable[str],
+        bootstrap_servers: str | Iterable[str] | None = None,
         *,
         client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
@@ -36,7 +37,9 @@ class Connected:
         description lists only its more specific errors.
 
         Args:
-            bootstrap_servers: Addresses such as `"host:9092,other:9092"`, or a list of them.
+            bootstrap_servers: Addresses such as `"host:9092,other:9092"`, or a list of them. The
+                default is the cluster that the commands use: that of the client properties, of
+                KAFKA_BOOTSTRAP_SERVERS or of the current profile, or else 127.0.0.1:9092.
             client_config: Kafka's client properties for TLS and the login, as the path of a file or
                 as a mapping. Both Java's and librdkafka's names are understood.
             timeout_s: The limit for each wait for the cluster.
@@ -49,8 +52,12 @@ class Connected:
                 "client_config must be the path of a file or a mapping, "
                 f"not {type(client_config).__name__}"
             )
+        try:
+            servers, client_config = cluster_of_call(bootstrap_servers, client_config)
+        except ClientError as error:
+            raise InvalidArgument(str(error)) from None
         session = Session(
-            _servers_of(bootstrap_servers),
+            _servers_of(servers),
             timeout_s=seconds_of(timeout_s, "timeout_s", minimum=0.001, maximum=TIMEOUT_S_MAX),
             config=None if isinstance(client_config, Mapping | None) else Path(client_config),
             inline_config=_properties_of(client_config)

@@ -12,8 +12,8 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -21,6 +21,7 @@ from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.text.addresses import Server
 
+from .deadlines import limited
 from .errors import ClientError, Refused, Unreachable
 from .lookups import (
     GROUP,
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 SEVERAL_COORDINATORS_VERSION: Final = 4
 # The share of the client's timeout that the server may use. Its response must still arrive in time.
 SERVER_SHARE: Final = 0.8
+# A request waits this long for a connection that another thread uses. Then it opens its own.
+BUSY_S_MAX: Final = 0.5
 
 RETRIABLE_CODES: Final = frozenset(
     {
@@ -66,8 +69,8 @@ Leaders: TypeAlias = Mapping[TopicPartition, int | ClientError]
 class Brokers:
     """Blocking connections to the brokers of a cluster.
 
-    A connection is opened on first use, and kept until `close`. Threads share the connections.
-    Other processes open their own.
+    A connection is opened on first use, and kept until `close`. Threads share the connections,
+    but do not wait for each other's timeouts. Other processes open their own.
     """
 
     def __init__(self, session: Session) -> None:
@@ -79,7 +82,7 @@ class Brokers:
         self._cluster_id: str | None = None  # The cluster to which the addresses belong.
         # The servers that have failed to answer, the latest last.
         self._silent: list[tuple[str, int]] = []
-        self._lock = threading.RLock()
+        self._locks: dict[int | None, threading.Lock] = {}  # One for each of `_clients`.
         self._process_id = os.getpid()
 
     def __reduce__(self) -> tuple[type[Brokers], tuple[Session]]:
@@ -116,15 +119,17 @@ class Brokers:
         Raises Unreachable, ClientError. If the request is not `repeatable`, a lost response raises
         a plain ClientError. `retry` then does not resend it, because it may have been carried out.
         """
-        client = self.client(node_id)
-        # This is outside the `try`. If it fails, the request was not sent and is safe to retry.
-        client.supported_versions()
-        try:
-            return client.request(api_key, fields, version_min=version_min, version_max=version_max)
-        except Unreachable as error:
-            if repeatable:
-                raise
-            raise ClientError(f"{error}; the request may have been carried out") from None
+        with self._connection(node_id) as client:
+            # This is outside the `try`. If it fails, the request was not sent and is safe to retry.
+            client.supported_versions()
+            try:
+                return client.request(
+                    api_key, fields, version_min=version_min, version_max=version_max
+                )
+            except Unreachable as error:
+                if repeatable:
+                    raise
+                raise ClientError(f"{error}; the request may have been carried out") from None
 
     def ask_all(
         self, api_key: int, fields: Mapping[str, Any], *, version_min: int = 0
@@ -146,21 +151,46 @@ class Brokers:
 
         Raises Unreachable, ClientError.
         """
+        self._leave_to_parent()
+        if client := self._clients.get(node_id):
+            if client.is_usable():
+                return client
+            if node_id is None and client.has_timed_out:
+                self._note_silent(client.server)
+            client.close()
+            if self._clients.get(node_id) is client:
+                self._clients.pop(node_id, None)
+
+        # Threads connect side by side: under a lock, their timeouts would add up in an outage.
+        opened = self._connect(node_id)
+        client = self._clients.setdefault(node_id, opened)
+        if client is not opened:
+            opened.close()
+        return client
+
+    @contextmanager
+    def _connection(self, node_id: int | None) -> Iterator[WireClient]:
+        """Yield the kept connection, or a temporary one if another thread keeps that busy."""
+        self._leave_to_parent()
+        lock = self._locks.setdefault(node_id, threading.Lock())
+        if lock.acquire(timeout=limited(BUSY_S_MAX)):
+            try:
+                yield self.client(node_id)
+            finally:
+                lock.release()
+        else:
+            with self._connect(node_id) as client:
+                yield client
+
+    def _leave_to_parent(self) -> None:
         # A forked child must not use its parent's sockets: the parent would get some responses.
         if self._process_id != os.getpid():
-            self._lock = threading.RLock()
-            self._process_id = os.getpid()
             self.close()
+            self._locks = {}
+            self._process_id = os.getpid()
 
-        with self._lock:
-            client = self._clients.get(node_id)
-            if client is None or not client.is_usable():
-                if node_id is None and client is not None and client.has_timed_out:
-                    self._note_silent(client.server)
-                self._forget(node_id)
-                client = self._connect_to_any() if node_id is None else self._connect_to(node_id)
-                self._clients[node_id] = client
-            return client
+    def _connect(self, node_id: int | None) -> WireClient:
+        return self._connect_to_any() if node_id is None else self._connect_to(node_id)
 
     def _open(self, address: tuple[str, int], *, timeout_s: float) -> WireClient:
         return WireClient(
@@ -190,10 +220,10 @@ class Brokers:
         known = []
         if self._cluster_id:
             known = [address for address in self._addresses.values() if address not in given]
-        probe_s = min(self.timeout_s / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
+        probe_s = min(limited(self.timeout_s) / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
 
         if known:
-            deadline_s = time.monotonic() + self.timeout_s
+            deadline_s = time.monotonic() + limited(self.timeout_s)
             for server in sorted(given + known, key=self._silence_rank):
                 if time.monotonic() >= deadline_s:
                     break
@@ -251,10 +281,9 @@ class Brokers:
         """
         if not self._cluster_id:
             return self.session
-        with suppress(Unreachable):
-            server = self.client().server
-            if server not in self._bootstrap_servers():
-                return replace(self.session, bootstrap_servers=str(Server(*server)))
+        with suppress(Unreachable), self._connection(None) as client:
+            if client.server not in self._bootstrap_servers():
+                return replace(self.session, bootstrap_servers=str(Server(*client.server)))
         return self.session
 
     def metadata(self, topics: Iterable[str] | None = None, *, may_create: bool = False) -> Fields:
@@ -363,7 +392,7 @@ class Brokers:
 
         An error is retriable if it means that a leader, a coordinator or a connection is changing.
         """
-        deadline_s = time.monotonic() + self.retry_s
+        deadline_s = time.monotonic() + limited(self.retry_s)
         while True:
             try:
                 return ask()

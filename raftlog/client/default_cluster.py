@@ -1,4 +1,4 @@
-"""Chooses the cluster for a command, or a function such as `raftlog.read`, if none is named."""
+"""Chooses the cluster for a command, `Admin` or a function, if none is named."""
 
 from __future__ import annotations
 

@@ -20,6 +20,7 @@ from raftlog.system import sockets
 from raftlog.text import addresses
 from raftlog.text.addresses import PORT_DEFAULT, PROTOCOLS, Server, servers_text
 
+from .deadlines import limited
 from .errors import ClientError, InvalidArgument, NoLocalCluster, Unreachable, reason_of
 from .progress import Status
 
@@ -124,11 +125,12 @@ class Session:
         given = [(server.host, server.port) for server in self.servers]
         servers = [server for server in given if server not in last] + list(last)
         started = time.monotonic()
+        limit_s = limited(self.timeout_s)
         reasons: dict[tuple[str, int], str] = {}
         status = self.status()
         while True:
             for server in servers:
-                left_s = started + self.timeout_s - time.monotonic()
+                left_s = started + limit_s - time.monotonic()
                 timeout_s = max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))
                 try:
                     sockets.connect(*server, timeout_s=timeout_s).close()
@@ -141,7 +143,7 @@ class Session:
             tried = ", ".join(
                 f"{host}:{port} ({reason})" for (host, port), reason in reasons.items()
             )
-            if elapsed_s + RETRY_PAUSE_S >= self.timeout_s:
+            if elapsed_s + RETRY_PAUSE_S >= limit_s:
                 status.clear()
                 problem = f"cluster unreachable after {elapsed_s:.1f} s; tried {tried}"
                 if self.bootstrap_servers == BOOTSTRAP_DEFAULT:

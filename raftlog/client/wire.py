@@ -6,6 +6,7 @@ It can send any request, also those that confluent-kafka does not offer, such as
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import itertools
 import math
 import socket
@@ -13,12 +14,13 @@ import ssl
 import struct
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.codes import ApiKey, Code
 from raftlog.system import sockets
 
+from .deadlines import limited
 from .errors import (
     ClientError,
     InvalidArgument,
@@ -106,13 +108,14 @@ class WireClient:
         self._renewal_s = math.inf  # When the login must be renewed.
         self._config_argument = config_argument
         self._versions: dict[int, tuple[int, int]] = {}
+        timeout_s = limited(timeout_s)
         try:
             self._socket = sockets.connect(host, port, timeout_s=timeout_s)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if login is not None:
                 self._log_in(login, host)
         except OSError as error:
-            raise self._unreachable(error) from None
+            raise self._unreachable(error, timeout_s) from None
 
     def renew_login(self) -> None:
         """Log in again if the session ends soon (KIP-368).
@@ -139,7 +142,10 @@ class WireClient:
             # loop, as in a notebook.
             with ThreadPoolExecutor(1) as thread:
                 try:
-                    lifetime_ms = thread.submit(lambda: asyncio.run(login.log_in(ask))).result()
+                    lifetime_ms = thread.submit(
+                        contextvars.copy_context().run,  # It has the caller's deadline.
+                        lambda: asyncio.run(login.log_in(ask)),
+                    ).result()
                     self._renewal_s = (
                         time.monotonic() + RENEWAL_SHARE * lifetime_ms / 1000
                         if lifetime_ms
@@ -168,9 +174,19 @@ class WireClient:
     def close(self) -> None:
         self._socket.close()
 
+    @contextlib.contextmanager
+    def _turn(self) -> Iterator[None]:
+        """Wait until no other thread uses the connection. Raises NoAnswer at the deadline."""
+        if not self._lock.acquire(timeout=limited(threading.TIMEOUT_MAX)):
+            raise NoAnswer(f"{self.address}: no answer to an earlier request")
+        try:
+            yield
+        finally:
+            self._lock.release()
+
     def is_usable(self) -> bool:
         """Return False if a request has failed, or if the server has closed the connection."""
-        with self._lock:
+        with self._turn():
             if not self._is_broken:
                 try:
                     # No request is open, so a healthy connection has nothing to read.
@@ -269,15 +285,16 @@ class WireClient:
         return decoded
 
     def _exchange(self, frame: bytes) -> bytes:
-        with self._lock:
+        with self._turn():
             if self._is_broken:
                 raise Unreachable(f"{self.address}: connection closed")
-            deadline = time.monotonic() + self.timeout_s
+            timeout_s = limited(self.timeout_s)
+            deadline = time.monotonic() + timeout_s
             # The flag stays set if anything interrupts the exchange, also Ctrl-C. Otherwise the
             # next request would read the response to this one.
             self._is_broken = True
             try:
-                self._socket.settimeout(self.timeout_s)
+                self._socket.settimeout(timeout_s)
                 self._socket.sendall(struct.pack(">i", len(frame)) + frame)
                 (size,) = struct.unpack(">i", self._read(4, deadline))
                 if not 0 < size <= RESPONSE_BYTES_MAX:
@@ -286,7 +303,7 @@ class WireClient:
             except OSError as error:
                 self.has_timed_out = isinstance(error, TimeoutError)
                 self.close()
-                raise self._unreachable(error) from None
+                raise self._unreachable(error, timeout_s) from None
             self._is_broken = False
             return answer
 
@@ -301,9 +318,9 @@ class WireClient:
             size -= len(part)
         return b"".join(parts)
 
-    def _unreachable(self, error: OSError) -> Unreachable:
+    def _unreachable(self, error: OSError, timeout_s: float) -> Unreachable:
         if isinstance(error, TimeoutError):
-            return NoAnswer(f"{self.address}: no answer in {self.timeout_s:.1f} s")
+            return NoAnswer(f"{self.address}: no answer in {timeout_s:.1f} s")
         reason = reason_of(error)
         if isinstance(error, ConnectionResetError) and self._login is None:
             how = (

@@ -5,6 +5,7 @@ Start in admin.py. Nothing here prints: problems go to callbacks.
 admin.py              `Admin.produce` and `Admin.consume`
 producing.py          the steps that `Admin.produce` and `raftlog produce` share
 kept_producers.py     keeps the producers of `Admin.produce` between calls
+kept_schemas.py       keeps its registries and schemas
 consuming.py          the steps that `Admin.consume` and `raftlog consume` share
 record.py             the public `Record`
 record_file.py        the public `RecordFile`, a file of records to produce

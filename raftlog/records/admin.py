@@ -5,33 +5,36 @@ They share their steps with the commands: see producing.py and consuming.py.
 
 from __future__ import annotations
 
+import math
 import os
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from raftlog.admin.arguments import Names, names_of, one_name
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import Connected
 from raftlog.client.brokers import Brokers
+from raftlog.client.deadlines import TimeLimit
 from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
-from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.text.spelling import as_keyword
 
 from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode
 from .delivery_problems import ends_sending, error_of_kind
 from .kept_producers import KeptProducers, layout_of
+from .kept_schemas import KeptSchemas
 from .producing import ProduceOptions, with_original_topic
 from .reading.open_readers import closed_at_exit
 from .reading.reader import Events
-from .record import ConsumedRecord, Record, record_of
+from .record import ConsumedRecord, Record, Structured, is_structured, record_of
 from .record_file import RecordFile, check_file, reading
 from .schemas.registry_access import open_registry
 from .sending.placement import Placement
@@ -68,16 +71,20 @@ class RecordAdmin(Connected):
     Writing, and reading in a consumer group, need the package confluent-kafka.
     """
 
-    _embedded: EmbeddedRegistry | None = None
-
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
         super()._use(session, brokers)
         self._producers = KeptProducers()
+        # A forked child must neither use nor close the connections and threads of its parent.
+        self._schemas_by_process: dict[int, KeptSchemas] = {}
+
+    @property
+    def _schemas(self) -> KeptSchemas:
+        return self._schemas_by_process.setdefault(os.getpid(), KeptSchemas())
 
     def produce(
         self,
         topic: str,
-        records: Iterable[Record | bytes | str | Mapping[str, Any]] | RecordFile,
+        records: Iterable[Record | bytes | str | Structured] | RecordFile,
         *,
         compression: str = "none",
         acks: Literal["all", 1, 0] = "all",
@@ -87,7 +94,7 @@ class RecordAdmin(Connected):
         transaction_size: int | None = None,
         registry: str | None = None,
         schema: str | os.PathLike[str] | None = None,
-        delivery_timeout_s: float = DELIVERY_TIMEOUT_S_DEFAULT,
+        delivery_timeout_s: float | None = None,
         progress: OnProgress | None = None,
     ) -> Produced:
         """Write records to a topic, and return when all in-sync replicas have them.
@@ -102,8 +109,9 @@ class RecordAdmin(Connected):
 
         Args:
             topic: The name of an existing topic.
-            records: A list, a generator of any length, or a RecordFile. Bytes, a string or a dict
-                are the value of a record without a key. A dict is sent as JSON.
+            records: A list, a generator of any length, or a RecordFile. An item that is not a
+                `Record` is the value of a record without a key. A record that was read from a topic
+                keeps its partition if this topic has it. Otherwise its key chooses one.
             compression: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
             acks: 1 waits only for the leader, and 0 for nothing. Both may lose records, or write
                 them twice.
@@ -116,9 +124,13 @@ class RecordAdmin(Connected):
             registry: The URL of a schema registry, `local` for the schemas in the cluster itself,
                 or `config` for schema.registry.url of the client properties. With it, values are
                 JSON, and are encoded with the newest schema of the topic. So are keys if they have
-                a schema.
+                a schema. A new version is used within a second, and at once by a record that does
+                not fit the previous one.
             schema: A .avsc, .json or .proto file, which is registered for the values first.
-            delivery_timeout_s: How long to wait for the acknowledgement of a record.
+            delivery_timeout_s: How long the call may wait in all: for the cluster, the registry and
+                the acknowledgements. It keeps trying for that long. The time that `records` takes
+                does not count, but no record waits longer. Without it, the call waits `timeout_s`
+                for the cluster, and 120 s for each acknowledgement.
             progress: Receives the counts while records are sent, and warnings.
 
         Raises:
@@ -136,14 +148,15 @@ class RecordAdmin(Connected):
             partitioner=partitioner,
             transactional_id=transactional_id,
             transaction_size=transaction_size,
-            delivery_timeout_s=delivery_timeout_s,
+            delivery_timeout_s=delivery_timeout_s or DELIVERY_TIMEOUT_S_DEFAULT,
             registry=registry,
             schema=None if schema is None else Path(schema),
             has_rejects=isinstance(records, RecordFile) and records.rejects is not None,
         )
         options.check(self._session)
-        layout = layout_of(self._brokers, topic)
-        session = self._brokers.live_session()
+        limit = TimeLimit(delivery_timeout_s or math.inf)
+        layout = limit.run(partial(layout_of, self._brokers, topic))
+        session = limit.run(self._brokers.live_session)
         report: OnProgress = progress or (lambda _: None)
 
         def warn(line: str) -> None:
@@ -152,7 +165,7 @@ class RecordAdmin(Connected):
         if isinstance(records, RecordFile):
             with as_client_errors():
                 check_file(records, options, self._brokers, self._open_registry)
-        with _opened(records, warn) as (given, rejects), ExitStack() as stack:
+        with _opened(records, layout.leader_epochs, warn) as (given, rejects), ExitStack() as stack:
             original = ""
             if registry is not None and isinstance(records, RecordFile):
                 original, given = with_original_topic(given)
@@ -160,18 +173,22 @@ class RecordAdmin(Connected):
             outgoing: Iterable[lines.Record] = source
 
             with as_client_errors():
-                if registry is not None:
+                if registry is not None and isinstance(records, RecordFile):
                     schemas = self._open_registry(registry)
                     outgoing = options.encode(
                         source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
-                stack.enter_context(self._producers.turn())
-                producer = stack.enter_context(
-                    self._producers.borrow(session, options, layout, warn=Events().warn)
-                )
+                elif registry is not None:
+                    outgoing = self._schemas.encode(source, session, options, layout, limit)
+                limit.run(lambda: stack.enter_context(self._producers.turn()))
+                borrow = partial(self._producers.borrow, session, options, layout)
+                producer = limit.run(lambda: stack.enter_context(borrow(warn=Events().warn)))
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
-            sender = options.open_sender(session, producer, rejects=rejects, warn=warn)
+            sender = limit.run(
+                partial(options.open_sender, session, producer, rejects=rejects, warn=warn)
+            )
+            sender.limit = limit
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
 
         end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))
@@ -276,10 +293,7 @@ class RecordAdmin(Connected):
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
         self._producers.close()
-        embedded = self._embedded
-        self._embedded = None
-        if embedded is not None:
-            embedded.close()
+        self._schemas_by_process.pop(os.getpid(), KeptSchemas()).close()
         super().close()
 
     def _decoder(
@@ -293,10 +307,7 @@ class RecordAdmin(Connected):
         return _strict(decode) if options.has_filter else decode
 
     def _open_registry(self, url: str) -> SchemaRegistry:
-        def start(session: Session) -> str:
-            self._embedded = self._embedded or EmbeddedRegistry(session)
-            return self._embedded.url
-
+        start = self._schemas.start_embedded
         return open_registry(self._brokers.live_session(), one_name(url, "registry"), start=start)
 
 
@@ -304,6 +315,11 @@ def _check_produce_types(
     records: object, schema: object, rate: object, delivery_timeout_s: object
 ) -> None:
     """Check the arguments that the command's parser checks for it. Raises InvalidArgument."""
+    if hasattr(type(records), "columns") and hasattr(type(records), "shape"):
+        raise InvalidArgument(
+            f"records must not be a {type(records).__name__}, whose items are its columns; "
+            "raftlog.write sends the rows of a table"
+        )
     is_one_value = isinstance(records, (str, bytes, bytearray, memoryview, Mapping))
     if is_one_value or not isinstance(records, Iterable | RecordFile):
         raise InvalidArgument(
@@ -312,7 +328,8 @@ def _check_produce_types(
         )
     if not isinstance(schema, str | os.PathLike | None):
         raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
-    seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
+    if delivery_timeout_s is not None:
+        seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
     is_in_range = isinstance(rate, int | float) and 0.001 <= rate <= 1e12
     if rate is not None and (isinstance(rate, bool) or not is_in_range):
         raise InvalidArgument(
@@ -321,12 +338,12 @@ def _check_produce_types(
 
 
 def _opened(
-    records: Iterable[object] | RecordFile, warn: Callable[[str], None]
+    records: Iterable[object] | RecordFile, partitions: Container[int], warn: Callable[[str], None]
 ) -> AbstractContextManager[tuple[Iterable[lines.Record], Rejects | None]]:
     """Return a context with the records to send, and the file for those that are refused."""
     if isinstance(records, RecordFile):
         return reading(records, warn)
-    return nullcontext((_all_outgoing(records), None))
+    return nullcontext((_all_outgoing(records, partitions), None))
 
 
 class _Source:
@@ -400,20 +417,20 @@ class _Source:
         report(Progress(sender.counts, completed=sender.acknowledged, total=sender.sent))
 
 
-def _all_outgoing(records: Iterable[object]) -> Iterator[lines.Record]:
+def _all_outgoing(records: Iterable[object], partitions: Container[int]) -> Iterator[lines.Record]:
     for number, record in enumerate(records, 1):
-        yield _outgoing(record, number)
+        yield _outgoing(record, number, partitions)
 
 
-def _outgoing(record: object, number: int) -> lines.Record:
+def _outgoing(record: object, number: int, partitions: Container[int]) -> lines.Record:
     if isinstance(record, lines.Record):  # The rows of a table arrive in this form.
         return record
-    if isinstance(record, (bytes, bytearray, memoryview, str, Mapping)):
+    if isinstance(record, (bytes, bytearray, memoryview, str)) or is_structured(record):
         record = Record(record)
     if not isinstance(record, Record):
         raise InvalidArgument(
-            f"record {number} must be a Record, bytes, a string or a dict, "
-            f"not {type(record).__name__}"
+            f"record {number} must be a Record, bytes, a string, a dict, a dataclass or a "
+            f"pydantic model, not {type(record).__name__}; a single record needs a list around it"
         )
     if record.timestamp_ms is not None and record.timestamp_ms <= lines.NOW:
         raise InvalidArgument(
@@ -424,6 +441,8 @@ def _outgoing(record: object, number: int) -> lines.Record:
             f"record {number}: librdkafka can't send a header with a zero byte in its name"
         )
     partition = lines.ANY_PARTITION if record.partition is None else record.partition
+    if record.topic is not None and partition not in partitions:
+        partition = lines.ANY_PARTITION  # It was read from a topic with more partitions.
     return lines.Record(
         record.key, record.value, list(record.headers), partition, record.timestamp_ms or lines.NOW
     )

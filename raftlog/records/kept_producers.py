@@ -13,11 +13,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
 
 from raftlog.admin.queries.partitions import Choice, choose_partitions
 from raftlog.client.brokers import Brokers
+from raftlog.client.deadlines import limited
 from raftlog.client.session import Session
 from raftlog.system.descriptors import after_fork
 
@@ -33,19 +34,28 @@ TURN_S_MAX: Final = 1.0  # A longer call no longer counts: it may never end, or 
 IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used for this long.
 
 
-def layout_of(brokers: Brokers, topic: str) -> object:
-    """Return a value that changes with the topic's id, partitions and leaders. Raises NotFound."""
+class Layout(NamedTuple):
+    """A value that changes with a topic's id, partitions and leaders."""
+
+    topic_id: object
+    leader_epochs: dict[int, int]  # By partition.
+
+
+def layout_of(brokers: Brokers, topic: str) -> Layout:
+    """Ask the cluster for the layout of a topic. Raises NotFound."""
     metadata = brokers.retry(lambda: brokers.metadata([topic]))
     choose_partitions(metadata, [Choice(topic, None)])
     (found,) = metadata.topics
-    return found.topic_id, {each.partition_index: each.leader_epoch for each in found.partitions}
+    return Layout(
+        found.topic_id, {each.partition_index: each.leader_epoch for each in found.partitions}
+    )
 
 
 @dataclass
 class _Kept:
     producer: Producer
     settings: object
-    layouts: dict[str, object] = field(default_factory=dict)  # The layout of each used topic.
+    layouts: dict[str, Layout] = field(default_factory=dict)  # The layout of each used topic.
     used_s: float = 0.0
 
 
@@ -71,9 +81,9 @@ class KeptProducers:
     def turn(self) -> Iterator[None]:
         """Wait up to TURN_S_MAX until fewer than PRODUCERS_MAX recent calls are running.
 
-        Do this before `borrow`.
+        Do this before `borrow`. It takes at most half of the time until the call's deadline.
         """
-        deadline_s = time.monotonic() + TURN_S_MAX
+        deadline_s = time.monotonic() + limited(2 * TURN_S_MAX) / 2
         with self._lock:
             ends_s = self._turn_ends_s
             while len(ends_s) >= PRODUCERS_MAX:
@@ -95,7 +105,7 @@ class KeptProducers:
         self,
         session: Session,
         options: ProduceOptions,
-        layout: object,
+        layout: Layout,
         *,
         warn: Callable[[str], None],
     ) -> Iterator[Producer]:

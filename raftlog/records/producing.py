@@ -61,6 +61,8 @@ class ProduceOptions:
                 f"{spell('compression')} must be one of {', '.join(COMPRESSIONS)}, "
                 f"not {self.compression!r}"
             )
+        if self.registry is not None:
+            one_name(self.registry, "registry")
         if self.schema is not None and self.registry is None:
             raise InvalidArgument(f"{spell('schema')} needs {spell('registry')}")
         self._check_transaction()

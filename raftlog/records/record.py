@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, fields, is_dataclass
 from datetime import datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, ClassVar, Final, Protocol, TypeAlias, TypeGuard
+from uuid import UUID
 
 from raftlog.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_number
 from raftlog.client.errors import InvalidArgument
 
 from .text.lines import Consumed
 
-Content: TypeAlias = bytes | bytearray | memoryview | str | None
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _Model(Protocol):
+    def model_dump_json(self) -> str: ...
+
+
+Content: TypeAlias = bytes | bytearray | memoryview | str | UUID | None
+Structured: TypeAlias = Mapping[str, Any] | _Dataclass | _Model
 
 PARTITION_MAX: Final = 2**31 - 1
 TIMESTAMP_MS_MAX: Final = 2**63 - 1
@@ -39,7 +50,7 @@ class Record:
 
     def __init__(
         self,
-        value: Content | Mapping[str, Any],
+        value: Content | Structured,
         *,
         key: Content = None,
         headers: Mapping[str, Content] | Iterable[tuple[str, Content]] = (),
@@ -51,8 +62,10 @@ class Record:
         """Create a record. Strings are encoded as UTF-8.
 
         Args:
-            value: Bytes, a string, None, or a dict, which is encoded as JSON.
-            key: Bytes, a string or None.
+            value: Bytes, a string or None. A dict, a dataclass or a pydantic model is encoded as
+                JSON, a model with its aliases. Times in it become strings in ISO 8601. Decimals and
+                UUIDs become strings, too.
+            key: Bytes, a string, a UUID or None.
             headers: A mapping of names to values, or pairs of a name and a value.
             timestamp_ms: Milliseconds since 1970, or a datetime with a time zone. Without it, the
                 record gets the time at which it is sent.
@@ -65,7 +78,7 @@ class Record:
         """
         if isinstance(timestamp_ms, datetime):
             timestamp_ms = timestamp_of(timestamp_ms, "the timestamp")
-        if isinstance(value, Mapping):
+        if is_structured(value):
             value = _json_of(value)
         # The dataclass is frozen, so its fields can't be assigned.
         vars(self).update(
@@ -134,9 +147,32 @@ def record_of(found: Consumed) -> ConsumedRecord:
     return record
 
 
-def _json_of(value: Mapping[str, Any]) -> str:
+def is_structured(value: object) -> TypeGuard[Structured]:
+    """True for a value that is encoded as JSON."""
+    return not isinstance(value, Record | str | bytes | type) and (
+        isinstance(value, Mapping) or is_dataclass(value) or hasattr(value, "model_dump_json")
+    )
+
+
+def _plain(value: Any) -> object:
+    """Convert a value that the module json does not know. Raises TypeError, ValueError."""
+    from pydantic_core import to_jsonable_python
+
+    if isinstance(value, Mapping):
+        return dict(value)
+    if is_dataclass(type(value)) and not hasattr(value, "__pydantic_serializer__"):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
+    # Readers disagree on the text form of bytes, and an iterator may never end.
+    if isinstance(value, bytes | bytearray | Iterator):
+        raise TypeError(f"convert the {type(value).__name__} in it to a string or a list")
+    if isinstance(value, datetime) and value != value:  # The missing time of pandas.
+        return None
+    return to_jsonable_python(value, by_alias=True)
+
+
+def _json_of(value: Structured) -> str:
     try:
-        return json.dumps(dict(value), ensure_ascii=False, allow_nan=False)
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_plain)
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidArgument(f"the value of a record can't be encoded as JSON: {error}") from None
 
@@ -146,6 +182,8 @@ def _bytes_of(content: object, what: str) -> bytes | None:
         return None
     if isinstance(content, (bytes, bytearray, memoryview)):
         return bytes(content)
+    if isinstance(content, UUID):
+        content = str(content)
     if not isinstance(content, str):
         raise InvalidArgument(
             f"the {what} of a record must be bytes, a string or None, "

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.admin.checked_calls import plain_integer
-from raftlog.client.default_cluster import cluster_of_call
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import TIMEOUT_S_DEFAULT
 from raftlog.extras import require
@@ -306,5 +305,4 @@ def _connect(feature: str, servers: Any, config: Any, timeout_s: float) -> Table
         require(feature, extra="tables")
     from .client import TableClient
 
-    servers, config = cluster_of_call(servers, config)
     return TableClient(servers, client_config=config, timeout_s=timeout_s)

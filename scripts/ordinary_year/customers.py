@@ -64,6 +64,18 @@ class Customers:
         self.send(orders)
         return orders
 
+    def order_in_vain(self) -> list[float]:
+        """Send orders at once that the shop must refuse. Return how long each one has waited."""
+
+        def wait_s(order: Json) -> float:
+            started_s = time.monotonic()
+            status = self.post("/orders", order)
+            assert status == HTTPStatus.SERVICE_UNAVAILABLE, f"an order was answered with {status}"
+            return time.monotonic() - started_s
+
+        with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:
+            return list(threads.map(wait_s, self.new_orders(REQUESTS_AT_ONCE)))
+
     def new_clicks(self, count: int) -> list[Json]:
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         return [

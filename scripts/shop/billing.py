@@ -44,8 +44,7 @@ def bill(record: raftlog.Record) -> None:
 
 
 def run(stop: threading.Event | None = None) -> None:
-    config = settings.client_config()
-    raftlog.work(ORDERS, bill, group="billing", threads=8, client_config=config, stop=stop)
+    raftlog.work(ORDERS, bill, group="billing", threads=8, stop=stop)
 
 
 if __name__ == "__main__":

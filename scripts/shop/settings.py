@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def client_config() -> dict[str, str]:
-    """Return the settings of all clients. For a login, RAFTLOG_CLIENT_CONFIG names an app.conf."""
+    """Return confluent-kafka's settings. For a login, RAFTLOG_CLIENT_CONFIG names an app.conf."""
     config = {"bootstrap.servers": os.environ.get("KAFKA_BOOTSTRAP_SERVERS", "127.0.0.1:9092")}
     if path := os.environ.get("RAFTLOG_CLIENT_CONFIG"):
         if not path.endswith(".conf"):

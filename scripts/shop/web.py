@@ -19,9 +19,7 @@ log = logging.getLogger("shop.web")
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, raftlog.Admin]]:
     settings.start_logging()
-    config = settings.client_config()
-    servers = config["bootstrap.servers"]
-    with raftlog.Admin(servers, client_config=config, timeout_s=PUBLISH_TIMEOUT_S) as admin:
+    with raftlog.Admin(timeout_s=PUBLISH_TIMEOUT_S) as admin:
         admin.create_topics(TOPICS, if_not_exists=True)
         yield {"admin": admin}
 
@@ -40,12 +38,12 @@ def publish(request: Request, topic: str, records: list[raftlog.Record]) -> None
 
 @app.post("/orders", status_code=202)
 def take_order(order: Order, request: Request) -> dict[str, str]:
-    publish(request, ORDERS, [raftlog.Record(order.model_dump_json(), key=order.id)])
+    publish(request, ORDERS, [raftlog.Record(order, key=order.id)])
     return {"accepted": order.id}
 
 
 @app.post("/clicks", status_code=202)
 def take_clicks(clicks: list[Click], request: Request) -> dict[str, int]:
     """Take the clicks that a webhook has collected."""
-    publish(request, CLICKS, [raftlog.Record(click.model_dump_json()) for click in clicks])
+    publish(request, CLICKS, [raftlog.Record(click) for click in clicks])
     return {"accepted": len(clicks)}

@@ -116,7 +116,7 @@ def test_all_flags_and_callbacks_are_checked_first(admin: Admin) -> None:
             id="surrogate-in-password",
         ),
         pytest.param(
-            lambda admin: admin.produce("orders", ["a"], delivery_timeout_s=None),
+            lambda admin: admin.produce("orders", ["a"], delivery_timeout_s="5"),
             id="timeout-is-none",
         ),
         pytest.param(lambda admin: admin.watch_group("g", interval_s="2"), id="interval-as-string"),
@@ -140,7 +140,7 @@ def test_integers_of_other_types_work(admin: Admin) -> None:
 
 def test_the_constructor_checks_its_arguments(cluster: Cluster, tmp_path: Path) -> None:
     wrong: dict[str, list[Any]] = {
-        "bootstrap_servers": [None, "", [], b"a:1", [("a", 1)]],
+        "bootstrap_servers": ["", [], b"a:1", [("a", 1)]],
         "timeout_s": [None, "5", True, 0, float("inf"), float("nan")],
         "client_config": [5, b"file", tmp_path / "missing", tmp_path, "a\0"],
     }

@@ -359,7 +359,7 @@ def test_wrong_arguments(admin: Admin) -> None:
         {"a": "b"},
         Record("one"),
         [7],
-        [{"id": {1}}],
+        [{"id": object()}],
         [{"id": float("nan")}],
         [Record("v", timestamp_ms=0)],
     ):

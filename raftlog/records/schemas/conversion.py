@@ -132,6 +132,7 @@ def encoded(
     is_chosen: bool = False,
     is_exact: bool = False,
     check: Callable[[Record, Part], str | None] = lambda record, part: None,
+    first_number: int = 1,
 ) -> Iterator[Record]:
     """Convert each part with the first of its schemas that it fits.
 
@@ -141,7 +142,7 @@ def encoded(
     `check` returns why a part must not be converted. For `is_exact`, see `Codec.encode`. Raises
     ClientError, unless `refuse` takes the record.
     """
-    for number, record in enumerate(records, 1):
+    for number, record in enumerate(records, first_number):
         try:
             for part in PARTS:
                 if getattr(record, part) is None or part in record.as_bytes:

@@ -5,13 +5,14 @@ Needs the packages of the extra `registry`.
 
 from __future__ import annotations
 
+import copy
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from confluent_kafka.schema_registry import Schema as Stored
@@ -51,6 +52,7 @@ VERSIONS_COMPARED_MAX: Final = 50
 REFERENCES_MAX: Final = 1000  # For one schema, indirect references included.
 
 Answer = TypeVar("Answer")
+Encode: TypeAlias = Callable[[Record, int], Record]  # Errors name the record by that number.
 
 
 class Missing(ClientError):
@@ -253,10 +255,7 @@ class SchemaRegistry:
         values = values or self.newest(topic, "value")
         keys = self.newest(topic, "key")
         if not values and not (original and keys):
-            raise ClientError(
-                f"the schema registry has no schema for the values of {topic} (subject "
-                f"{subject}); give one with {argument}FILE"
-            )
+            raise _no_schema(topic, argument)
         with suppress(ClientError):  # The user may not be allowed to read the original.
             if original and not keys and self._latest(original, "key") is not None:
                 warn(
@@ -278,6 +277,19 @@ class SchemaRegistry:
             check=checks,
         )
         return finish_encoded_rows(self.codec, records, subject, warn, has_key_schema=bool(keys))
+
+    def encoder(self, topic: str, schema: Schema | None, *, argument: str) -> Encode:
+        """Look up a topic's schemas past all caches, and return `encode` for single records."""
+        self._client.clear_caches()  # type: ignore[no-untyped-call]
+        # In a registry that was made again, the same ids mean other schemas.
+        fresh = copy.copy(self)
+        fresh.codec = Codec(self._schema)
+        value_id = fresh.id_for(topic, schema, argument=argument)
+        if value_id is None:
+            raise _no_schema(topic, argument)
+        ids: dict[Part, list[SchemaId]] = {"key": fresh.newest(topic, "key"), "value": [value_id]}
+        convert = partial(encoded, fresh.codec, is_chosen=schema is not None)
+        return lambda record, number: next(convert([record], topic, ids, None, first_number=number))
 
     def _copy_schema(
         self, original: str, topic: str, part: Part, note: Callable[[str], None]
@@ -475,6 +487,13 @@ class _DryRun(SchemaRegistry):
     def _register(self, subject: str, schema: Stored) -> SchemaId:
         self._added[subject] = SimpleNamespace(subject=subject, schema_id=0, schema=schema)
         return _Unregistered(0, subject)
+
+
+def _no_schema(topic: str, argument: str) -> ClientError:
+    return ClientError(
+        f"the schema registry has no schema for the values of {topic} (subject "
+        f"{subject_of(topic, 'value')}); give one with {argument}FILE"
+    )
 
 
 def schema_in(file: Path, argument: str) -> Schema:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from raftlog.client.deadlines import limited
 from raftlog.client.session import Session
 
 from .ignored_properties import warn_for_producer
@@ -72,7 +73,7 @@ def has_topic(producer: Producer, topic: str, *, timeout_s: float) -> bool:
         # librdkafka requests the id of an idempotent producer when metadata arrives and a broker is
         # connected. The first answer arrives too early for that. Without a second one, librdkafka
         # waits for 0.5 s.
-        producer.list_topics(topic, timeout_s)
-        return producer.list_topics(topic, timeout_s).topics[topic].error is None
+        producer.list_topics(topic, limited(timeout_s))
+        return producer.list_topics(topic, limited(timeout_s)).topics[topic].error is None
     except KafkaException:
         return False

@@ -13,6 +13,7 @@ A record counts as acknowledged only when its delivery report has arrived.
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -20,6 +21,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftlog.client.deadlines import TimeLimit, limited, until
 from raftlog.client.errors import ClientError, Interrupted
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import Session
@@ -34,6 +36,7 @@ from raftlog.records.delivery_problems import (
 )
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.records.text.rejects import Rejects
+from raftlog.system.clocks import monotonic_s
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
@@ -47,6 +50,8 @@ SILENCE_S_MAX: Final = 5.0
 STEP_S_MAX: Final = 0.5
 # After Ctrl-C, wait this long for the acknowledgements that are on the way.
 INTERRUPTED_S_MAX: Final = 2.0
+# The search for the cause of a timeout may end this long after the deadline.
+DIAGNOSIS_S_MAX: Final = 0.5
 
 
 class Sender:
@@ -77,6 +82,10 @@ class Sender:
         self.first_error: KafkaError | None = None
         # A command enters this context before the first record, so that Ctrl-C loses no counts.
         self.interrupts = Interrupts()
+        # What is left of it after the last record limits the wait for the acknowledgements.
+        self.limit = TimeLimit(math.inf)
+        self._deadline_s = math.inf
+        self._expiry: KafkaError | None = None  # The error of records that miss the deadline.
         # The latest error that `warn_of_refusal` has not shown yet.
         self._unseen_error: KafkaError | None = None
         self._session = session
@@ -117,9 +126,12 @@ class Sender:
             wait_until_s = time.monotonic() + INTERRUPTED_S_MAX
             self._is_silence_explained = True
 
+        self._deadline_s = monotonic_s() + self.limit.left_s
         try:
-            # This loop needs no limit of its own: each record fails after the delivery timeout.
+            # Without a deadline, each record fails after the delivery timeout.
             while self._is_waiting() and time.monotonic() < wait_until_s:
+                if monotonic_s() >= self._deadline_s:
+                    self._expire()
                 refresh()
                 self.interrupts.check()
             if not isinstance(problem, Interrupted):
@@ -133,7 +145,15 @@ class Sender:
         refresh()
         if problem is not None and not isinstance(problem, Interrupted):
             problem = ClientError(f"{problem}; {self.outcome}")
-        return self._end(problem)
+        with until(self._deadline_s):
+            return self._end(problem)
+
+    def _expire(self) -> None:
+        """Fail all unacknowledged records, so that none is sent after the call has ended."""
+        from confluent_kafka import KafkaError
+
+        self._expiry = KafkaError(KafkaError._MSG_TIMED_OUT)
+        self._producer.purge()
 
     def _enqueue_all(
         self,
@@ -174,7 +194,8 @@ class Sender:
             self._unseen_error = None
 
     def why_refused(self, error: KafkaError) -> str:
-        return self._advise(error, why_refused(self._session, self._topic, error))
+        with until(self._deadline_s + DIAGNOSIS_S_MAX if is_timeout(error) else math.inf):
+            return self._advise(error, why_refused(self._session, self._topic, error))
 
     def _is_waiting(self) -> bool:
         """Wait briefly for acknowledgements, and return True if some are still missing."""
@@ -203,7 +224,8 @@ class Sender:
         )
         if is_silent and not self._is_silence_explained:
             self._is_silence_explained = True
-            reason = why_no_answer(self._session, self._topic) or "the reason is not known"
+            with until(self._deadline_s):
+                reason = why_no_answer(self._session, self._topic) or "the reason is not known"
             self._warn(f"no acknowledgement for {SILENCE_S_MAX:.0f} s, still trying: {reason}")
 
     def _end(self, problem: ClientError | None) -> ClientError | None:
@@ -312,7 +334,7 @@ class Sender:
             self.acknowledged += 1
             self._answered_s = time.monotonic()
         else:
-            self._fail(error)
+            self._fail(self._expiry or error)
 
     def _delivered_or_rejected(
         self, record: Record, error: KafkaError | None, message: Message
@@ -323,6 +345,7 @@ class Sender:
         after it was sent again on its own, or after a timeout.
         """
         assert self._rejects is not None
+        error = None if error is None else self._expiry or error
         if error is not None and not self._is_resending and not is_timeout(error):
             self.sent -= 1
             self._to_resend.append(record)
@@ -456,7 +479,7 @@ class TransactionalSender(Sender):
         """
         from confluent_kafka import KafkaError, KafkaException
 
-        deadline_s = time.monotonic() + (timeout_s or 0)
+        deadline_s = time.monotonic() + limited(timeout_s or 0)
         arguments = () if timeout_s is None else (STEP_S_MAX,)
         while True:
             try:

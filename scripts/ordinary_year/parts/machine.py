@@ -21,6 +21,7 @@ from .application import WORKERS
 
 NIGHT_S: Final = 12  # Longer than the session of a broker.
 SLEEP_S: Final = 50  # Longer than the session of a consumer, and than the lock of a job.
+PUBLISH_TIMEOUT_S: Final = 30  # As in shop/web.py.
 FLUSH_MS: Final = 50  # A cheap SD card.
 ORDERS_BEFORE_A_STOP: Final = 100
 LOG_RECORDS: Final = 160
@@ -46,6 +47,23 @@ def off_for_the_night(world: World) -> None:
         world.cluster.start()
         world.cluster.wait_ready()
         _start_shop(world)
+
+
+def outage_under_requests(world: World) -> None:
+    """Only the cluster is down. Each request waits for its own time limit, and for no other."""
+    box = world.cluster
+    with _outage(world, UNREACHABLE, REFUSED), ThreadPoolExecutor(1) as pool:
+        _note_restarts(world)
+        box.run("raftlog down --dir", box.directory)
+        waits_s = world.customers.order_in_vain()
+        limits = {round(wait_s / PUBLISH_TIMEOUT_S) for wait_s in waits_s}
+        assert limits == {1}, f"the requests were refused after {sorted(map(round, waits_s))} s"
+
+        # These orders arrive shortly before the cluster is back, and must be accepted.
+        ordering = pool.submit(world.customers.order, 20)
+        box.start()
+        box.wait_ready()
+        ordering.result()
 
 
 def sleep_and_waking(world: World) -> None:
@@ -154,6 +172,7 @@ EVENTS: Final = tuple(
     Event(happen, is_on_one_box=True, is_short=happen is power_cut)
     for happen in (
         off_for_the_night,
+        outage_under_requests,
         sleep_and_waking,
         reboot,
         power_cut,
