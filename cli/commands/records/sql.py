@@ -58,6 +58,14 @@ KEY_HELP: Final = (
 MEMORY_HELP: Final = "The limit for the records of one window. Default: 1GiB."
 UNTIL_END_HELP: Final = "With --into or --follow: end after the records that exist now."
 LOSS_HELP: Final = "Continue although records or the query's offsets were lost."
+CHANGE_HELP: Final = (
+    "Continue into the target of another query of the same source. Windows that the source still "
+    "has whole are computed again, and older rows stay."
+)
+ZONE_HELP: Final = (
+    "With --into or --follow: compute in this time zone, such as Europe/Berlin. Windows of days "
+    "begin at its midnight. Default: UTC."
+)
 
 
 def register(app: typer.Typer) -> None:
@@ -141,11 +149,15 @@ def sql(
         str | None, typer.Option("--window", metavar="DURATION", help=WINDOW_HELP)
     ] = None,
     key: Annotated[list[str] | None, typer.Option("--key", metavar="COLUMN", help=KEY_HELP)] = None,
+    time_zone: Annotated[
+        str | None, typer.Option("--time-zone", metavar="ZONE", help=ZONE_HELP)
+    ] = None,
     memory: Annotated[
         str | None, typer.Option("--memory", metavar="SIZE", help=MEMORY_HELP)
     ] = None,
     until_end: Annotated[bool, typer.Option("--until-end", help=UNTIL_END_HELP)] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help=LOSS_HELP)] = False,
+    accept_change: Annotated[bool, typer.Option("--accept-change", help=CHANGE_HELP)] = False,
 ) -> Task | Action:
     """Query topics with SQL.
 
@@ -162,10 +174,12 @@ def sql(
     check_query(query, file)
     if not follow:
         refuse_given("needs --follow", {"--from": since})
+    if into is None:
+        refuse_given("needs --into", {"--accept-change": accept_change})
     if into is None and not follow:
         refuse_given(
             "needs --into or --follow",
-            {"--window": window, "--key": key, "--memory": memory}
+            {"--window": window, "--key": key, "--memory": memory, "--time-zone": time_zone}
             | {"--until-end": until_end, "--accept-loss": accept_loss},
         )
         return partial(
@@ -182,10 +196,7 @@ def sql(
             registry=registry,
         )
 
-    refuse_given(
-        "is only for a query that runs once",
-        {"--output": output, "--latest": latest, "--latest-rows": latest_rows},
-    )
+    refuse_given("is only for a query that runs once", {"--output": output})
     if into is not None:
         refuse_given("and --into exclude each other", {"--format": form, "--follow": follow})
     if query is None and file is None and is_typed():
@@ -200,11 +211,15 @@ def sql(
         window_ms=parse_window(window),
         key=parse_key(key or (), has_windows=window is not None),
         types=tuple(types or ()),
+        latest=tuple(latest or ()),
+        latest_rows=tuple(latest_rows or ()),
+        time_zone=time_zone,
         registry=registry,
         sample=sample,
         memory_bytes=parse_memory(memory),
         until_end=until_end,
         accepts_loss=accept_loss,
+        accepts_change=accept_change,
     )
     return continuous_task(session, options, "json" if session.as_json else form or "table")
 

@@ -20,11 +20,15 @@ class Options:
     window_ms: int | None = None
     key: tuple[str, ...] = ()  # Columns of the result.
     types: tuple[str, ...] = ()  # The values of --types.
+    latest: tuple[str, ...] = ()  # These topics are tables of the last record of each key.
+    latest_rows: tuple[str, ...] = ()  # These topics are the tables that their changes describe.
+    time_zone: str | None = None  # Without one, the query computes in UTC.
     registry: str | None = None
     sample: int = SAMPLE_DEFAULT
     memory_bytes: int = MEMORY_BYTES_DEFAULT  # For the records of a window, and again for DuckDB.
     until_end: bool = False
     accepts_loss: bool = False
+    accepts_change: bool = False  # The target may have the rows of an earlier form of the query.
 
 
 def group_of(target: str) -> str:
