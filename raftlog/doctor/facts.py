@@ -163,7 +163,7 @@ class Reading(NamedTuple):
 
 @dataclass(kw_only=True, slots=True)
 class Queue:
-    """A share group, as of `now_ms`."""
+    """A share group, or the consumer group of ordered workers, as of `now_ms`."""
 
     group: str
     now_ms: int
@@ -179,6 +179,8 @@ class Queue:
     unattended_ms: int = 0
     # The unfinished offsets that were deleted from those topics.
     deleted: Counter[str] = field(default_factory=Counter)
+    # The offset and the problem of each record that holds up an ordered worker's partition.
+    holdups: Mapping[TopicPartition, tuple[int, str]] = field(default_factory=dict)
 
 
 class OpenTransaction(NamedTuple):

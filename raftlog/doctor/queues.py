@@ -1,4 +1,4 @@
-"""Finds the jobs that share groups have given up, and those that no worker takes."""
+"""Finds the jobs that workers have given up, and those that no worker takes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.admin.queries.configs import visible_configs
 from raftlog.admin.queries.groups import SHARE, describe_groups, list_groups
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
@@ -16,6 +17,8 @@ from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition
+from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.owners import Pipeline
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.fetching.single_fetch import read_windows
@@ -62,6 +65,25 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
                 if key.topic not in subscribed and offset.lag != 0:
                     _add_unattended(brokers, facts, queue, key, offset)
     return queues
+
+
+def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Iterator[Queue]:
+    """Yield the groups that ordered workers may use, with or without members.
+
+    Raises ClientError.
+    """
+    names = sorted(name for name, group in pipeline.listed.items() if group.type == "consumer")
+    for name, configs in visible_configs(pipeline.brokers, "group", names, [TOPIC_NAME]).items():
+        holdups = {
+            key: (commit.offset, holdup.problem)
+            for key, commit in pipeline.commits.get(name, {}).items()
+            if (holdup := Holdup.parse(commit.metadata)) and holdup.problem
+        }
+        queue = Queue(group=name, now_ms=now_ms, configs=configs, holdups=holdups)
+        if topic := configs.get(TOPIC_NAME):
+            with _if_possible(facts, name):
+                _count_letters(pipeline.brokers, queue, topic)
+        yield queue
 
 
 @contextmanager

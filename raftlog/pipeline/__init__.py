@@ -9,5 +9,6 @@ assessment.py   completes the reports of jobs with positions, gaps and the state
 links.py        what a job reads and writes
 status.py       writes and reads the last report of a job
 gaps.py         the losses that the user has accepted
+holdups.py      what holds up a partition of an ordered worker
 own_topics.py   the compacted topics that hold reports and gaps
 """

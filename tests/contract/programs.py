@@ -66,7 +66,7 @@ def consumer(group: str, topic: str, servers: str, handled: Path, *, follow: boo
     return 0
 
 
-def worker(group: str, topic: str, servers: str, handled: Path) -> int:
+def worker(group: str, topic: str, servers: str, handled: Path, **modes: bool) -> int:
     def handle(record: raftlog.Record) -> None:
         _note(record, handled)
         if int(record.key) == REJECTED_ID:
@@ -77,7 +77,7 @@ def worker(group: str, topic: str, servers: str, handled: Path) -> int:
     options = {"group": group, "stop": stop, "bootstrap_servers": servers, "timeout_s": WAIT_S}
     try:
         with ThreadPoolExecutor() as pool:  # In the main thread, a second signal would force it.
-            pool.submit(raftlog.work, topic, handle, **options).result()
+            pool.submit(raftlog.work, topic, handle, **options, **modes).result()
     except raftlog.ClientError as error:
         print(error)
         return 1

@@ -91,9 +91,17 @@ class Application(Reader):
     def prepare(self) -> None:
         self._handled = self.world.directory / self.name
         self._handled.touch()
+        self._is_dismissed = False
 
     def answer(self) -> list[int]:
         return list(map(int, self._handled.read_bytes().split()))
+
+    def _dismiss_letter(self) -> None:
+        """A worker leaves one dead letter. Once it is dismissed, no event may open it again."""
+        if not self._is_dismissed and programs.REJECTED_ID in self.answer():
+            self.site.cluster.records(f"dlq.{self.name}", count=1)
+            self.site.run(f"groups dismiss-dead-letters {self.name} --yes")
+            self._is_dismissed = True
 
     def _program(self, function: Any, **options: bool) -> Program:
         return partial(function, self.name, self.topic, self.site.servers, self._handled, **options)
@@ -116,7 +124,6 @@ class Queue(Application):
     def prepare(self) -> None:
         super().prepare()
         self.site.admin.alter_configs("group", self.name, configs={self.SETTING: 7})
-        self._is_dismissed = False
 
     def start(self, *, is_plain: bool = False) -> None:
         self._start(self._program(programs.worker))
@@ -125,10 +132,7 @@ class Queue(Application):
         self.start()
         eventually(self._is_empty, "the queue to be empty", ignoring=NotFound)
         self.stop()
-        if not self._is_dismissed and programs.REJECTED_ID in self.answer():
-            self.site.cluster.records(f"dlq.{self.name}", count=1)
-            self.site.run(f"groups dismiss-dead-letters {self.name} --yes")
-            self._is_dismissed = True
+        self._dismiss_letter()
         setting = self.site.run(f"configs get group {self.name} {self.SETTING}")
         assert "7" in setting.split(), "the queue has lost its settings"
 
@@ -137,6 +141,17 @@ class Queue(Application):
         group = self.site.admin.describe_group(self.name)
         lags = [each.lag for each in group.partitions if each.topic == self.topic]
         return lags == [0] * self.world.partition_count
+
+
+class Ordered(Application):
+    def start(self, *, is_plain: bool = False) -> None:
+        self._start(self._program(programs.worker, ordered=True))
+
+    def catch_up(self) -> None:
+        program = self._program(programs.worker, ordered=True, until_empty=True)
+        assert self._start(program).wait() == 0
+        self.stop()
+        self._dismiss_letter()
 
 
 class Job(Reader):
@@ -300,6 +315,7 @@ def _undeleted(records: list[Record]) -> list[int]:
 READERS: Final = {
     "group": Group,
     "queue": Queue,
+    "ordered": Ordered,
     "filter": Filter,
     "window": Window,
     "chain": Chain,

@@ -11,11 +11,12 @@ GAP: Final = "gap"  # It stops with advice. The loss then stays reported until t
 SAYS: Final = "says"  # It continues without the lost records, and says so.
 
 # A cell with a star runs only with `--soak`. Another sink meets that event in each run, and the
-# chain has a filter and a window.
+# chain has a filter and a window. tests/queues has more events for the ordered worker.
 TABLE: Final = """
                 kill   rival  outage partitions ten_days near   no_right upstream first_copy
 group           exact  exact  exact  exact      exact    warns  warns    (a)      exact
 queue           exact  exact  exact  exact      exact    warns  warns    (a)      exact
+ordered         exact  exact* exact* exact*     exact*   warns* warns*   (a)      exact*
 filter          exact* exact* exact* exact*     exact*   warns* warns*   warns*   exact*
 window          exact* exact* exact* exact*     exact*   warns* warns*   (b)      exact
 chain           exact  exact  exact  exact      exact    warns  warns    warns    exact
@@ -33,6 +34,7 @@ capture         exact  exact  exact  (d)        exact    (d)    (d)      warns  
                 overtaken compacted recreated truncation older_files restore lagging failover move
 group           says      (e)       exact     warns      exact       exact   exact   exact    exact
 queue           says      (e)       exact     exact      exact       exact   exact   exact    exact
+ordered         says      (e)       exact*    exact      exact*      exact*  exact*  exact*   exact*
 filter          gap*      gap       gap*      gap*       exact*      exact*  exact*  exact*   exact*
 window          gap       (b)       gap       stops      exact*      exact*  exact*  exact*   exact*
 chain           gap       exact     gap       gap        exact       exact   exact   exact    exact

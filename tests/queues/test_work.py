@@ -171,7 +171,7 @@ def test_an_awaitable_value_is_not_awaited(cluster, servers, admin, name) -> Non
 
 def test_a_consumer_group_is_refused_and_left_alone(servers: str, admin: Admin, name: str) -> None:
     admin.alter_offsets(name, offsets={(name, 0): 0})
-    with pytest.raises(NotFound, match="a worker needs a share group"):
+    with pytest.raises(NotFound, match="worker needs a share group"):
         raftlog.work(name, print, group=name, bootstrap_servers=servers)
     assert all(each.source != "group" for each in admin.describe_configs("group", name).values())
     assert f"dlq.{name}" not in {topic.name for topic in admin.list_topics()}

@@ -13,7 +13,7 @@ from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Queue
-from ..findings import Finding, Fix, Level, listed
+from ..findings import Finding, Fix, Level, listed, some
 
 UNATTENDED_MS_MAX: Final = 60_000  # Shorter than this, it may be a deployment.
 LOSS_SHOWN_MS: Final = 3_600_000  # Nothing undoes a loss, so only time ends its finding.
@@ -138,9 +138,27 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
                 "The logs of its workers say why they have failed.",
                 Fix(_groups("describe", queue), "shows what is left"),
             )
+        if queue.holdups:
+            yield _held_up(queue)
         yield from _full_window(facts, queue)
         yield from _deleted_jobs(facts, queue)
         yield from _short_retentions(facts, queue)
+
+
+def _held_up(queue: Queue) -> Finding:
+    key, (offset, problem) = min(queue.holdups.items())
+    place = ("--partition", key.partition, "--offset", offset, "--count", 1, "--read-committed")
+    return _finding(
+        queue,
+        Level.WARNING,
+        f"group {queue.group} is held up in {some(sorted(queue.holdups), 'partition')}",
+        f"At offset {offset} of {key}, {printable(problem)}. Later records wait until the handler "
+        "succeeds or raises raftlog.Reject. The logs of its workers have the error.",
+        Fix(
+            shell_command("raftlog", "consume", *with_options([key.topic], *place)),
+            "shows the record",
+        ),
+    )
 
 
 def _full_window(facts: Facts, queue: Queue) -> Iterator[Finding]:

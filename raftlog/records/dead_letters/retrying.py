@@ -14,7 +14,7 @@ import msgspec
 
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.configs import Resource, config_values
-from raftlog.admin.queries.groups import describe_group
+from raftlog.admin.queries.groups import SHARE, describe_group
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.admin.topics import TopicAdmin
@@ -97,6 +97,10 @@ class Retry:
                 f"{key.topic}. With raftlog.work, allow it to read that topic, and restart it"
             )
 
+        if described is not None and described.type != SHARE:
+            self._create(key.topic)  # An ordered worker reads a new topic from its start.
+            return
+
         offset = share_offsets(brokers, [group], is_strict=True)[group].get(key)
         if offset is not None and offset.start is not None:
             return  # The group has read this topic before, and continues there.
@@ -108,12 +112,15 @@ class Retry:
                 f"set its {OFFSET_RESET} to earliest, or stop its workers for this retry"
             )
 
-        if key.topic not in self._letters.retry_ends:
-            connect(TopicAdmin, brokers).create_topic(
-                key.topic, partitions=1, configs=TOPIC_CONFIGS, if_not_exists=True
-            )
+        self._create(key.topic)
         if not members:
             set_share_offsets(brokers, group, {key: PartitionClient(brokers, key).offsets().start})
+
+    def _create(self, topic: str) -> None:
+        if topic not in self._letters.retry_ends:
+            connect(TopicAdmin, self._brokers).create_topic(
+                topic, partitions=1, configs=TOPIC_CONFIGS, if_not_exists=True
+            )
 
 
 def _batches(jobs: Iterable[Consumed]) -> Iterator[list[Consumed]]:

@@ -110,6 +110,15 @@ class Gap(NamedTuple):
     offsets: range
     broker: str
 
+    @property
+    def problem(self) -> str:
+        """The warning for a topic that should have no gaps."""
+        return (
+            f"{self.key}: {self.broker} has no records from offset {self.offsets.start} to "
+            f"{self.offsets[-1]}. The topic is not compacted. "
+            "Unless it was earlier, they are lost or damaged (see `raftlog doctor`)"
+        )
+
 
 Fetched: TypeAlias = Batches | SuspectedTruncation | End | Gap | Lost | Recreated | Unreadable
 
@@ -161,6 +170,8 @@ class Fetcher:
         # Since when each position has had storage errors, or is stalled.
         self._failing_s: dict[TopicPartition, float] = {}
         self._stalls = Stalls()
+        self._paused: set[TopicPartition] = set()
+        self._is_woken = False
 
     def close(self) -> None:
         self._broker_threads.close()
@@ -191,9 +202,20 @@ class Fetcher:
         for session in self._sessions.values():
             session.restart()
 
-    def seek(self, key: TopicPartition, offset: int, topic_id: TopicId = NO_UUID) -> None:
+    def seek(self, key: TopicPartition, offset: int, topic_id: TopicId = NO_UUID, *, epoch: int = NO_LEADER_EPOCH) -> None:
         """Fetch a partition that is new, or was Lost or Recreated."""
-        self._move(key, Position(offset, topic_id=topic_id))
+        self._move(key, Position(offset, epoch, topic_id))
+
+    def set_paused(self, key: TopicPartition, *, is_paused: bool) -> None:
+        """A paused partition keeps its position, and is left out of further requests."""
+        if is_paused != (key in self._paused):
+            self._paused ^= {key}
+            self._plan = None
+
+    def wake(self) -> None:
+        """Make `next` return at once. Any thread may call this."""
+        self._is_woken = True
+        self._broker_threads.wake()
 
     def drop(self, key: TopicPartition) -> None:
         """Stop fetching a partition, and forget what was fetched of it."""
@@ -212,8 +234,13 @@ class Fetcher:
                     self._receive(*received)
                     # Send the next Fetch first, so that it runs while the caller handles this one.
                     self._send()
-            if left_s <= 0:
+            if left_s <= 0 or self._is_woken:
                 break
+        self._is_woken = False
+        return self.take_ready()
+
+    def take_ready(self) -> Fetched | None:
+        """Return the next item of the last response, if there is one."""
         return self._ready.popleft() if self._ready else None
 
     @property
@@ -246,7 +273,7 @@ class Fetcher:
             elif _is_other_topic(position.topic_id, leader.topic_id):
                 self._move(key, None)
                 self._ready.append(Recreated(key, position.offset))
-            else:
+            elif key not in self._paused:
                 plan[leader.address][key] = leader, position
                 if position.is_new:
                     self._hurried.add(leader.address)

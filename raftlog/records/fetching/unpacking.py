@@ -173,6 +173,7 @@ class Batches:
         self.end_offset = start  # Where it ends.
         self.leader_epoch = -1  # The leader epoch of the current batch.
         self.compacted_offset = -1  # As in CommittedBatches, for the batches that were opened.
+        self.size_bytes = len(data)
         self._data = data
         self._aborted = aborted
 

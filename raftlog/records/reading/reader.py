@@ -487,11 +487,7 @@ class Reader:
         if key.topic not in self._may_have_gaps:
             self._may_have_gaps[key.topic] = may_have_gaps(self._session, key.topic)
         if not self._may_have_gaps[key.topic]:
-            self._events.warn(
-                f"{key}: {gap.broker} has no records from offset {gap.offsets.start} to "
-                f"{gap.offsets[-1]}. The topic is not compacted. "
-                "Unless it was earlier, they are lost or damaged (see `raftlog doctor`)"
-            )
+            self._events.warn(gap.problem)
 
     def _records_in(self, batches: Batches) -> Iterator[Consumed]:
         yield from batches.checked(self._ends.get(batches.key))

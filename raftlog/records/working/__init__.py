@@ -1,4 +1,4 @@
-"""`raftlog.work`: runs a function for each record of a share group. Start in api.py.
+"""`raftlog.work`: runs a function for each record of a group. Start in api.py.
 
 A job uses an attempt only by running, and a job that waits holds up no other.
 
@@ -10,6 +10,7 @@ locks.py        tracks the locks that the worker holds, and what to tell the bro
 handlers.py     calls the user's function in threads
 decoding.py     decodes a value for that function
 django_connections.py  closes Django's old connections around each call
+ordered/        the worker for `ordered=True`, in a consumer group
 """
 
 import logging

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import math
 import os
 import threading
 import time
@@ -25,6 +26,8 @@ from . import logger
 from .decoding import Decoding
 from .group_setup import GroupSetup
 from .handlers import Handlers
+from .ordered.group import OrderedGroup
+from .ordered.worker import OrderedWorker
 from .worker import Worker
 
 THREADS_MAX: Final = 1000
@@ -35,6 +38,7 @@ def work(
     handler: Callable[[JobRecord], object],
     *,
     group: str,
+    ordered: bool = False,
     threads: int = 1,
     time_limit_s: float = 1800,
     value_type: Any = None,
@@ -45,7 +49,7 @@ def work(
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> None:
-    """Call `handler` with each record of a topic, as one worker of a share group.
+    """Call `handler` with each record of a topic, as one worker of a group.
 
     If the handler returns, the job is done. If it raises, the job comes again later, and is a dead
     letter after the last attempt. If it raises `Reject`, the job is a dead letter at once. After a
@@ -62,7 +66,10 @@ def work(
         topic: One or more names.
         handler: A function or an `async def` function that takes the record. It never runs in the
             thread that has called `work`.
-        group: The name of the share group. Its workers share the jobs.
+        group: The name of the group. Its workers share the jobs.
+        ordered: Run the records of each partition one after the other, in a consumer group instead
+            of a share group. A record that fails holds up its partition until it succeeds or is
+            rejected. Up to `threads` partitions run side by side.
         threads: How many jobs run at a time, from 1 to 1,000. This also applies to coroutines.
         time_limit_s: A coroutine that runs this long is cancelled, and has failed. A function can't
             be stopped, so another thread takes its place. Its result still counts for as long
@@ -96,15 +103,20 @@ def work(
         raise InvalidArgument(f"stop must be a threading.Event, not {type(stop).__name__}")
     decoding = Decoding(value_type, None if registry is None else one_name(registry, "registry"))
     servers, config = cluster_of_call(bootstrap_servers, client_config)
-    setup = GroupSetup(servers, client_config=config, timeout_s=timeout_s)
+    setup_type = OrderedGroup if ordered else GroupSetup
+    setup = setup_type(servers, client_config=config, timeout_s=timeout_s)
     # The event loop outlives each worker, because coroutines keep their connections in it.
-    handlers = Handlers(handler, decoding.record, threads=threads, time_limit_s=limit_s)
+    handlers = Handlers(handler, decoding.record, threads=threads, time_limit_s=limit_s, grace_s=math.inf if ordered else None)
 
-    def join() -> Worker:
+    def join() -> Worker | OrderedWorker:
         queue = setup.prepare(group, topics)
-        return Worker(
-            setup.session(), queue, handlers, is_done=lambda: until_empty and setup.is_empty(queue)
-        )
+
+        def is_done() -> bool:
+            return until_empty and setup.is_empty(queue)
+
+        if isinstance(setup, OrderedGroup):
+            return OrderedWorker(setup, queue, handlers, is_done=is_done)
+        return Worker(setup.session(), queue, handlers, is_done=is_done)
 
     with closing(handlers), Interrupts(is_impatient=True) as signals:
 

@@ -62,7 +62,7 @@ class FetchedJobs:
             whole = Acquired(key, batch, [(offset, OFFSET_MAX)])
             is_retry = key.topic in self._retry_topics
             records = {
-                each.offset: _as_original(each) if is_retry else each for each in whole.records()
+                each.offset: as_original(each) if is_retry else each for each in whole.records()
             }
             if whole.problem is not None:
                 logger.error("jobs failed without a run: %s", whole.problem)
@@ -73,7 +73,7 @@ class FetchedJobs:
         return records
 
 
-def _as_original(record: Consumed) -> Consumed:
+def as_original(record: Consumed) -> Consumed:
     """Give a retried job its first topic, partition and offset, and only its own headers."""
     headers = {name: value or b"" for name, value in record.headers}
     with suppress(KeyError, ValueError):

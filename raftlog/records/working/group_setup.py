@@ -32,6 +32,7 @@ from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused,
 from raftlog.client.session import Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
+from raftlog.ids import TopicPartition
 from raftlog.records.dead_letters.names import default_dead_letter_topic, retry_topic
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.records.fetching.single_fetch import UNPACKED_BYTES_MAX
@@ -80,7 +81,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         level = self._share_level()
         retry_topics = self._check_topics(group, topics)
         try:
-            self._refuse_other_type(group)
+            self._refuse_other_type(group, "share")
             return self._set_up(group, topics, retry_topics, level)
         except NotAuthorized as error:
             if error.code == Code.GROUP_AUTHORIZATION_FAILED:
@@ -94,7 +95,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
     def is_empty(self, queue: Queue) -> bool:
         """Return True if the group has finished all committed jobs. Raises ClientError."""
         partitions = list(self._brokers.leaders([*queue.topics, *queue.retry_topics]))
-        positions = share_offsets(self._brokers, [queue.group])[queue.group]
+        positions = self._positions(queue.group)
         for key, (start, end) in bounds_of(self._brokers, partitions, is_committed=True).items():
             position = positions.get(key, ShareOffset(start, lag=None))
             # Kafka's position can be a finished job, so the lag counts too.
@@ -102,17 +103,21 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 return False
         return True
 
-    def _refuse_other_type(self, group: str) -> None:
+    def _positions(self, group: str) -> Mapping[TopicPartition, ShareOffset]:
+        return share_offsets(self._brokers, [group])[group]
+
+    def _refuse_other_type(self, group: str, *types: str) -> None:
         """The broker would refuse the worker too, but only after the group was set up."""
         try:
             found = describe_group(self._brokers, group)
         except NotAuthorized:  # Another member may read a topic that this user must not see.
             return
-        if found is not None and found.type != "share":
+        if found is not None and found.type not in types:
             delete = shell_command("raftlog", "groups", "delete", names=[group])
             raise NotFound(
                 Code.GROUP_ID_NOT_FOUND,
-                f"group {group} is a {found.type} group, but a worker needs a share group. "
+                f"group {group} is a {found.type} group, but this worker needs a {types[0]} group "
+                "(see the argument `ordered`). "
                 f"Choose another name, or give up its offsets with `{delete}`",
             )
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from raftlog import Admin, ClientError, Reject
+from raftlog import Admin, ClientError, Reject, work
 from raftlog.testing import Cluster
 from tests.kafka_node import running_kafka
 from tests.mirror.mirror_helpers import Pair
+from tests.queues.deployments import check_deployments
 from tests.queues.workers import working
 from tests.waiting import eventually
 
@@ -25,6 +26,16 @@ def check_move_to_raftlog(servers: str) -> None:
         assert admin.describe_group("jobs").lag == 0
         configs = admin.describe_configs("group", "jobs")
         assert configs["share.record.lock.duration.ms"].value == "15000"
+
+
+def check_ordered_workers(servers: str, admin: Admin) -> None:
+    check_deployments(servers, "events", seed=0)
+    assert any("group events has 24 dead letters" in each.text for each in admin.diagnose())
+    assert admin.retry_dead_letters("events").count == 24
+    again: list[Any] = []
+    options = {"bootstrap_servers": servers, "timeout_s": 60}
+    work("events", again.append, group="events", ordered=True, until_empty=True, **options)
+    assert [each.topic for each in again] == ["events"] * 24
 
 
 @pytest.mark.long
@@ -56,5 +67,6 @@ def test_an_outage_and_a_slow_job_cost_nothing(
         assert len(tries) <= 300
         assert [each.value for each in admin.consume("dlq.jobs")] == [b"99"]
         check_move_to_raftlog(servers)
+        check_ordered_workers(servers, admin)
     assert "the worker delays failed jobs itself" in caplog.text
     assert "lock" not in "".join(caplog.messages)

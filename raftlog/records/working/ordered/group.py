@@ -1,0 +1,78 @@
+"""Checks an ordered worker's group, and writes its dead letters, which no broker does for it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.queries.groups import committed_offsets
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.admin.queries.shares import ShareOffset
+from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.codes import ApiKey
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Compression, Record
+from raftlog.protocol.letter_headers import letter_headers
+from raftlog.records.dead_letters.names import default_dead_letter_topic
+from raftlog.records.text.lines import Consumed
+from raftlog.system.clocks import wall_ns
+
+from .. import logger
+from ..group_setup import NO_LETTERS, GroupSetup, Queue
+from ..handlers import failure_of
+
+COMMITS_BY_ID_FROM: Final = 10  # A version of OffsetCommit.
+RETRY_S: Final = 1.0  # No turn begins during a request. The worker's loop repeats it later.
+RIGHTS: Final = "`raftlog docs workers` lists the rights for dead letters"
+
+
+class OrderedGroup(GroupSetup):
+    """All methods raise ClientError."""
+
+    _letters: PartitionClient | None = None
+
+    def prepare(self, group: str, topics: Sequence[str]) -> Queue:
+        self._brokers.retry_s = RETRY_S
+        if not self._brokers.client().supports(ApiKey.OFFSET_COMMIT, COMMITS_BY_ID_FROM):
+            raise ClientError("an ordered worker needs raftlog, or Apache Kafka 4.2 or later")
+        retry_topics = self._check_topics(group, topics)
+        self._refuse_other_type(group, "consumer", "classic")
+        try:
+            self._letters = self._open_letters(group)
+        except NotAuthorized as error:
+            # A consumer's rights are enough to start, because no record is skipped without a letter.
+            logger.warning("a rejected record will hold up its partition: %s. %s", error, RIGHTS)
+        return Queue(group, topics, retry_topics)
+
+    def write_letter(self, group: str, job: Consumed, attempt: int, error: BaseException) -> None:
+        headers = letter_headers(
+            job.headers,
+            origin=TopicPartition(job.topic, job.partition),
+            offset=job.offset,
+            group=group,
+            deliveries=attempt,
+            is_rejected=True,
+            failure=failure_of(error),
+        )
+        letter = Record(0, wall_ns() // 1_000_000, job.key, job.value, headers)
+        if letters := self._letters or self._open_letters(group):
+            # After a failed write, the same producer's next letter could pass for a duplicate.
+            self._letters = None
+            letters.write([letter], Compression.NONE)
+            self._letters = letters
+
+    def _open_letters(self, group: str) -> PartitionClient | None:
+        """Return None if the group has opted out of dead letters, or the cluster has none."""
+        configs = self.describe_configs("group", group)
+        default = default_dead_letter_topic(group)
+        self._set(group, configs, {TOPIC_NAME: default}, NO_LETTERS)
+        config = configs.get(TOPIC_NAME)
+        if config is None or not (topic := config.value if config.source == "group" else default):
+            return None
+        self.prepare_letter_topic(topic)
+        return PartitionClient(self._brokers, TopicPartition(topic, 0))
+
+    def _positions(self, group: str) -> dict[TopicPartition, ShareOffset]:
+        offsets = committed_offsets(self._brokers, group)
+        return {key: ShareOffset(offset, lag=None) for key, offset in offsets.items()}

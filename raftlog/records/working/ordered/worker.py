@@ -1,0 +1,264 @@
+"""The loop of an ordered worker.
+
+A partition moves to another worker in three steps, so that nothing runs twice or at the same time:
+its running record ends, its position is committed, and the next heartbeat leaves it out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import cache, partial
+from typing import Final
+
+from raftlog.admin.queries.groups import Commit, stable_commits_of
+from raftlog.admin.queries.offsets import EARLIEST, EpochEnd
+from raftlog.client.brokers import Brokers, is_retriable
+from raftlog.client.errors import ClientError, Refused
+from raftlog.ids import TopicPartition
+from raftlog.pipeline.positions import Loss, Position, check
+from raftlog.pipeline.sources import sources_of
+from raftlog.records.delivery_problems import may_have_gaps
+from raftlog.records.fetching.fetcher import (
+    End,
+    Fetched,
+    Fetcher,
+    Gap,
+    Lost,
+    Recreated,
+    SuspectedTruncation,
+    Unreadable,
+)
+from raftlog.records.fetching.leaders import PASSING_CODES
+from raftlog.records.fetching.unpacking import Batches
+from raftlog.system.clocks import monotonic_s
+
+from .. import logger
+from ..group_setup import Queue
+from ..handlers import GRACE_S_MIN, Handlers, Reject
+from ..worker import TICK_S
+from .group import RETRY_S, OrderedGroup
+from .member import Member, MustRejoin
+from .partition import Partition
+
+SYNC_S: Final = 0.5  # Between commits and heartbeats. A crash repeats the records of this time.
+BUFFER_BYTES: Final = 32 * 1024 * 1024  # A partition is not fetched while it has its share of this.
+OVERDUE: Final = "the handler is over time_limit_s, and has not returned"
+
+
+class OrderedWorker:
+    """One member of a consumer group. `run` can be called once."""
+
+    def __init__(
+        self, group: OrderedGroup, queue: Queue, handlers: Handlers, *, is_done: Callable[[], bool]
+    ) -> None:
+        """Raises Unreachable."""
+        self._group = group
+        self._queue = queue
+        self._handlers = handlers
+        self._is_done = is_done
+        self._topics = [*queue.topics, *queue.retry_topics]
+        self._brokers = Brokers(group.session())
+        self._brokers.retry_s = RETRY_S
+        self._member = Member(self._brokers, queue.group, self._topics)
+        self._fetcher = Fetcher(
+            self._brokers.session, self._topics, is_committed=True, on_outage=lambda: None
+        )
+        handlers.on_end = self._fetcher.wake
+        self._partitions: dict[TopicPartition, Partition] = {}
+        self._may_have_gaps = cache(partial(may_have_gaps, self._brokers.session))
+        self._sync_due_s = 0.0
+        self._is_synced = True  # False while heartbeats or commits fail.
+        self._is_empty = False
+
+    def run(self, should_stop: Callable[[], bool]) -> None:
+        """Work until told to stop. Raises ClientError, after the running records have ended."""
+        self._should_stop = should_stop
+        with self._brokers, closing(self._fetcher):
+            try:
+                while not should_stop() and not self._is_empty:
+                    self._handlers.check()
+                    self._step()
+                    self._start_turns()
+            except ClientError:
+                self._finish(patience_s=0)
+                raise
+            self._finish(patience_s=self._brokers.timeout_s)
+
+    def _finish(self, *, patience_s: float) -> None:
+        """Wait for the running records, commit, and leave the group."""
+        logger.info("stopping after the running records")
+        while any(monotonic_s() < job.deadline_s + GRACE_S_MIN for job in self._handlers.running):
+            with suppress(ClientError):
+                self._step()
+        self._brokers.retry_s = patience_s
+        try:
+            if self._uncommitted():
+                self._brokers.retry(self._commit)
+        except ClientError as error:
+            logger.warning("can't commit, so the last records may run again: %s", error)
+        with suppress(ClientError):
+            self._member.leave()
+
+    def _step(self) -> None:
+        try:
+            fetched = self._fetcher.next(min(TICK_S, self._sync_due_s - monotonic_s()))
+            while fetched is not None:
+                self._take(self._partitions[fetched.key], fetched)
+                fetched = self._fetcher.take_ready()
+        finally:
+            # A worker that ends with an error must still see its running records end.
+            for partition, error in self._handlers.take_ended():
+                assert isinstance(partition, Partition)
+                if error is not None:
+                    self._fail(partition, error)
+            if monotonic_s() >= self._sync_due_s:
+                self._sync()
+
+    def _take(self, partition: Partition, fetched: Fetched) -> None:
+        if isinstance(fetched, Batches | End) and partition.position[0] == EARLIEST:
+            partition.move_to(fetched.offset)
+        if isinstance(fetched, Batches):
+            partition.batches.append(fetched)
+            partition.size_bytes += fetched.size_bytes
+            self._limit_buffer(partition)
+        elif isinstance(fetched, Lost | SuspectedTruncation):
+            partition.doubt = fetched
+            self._fetcher.drop(partition.key)
+        elif isinstance(fetched, Recreated):
+            raise MustRejoin(f"topic {partition.key.topic} was deleted and created again")
+        elif isinstance(fetched, Gap) and not self._may_have_gaps(partition.key.topic):
+            logger.warning("%s", fetched.problem)
+        elif isinstance(fetched, Unreadable) and not (partition.records or partition.holdup.problem):
+            logger.warning("%s; still trying", fetched.problem)
+            partition.holdup = partition.holdup._replace(problem="its leader can't read it")
+
+    def _limit_buffer(self, partition: Partition) -> None:
+        is_full = partition.size_bytes * len(self._partitions) > BUFFER_BYTES
+        self._fetcher.set_paused(partition.key, is_paused=is_full)
+
+    def _start_turns(self) -> None:
+        # An overdue call may be from before this worker joined again.
+        busy = {each.key for each in self._handlers.running if isinstance(each, Partition)}
+        for partition in sorted(self._partitions.values(), key=lambda each: each.delayed_until_s):
+            if partition.key in busy or not self._may_run(partition):
+                continue
+            if partition.rejection is not None:
+                self._fail(partition, partition.rejection)
+            elif self._handlers.free_count and partition.unpack():
+                partition.begin_turn()
+                self._handlers.start(partition)
+            self._limit_buffer(partition)
+
+    def _may_run(self, partition: Partition) -> bool:
+        return (
+            partition.place in self._member.assigned
+            and partition.delayed_until_s <= monotonic_s() < self._member.lease_end_s
+            and not self._should_stop()
+        )
+
+    def _fail(self, partition: Partition, error: BaseException) -> None:
+        # Users who may only describe the group see this. The error's text could quote the record.
+        problem = f"attempt {partition.attempt} failed with {type(error).__name__}"
+        if isinstance(error, Reject):
+            try:
+                return self._give_up(partition, error)
+            except ClientError as refusal:
+                problem = "it was rejected, but its dead letter can't be written"
+                error = refusal
+        logger.warning(
+            "job %s holds up its partition: %s: %s. Trying again in %g s",
+            partition,
+            problem,
+            error,
+            partition.hold_up(problem),
+            exc_info=error if partition.holdup.failures == 1 else None,
+        )
+
+    def _give_up(self, partition: Partition, rejection: Reject) -> None:
+        record, _ = partition.records[0]
+        partition.rejection = rejection
+        self._group.write_letter(self._queue.group, record, partition.attempt, rejection)
+        partition.rejection = None
+        logger.error("job %s is rejected, and given up: %r", partition, rejection)
+        partition.finish_record()
+
+    def _sync(self) -> None:
+        """Commit, and follow the group's assignment. Raises ClientError unless waiting may help."""
+        self._sync_due_s = monotonic_s() + SYNC_S
+        try:
+            self._commit()
+            for partition in set(self._partitions.values()) - self._handlers.running:
+                if partition.place not in self._member.assigned:
+                    del self._partitions[partition.key]
+                    self._fetcher.drop(partition.key)
+                    self._sync_due_s = 0.0
+                elif partition.doubt is not None and not partition.unpack():
+                    self._check_position(partition)
+            self._open_assigned()
+            self._is_empty = not self._handlers.running and self._is_done()
+            self._is_synced = True
+        except ClientError as error:
+            # A broker that starts or stops may refuse a login for a moment.
+            is_new = not isinstance(error, Refused) and monotonic_s() < self._member.lease_end_s
+            if isinstance(error, MustRejoin) or not (is_new or is_retriable(error, PASSING_CODES)):
+                raise
+            if self._is_synced and self._partitions:
+                logger.warning("waiting for the cluster: %s", error)
+            self._is_synced = False
+
+    def _commit(self) -> None:
+        # The heartbeat comes first, because a commit needs the member's current epoch.
+        self._member.heartbeat([each.place for each in self._partitions.values()])
+        if commits := self._uncommitted():
+            self._member.commit({each.place: commit for each, commit in commits.items()})
+            for partition, commit in commits.items():
+                partition.stored = commit
+
+    def _uncommitted(self) -> dict[Partition, Commit]:
+        commits = {}
+        for partition in self._partitions.values():
+            offset, epoch = partition.position
+            holdup = partition.holdup
+            if partition in self._handlers.overdue:
+                holdup = holdup._replace(problem=OVERDUE)
+            if offset >= 0 and (commit := Commit(offset, str(holdup), epoch)) != partition.stored:
+                commits[partition] = commit
+        return commits
+
+    def _open_assigned(self) -> None:
+        new = self._member.assigned - {each.place for each in self._partitions.values()}
+        if not new:
+            return
+        names = {each.topic_id: each.name for each in self._brokers.metadata(self._topics).topics}
+        commits = stable_commits_of(self._brokers, self._queue.group)
+        for topic_id, index in sorted(new):
+            key = TopicPartition(names.get(topic_id, ""), index)
+            # The metadata may lack a new topic, or a record of its predecessor may still run.
+            if key.topic and key not in self._partitions:
+                partition = self._partitions[key] = Partition(
+                    key,
+                    topic_id,
+                    commits.get(key, Commit(EARLIEST, "")),
+                    is_retry=key.topic in self._queue.retry_topics,
+                    should_stop=self._should_stop,
+                )
+                offset, epoch = partition.position
+                self._fetcher.seek(key, offset, topic_id, epoch=epoch)
+
+    def _check_position(self, partition: Partition) -> None:
+        """Say what a partition has lost, and continue with the first record that has not run."""
+        key = partition.key
+        offset, epoch = partition.position
+        if offset != EARLIEST:
+            position = Position(offset, epoch=None if epoch < 0 else epoch)
+            if (source := sources_of(self._brokers, {key: position}).get(key)) is None:
+                return
+            if isinstance(partition.doubt, Lost) and partition.doubt.end is not None:
+                source = source._replace(epoch_end=EpochEnd(epoch, partition.doubt.end))
+            if isinstance(loss := check(position, source), Loss):
+                offset = loss.resume_offset
+                logger.error("%s; continuing at offset %d", loss.problem, offset)
+                partition.move_to(offset)
+        partition.doubt = None
+        self._fetcher.seek(key, offset, partition.place[0])

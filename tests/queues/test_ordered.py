@@ -1,0 +1,269 @@
+"""`raftlog.work(..., ordered=True)` in the test kit."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
+from itertools import count
+from typing import Any
+
+import pytest
+
+import raftlog
+from raftlog import Admin, NotFound, Record, Reject
+from raftlog.pipeline.holdups import Holdup
+from raftlog.records.working.handlers import Handlers
+from raftlog.records.working.ordered import member, partition, worker
+from raftlog.testing import Cluster
+from raftlog.types import Finding
+from tests.in_process import run_here
+from tests.queues.workers import working
+from tests.waiting import WAIT_S, eventually
+
+NUMBERS = count()
+STOPPED_TWICE = """
+import signal, sys, time, raftlog
+def handle(record):
+    for _ in range(2):
+        signal.raise_signal(signal.SIGTERM)
+        time.sleep(0.5)
+    print(record.offset)
+raftlog.work(sys.argv[2], handle, group=sys.argv[2], ordered=True, bootstrap_servers=sys.argv[1])
+"""
+
+
+class Service:
+    """A topic and a group of the same name. `note` is a handler."""
+
+    def __init__(self, admin: Admin, servers: str) -> None:
+        self.name = f"events{next(NUMBERS)}x"
+        self.admin = admin
+        self.servers = servers
+        self.seen: list[str] = []
+        self.running = partial(working, servers, self.name, ordered=True)
+
+    def send(self, *partitions: str) -> None:
+        """Send one record for each character."""
+        self.admin.create_topic(self.name, partitions=len(partitions), if_not_exists=True)
+        records = [Record(each, partition=n) for n, text in enumerate(partitions) for each in text]
+        self.admin.produce(self.name, records)
+
+    def note(self, record: Any) -> None:
+        self.seen.append(record.value.decode())
+
+    def wait_for(self, values: str) -> None:
+        eventually(lambda: len(self.seen) >= len(values))
+        assert self.seen == list(values)
+
+    def drain(self, handler: Callable[..., Any], **options: Any) -> None:
+        options = {"ordered": True, "until_empty": True, "timeout_s": 30, **options}
+        raftlog.work(self.name, handler, group=self.name, bootstrap_servers=self.servers, **options)
+
+    def findings(self) -> list[Finding]:
+        return [each for each in self.admin.diagnose() if f"group {self.name}" in each.subjects]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+def service(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Service]:
+    monkeypatch.setattr(worker, "SYNC_S", 0.1)
+    monkeypatch.setattr(partition, "PAUSE_S_MAX", 0.2)
+    with Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
+        yield Service(admin, cluster.bootstrap_servers)
+
+
+def test_a_failing_record_holds_up_only_its_partition_and_visibly(
+    service: Service, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker, "BUFFER_BYTES", 1)
+    attempts = []
+
+    def handle(record: Any) -> None:
+        if record.value == b"!":
+            attempts.append(record.attempt)
+            raise KeyError("a secret")
+        service.note(record)
+
+    service.send("a!b", "")
+    with service.running(handle):
+        eventually(lambda: len(attempts) > 1)
+        service.send("c", "xy")
+        service.wait_for("axy")
+    assert f"{service.name}-0@1 holds up its partition" in caplog.text
+    (finding,) = service.findings()
+    assert f"held up in partition {service.name}-0" in finding.text
+    assert "KeyError" in finding.meaning
+    assert "secret" not in finding.meaning
+    _, *words = shlex.split(finding.fixes[0].command)
+    assert "!" in run_here(*words, "-b", service.servers)
+
+    failures = len(attempts)
+    service.drain(lambda record: attempts.append(record.attempt))
+    assert attempts == [*range(1, failures + 2), 1, 1]
+    assert not service.findings()
+
+
+def test_the_stored_form_of_a_holdup() -> None:
+    assert Holdup.parse("raftlog work 1 3 it failed") == Holdup(3, "it failed")
+    assert Holdup.parse("raftlog work 1 0 ") == Holdup()
+    assert Holdup.parse("raftlog sink") is None
+
+
+def test_a_rejected_record_is_a_letter_that_can_be_retried(
+    service: Service, cluster: Cluster
+) -> None:
+    name = service.name
+    service.send("1")
+    service.admin.produce(name, [Record("no number", key="k", headers={"trace": "7"}), "3"])
+    runs: list[Any] = []
+    service.drain(runs.append, value_type=int)
+    assert [each.data for each in runs] == [1, 3]
+    (letter,) = cluster.records(f"dlq.{name}")
+    assert dict(letter.headers).keys() >= {"trace", "__dlq.errors.exception", "__dlq.errors.host"}
+    assert "1 dead letter" in service.findings()[0].text
+    listing = run_here("groups", "dismiss-dead-letters", name, "--dry-run", "-b", service.servers)
+    assert "Reject" in listing
+
+    assert service.admin.retry_dead_letters(name).count == 1
+    service.drain(runs.append, value_type=int)  # It is rejected again.
+    with service.running(runs.append):
+        eventually(lambda: service.admin.describe_group(name).members)
+        run_here("groups", "retry-dead-letters", name, "-b", service.servers)
+        (again,) = eventually(lambda: runs[2:])
+    assert (again.topic, again.offset, again.headers) == (name, 1, (("trace", b"7"),))
+    assert not service.findings()
+
+
+def test_no_record_is_skipped_without_its_letter(service: Service, cluster: Cluster) -> None:
+    def handle(record: Any) -> None:
+        service.note(record)
+        if record.value == b"!":
+            raise Reject
+
+    letters = f"dlq.{service.name}"
+    service.send("!a")
+    with ExitStack() as stack:
+        with cluster.fail("Produce", error="TOPIC_AUTHORIZATION_FAILED", topic=letters):
+            stack.enter_context(service.running(handle))
+            service.wait_for("!")
+            assert "letter can't be written" in eventually(service.findings)[0].meaning
+            assert service.seen == ["!"]
+        service.wait_for("!a")
+    assert len(cluster.records(letters)) == 1
+
+
+def test_slow_records_run_side_by_side_and_keep_their_partitions(service: Service) -> None:
+    release = threading.Event()
+
+    def handle(record: Any) -> None:
+        service.note(record)
+        release.wait(WAIT_S)
+
+    def members() -> Any:
+        return service.admin.describe_group(service.name).members
+
+    service.send("ab", "ab")
+    with service.running(handle, threads=2, time_limit_s=0.05):
+        service.wait_for("aa")
+        with service.running(handle):
+            eventually(lambda: [len(each.target) for each in members()] == [1, 1])
+            assert "over time_limit_s" in eventually(service.findings)[0].meaning
+            release.set()
+            service.wait_for("aabb")
+    assert not service.findings()
+
+
+def test_a_coroutine_is_cancelled_at_its_limit_and_tried_again(service: Service) -> None:
+    async def handle(record: Any) -> None:
+        await asyncio.sleep(WAIT_S if (record.offset, record.attempt) == (1, 1) else 0)
+        service.note(record)
+
+    service.send("abc")
+    service.drain(handle, time_limit_s=0.3)
+    service.wait_for("abc")
+
+
+def test_a_stop_ends_after_the_running_record_and_repeats_nothing(service: Service) -> None:
+    stop = threading.Event()
+    service.send("abcd")
+    command = [sys.executable, "-c", STOPPED_TWICE, service.servers, service.name]
+    assert subprocess.check_output(command, timeout=WAIT_S).split() == [b"0"]
+    assert not service.admin.describe_group(service.name).members
+    service.drain(lambda _: stop.set(), stop=stop)
+    service.drain(service.note)
+    service.wait_for("cd")
+
+
+def test_it_follows_a_late_topic_new_partitions_and_a_reset(
+    service: Service, cluster: Cluster
+) -> None:
+    service.drain(service.note)  # A missing topic is empty.
+    with service.running(service.note):
+        eventually(lambda: service.admin.describe_group(service.name).members)
+        service.send("a")
+        service.wait_for("a")
+        service.admin.add_partitions(service.name, total=2)
+        service.send("", "b")
+        service.wait_for("ab")
+        service.admin.delete_topics(service.name)
+        service.send("cd")
+        service.wait_for("abcd")
+        cluster.reset()
+        service.send("efg")
+        service.wait_for("abcdefg")
+
+
+def test_it_continues_a_consumer_and_passes_transaction_markers(service: Service) -> None:
+    service.send("a")
+    assert len(list(service.admin.consume(service.name, group=service.name))) == 1
+    service.admin.produce(service.name, ["b", "c"], transactional_id=service.name)
+    with service.running(service.note):
+        service.wait_for("bc")
+        eventually(lambda: service.admin.describe_group(service.name).partitions[0].committed == 4)
+
+
+def test_without_heartbeats_no_record_begins(
+    service: Service, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(member, "LEASE_S", 0.4)
+    service.send("a")
+    with service.running(service.note):
+        service.wait_for("a")
+        with cluster.fail("ConsumerGroupHeartbeat", error="NOT_COORDINATOR") as fault:
+            eventually(lambda: fault.hits > 5)
+            service.send("b")
+            hits = fault.hits
+            eventually(lambda: fault.hits > hits + 3)
+            assert service.seen == ["a"]
+        service.wait_for("ab")
+
+
+def test_quick_records_share_a_turn(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    turns = []
+    start = Handlers.start
+    monkeypatch.setattr(Handlers, "start", lambda *call: turns.append(start(*call)))
+    monkeypatch.setattr(partition, "TURN_S", WAIT_S)
+    service.send("a" * 2000)
+    service.drain(service.note)
+    assert (len(service.seen), len(turns)) == (2000, 4)
+
+
+def test_a_queues_group_is_refused(service: Service) -> None:
+    service.send("a")
+    service.drain(service.note, ordered=False)
+    with pytest.raises(NotFound, match=r"needs a consumer group.*raftlog groups delete"):
+        service.drain(service.note)
+    run_here("groups", "delete", service.name, "--yes", "-b", service.servers)
+    service.drain(service.note)
+    service.wait_for("aa")
