@@ -19,10 +19,11 @@ The tools. Each can be used from Python. The commands that call them are in cli/
     jobs/         captures, mirrors, sinks and continuous queries, and their runtime
     tables/       topics as Arrow tables: `read`, `write`, SQL and files
     restore/      builds a new cluster from an archive
+    working/      `work`, which runs a function for each record
     pipeline/     what a cluster stores about its jobs; the owners of topics and groups
     local/        prepares and runs nodes on this machine; up/ is `raftlog up`
     datadir/      reads and repairs a node's files: dump, migration, quorum recovery
-    records/      produces and consumes records; `work`; codecs for Avro, Protobuf and JSON Schema
+    records/      produces and consumes records; codecs for Avro, Protobuf and JSON Schema
     registry/     the schema registry, which stores its schemas in the topic `_schemas`
     admin/        the admin operations: topics, configs, groups, ACLs, reassignments
     client/       connections and logins to any Kafka cluster; finds leaders and coordinators
@@ -98,8 +99,8 @@ if TYPE_CHECKING:
     from raftlog.client.errors import Unreachable as Unreachable
     from raftlog.records.record import Record as Record
     from raftlog.records.record_file import RecordFile as RecordFile
-    from raftlog.records.working.api import work as work
-    from raftlog.records.working.handlers import Reject as Reject
+    from raftlog.working.api import work as work
+    from raftlog.working.handlers import Reject as Reject
     from raftlog.tables.api import read as read
     from raftlog.tables.api import write as write
 
@@ -116,8 +117,8 @@ _MODULES: Final = {
     "Admin": "api",
     "Record": "records.record",
     "RecordFile": "records.record_file",
-    "Reject": "records.working.handlers",
-    "work": "records.working.api",
+    "Reject": "working.handlers",
+    "work": "working.api",
     **dict.fromkeys(_ERRORS, "client.errors"),
     **dict.fromkeys(("read", "write"), "tables.api"),
 }

@@ -13,7 +13,6 @@ delivery_problems.py  explains why records are not delivered
 identity.py           tells whether a topic is still the log of a stored position
 
 sending/              sends records with librdkafka, with or without transactions
-working/              `raftlog.work`, which runs a function for each record
 reading/              reads records, alone or in a consumer group
 fetching/             fetches batches from the leaders, and unpacks them
 share_groups/         reads and acknowledges records in a share group

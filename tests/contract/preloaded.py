@@ -14,7 +14,7 @@ MODULES = (
     "pyarrow.dataset",
     "pyiceberg.catalog.sql",
     "pytest",
-    "raftlog.records.working",
+    "raftlog.working",
     "tests.contract.processes",
     "tests.contract.programs",
 )

@@ -18,8 +18,8 @@ import pytest
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
 from raftlog.pipeline.holdups import Holdup
-from raftlog.records.working.handlers import Handlers
-from raftlog.records.working.ordered import member, partition, worker
+from raftlog.working.handlers import Handlers
+from raftlog.working.ordered import member, partition, worker
 from raftlog.testing import Cluster
 from raftlog.types import Finding
 from tests.in_process import run_here

@@ -15,7 +15,7 @@ import pytest
 import raftlog
 from raftlog import Admin, Record, Reject
 from raftlog.protocol.letter_headers import failure_in
-from raftlog.records.working import handlers
+from raftlog.working import handlers
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.queues.workers import QUICK_RETRIES, working

@@ -19,7 +19,7 @@ from confluent_kafka import Producer
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Reject
 from raftlog.codes import ApiKey
-from raftlog.records.working import handlers, worker
+from raftlog.working import handlers, worker
 from raftlog.testing import Cluster
 from tests.admin.test_access import SETTINGS as SECURE
 from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
@@ -273,7 +273,7 @@ def test_a_slow_job_keeps_its_lock_and_holds_up_no_other(
 
 
 def test_one_request_serves_a_round_of_quick_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.records.working.worker.GATHER_S", WAIT_S)
+    monkeypatch.setattr("raftlog.working.worker.GATHER_S", WAIT_S)
     with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
         cluster.create_topic("jobs")
         admin.produce("jobs", map(str, range(320)))

@@ -25,7 +25,7 @@ VALUE_BYTES_MAX: Final = 60
 
 @command(app, "retry-dead-letters", "groups retry-dead-letters billing")
 def retry(session: CommandSession, name: GroupArgument) -> int:
-    """Give a share group the jobs again that it has given up.
+    """Give a group the jobs again that it has given up.
 
     They go to the topic retry.GROUP.TOPIC, which raftlog.work reads, so no other group gets them.
     Each dead letter is retried once, even if you interrupt or repeat this command.
@@ -55,7 +55,7 @@ def dismiss(
     ] = False,
     yes: YesOption = False,
 ) -> None:
-    """Give up the dead letters of a share group for good.
+    """Give up the dead letters of a group for good.
 
     This dismisses all open letters, so retry them first. It lists the first 20 before it asks.
     They stay in their topic, but doctor and retry-dead-letters ignore them.

@@ -147,7 +147,7 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
 
 def _held_up(queue: Queue) -> Finding:
     key, (offset, problem) = min(queue.holdups.items())
-    place = ("--partition", key.partition, "--offset", offset, "--count", 1, "--read-committed")
+    place = ("--partition", key.partition, "--offset", offset, "--count", 1)
     return _finding(
         queue,
         Level.WARNING,

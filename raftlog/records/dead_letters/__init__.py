@@ -1,4 +1,4 @@
-"""The dead letters of share groups: finds those that are open, and retries or dismisses them.
+"""The dead letters of groups: finds those that are open, and retries or dismisses them.
 
 A letter is open until it is retried or dismissed. Start in admin.py.
 

@@ -21,17 +21,17 @@ class Retried:
 
 
 class DeadLetterAdmin(Connected):
-    """Retries and dismisses the jobs that share groups have given up."""
+    """Retries and dismisses the jobs that groups have given up."""
 
     def retry_dead_letters(self, group: str) -> Retried:
-        """Give a share group the jobs of its open dead letters again. No other group gets them.
+        """Give a group the jobs of its open dead letters again. No other group gets them.
 
         A letter is open until it is retried or dismissed. Its job goes to the topic
         `retry.GROUP.TOPIC`, which this call creates and `raftlog.work` reads. Each letter is
         retried once, even if the call is interrupted and repeated, or runs twice at the same time.
 
         Args:
-            group: The id of the share group.
+            group: The id of the group.
 
         Raises:
             NotFound: The group has no dead-letter topic.
@@ -45,12 +45,12 @@ class DeadLetterAdmin(Connected):
         return Retried(count=retry.count, topics=tuple(sorted(retry.topics)), lost=retry.lost)
 
     def dismiss_dead_letters(self, group: str) -> int:
-        """Give up the open dead letters of a share group for good, and return their number.
+        """Give up the open dead letters of a group for good, and return their number.
 
         They stay in their topic, but `diagnose` and `retry_dead_letters` ignore them.
 
         Args:
-            group: The id of the share group.
+            group: The id of the group.
 
         Raises:
             NotFound: The group has no dead-letter topic.

@@ -309,6 +309,17 @@ def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> No
     assert billed == [b'{"order": 17, "amount": 250}'] * 2
 
 
+def test_the_ordered_worker(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    guide = read_page("work-queues", section="handle-records-in-order")
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+    with raftlog.Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        admin.create_topic("events")
+        admin.produce("events", ["on"])
+    names = {"apply": lambda _: signal.raise_signal(signal.SIGTERM), "raftlog": raftlog}
+    run_example(guide, "ordered=True", cluster, names)
+    assert cluster.committed("devices") == {("events", 0): 1}
+
+
 def test_the_producer_with_a_schema(cluster: Cluster) -> None:
     guide = read_page("registry", section="use-the-schema-registry")
     run_example(guide, "AvroSerializer", cluster, {})

@@ -18,7 +18,7 @@ import pytest
 from raftlog import InvalidArgument, Reject
 from raftlog.records.record import record_of
 from raftlog.records.text.lines import Consumed
-from raftlog.records.working.decoding import Decoding
+from raftlog.working.decoding import Decoding
 from tests.waiting import WAIT_S
 
 DJANGO = """
@@ -26,7 +26,7 @@ import django, sys, threading
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
-from raftlog.records.working.handlers import Handlers, Job
+from raftlog.working.handlers import Handlers, Job
 
 def succeeds(handler, count):
     handlers = Handlers(handler, lambda *_: None, threads=1, time_limit_s=600)
