@@ -538,7 +538,10 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,
     "jobs": jobs_of,
-    "queues": lambda look: [*queues_of(look.brokers, look.facts, now_ms=now_ms()), *ordered_queues_of(look.pipeline, look.facts, now_ms=now_ms())],
+    "queues": lambda look: [
+        *queues_of(look.brokers, look.facts, now_ms=now_ms()),
+        *ordered_queues_of(look.pipeline, look.facts, now_ms=now_ms()),
+    ],
     "groups": lambda look: look.pipeline.groups,
     "readings": lambda look: all_readings(look.pipeline, look.facts, now_ms=now_ms()),
     "beyond_end": lambda look: offsets_beyond_end(look.pipeline),

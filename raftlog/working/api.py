@@ -106,7 +106,13 @@ def work(
     setup_type = OrderedGroup if ordered else GroupSetup
     setup = setup_type(servers, client_config=config, timeout_s=timeout_s)
     # The event loop outlives each worker, because coroutines keep their connections in it.
-    handlers = Handlers(handler, decoding.record, threads=threads, time_limit_s=limit_s, grace_s=math.inf if ordered else None)
+    handlers = Handlers(
+        handler,
+        decoding.record,
+        threads=threads,
+        time_limit_s=limit_s,
+        grace_s=math.inf if ordered else None,
+    )
 
     def join() -> Worker | OrderedWorker:
         queue = setup.prepare(group, topics)

@@ -106,7 +106,7 @@ def test_a_failing_record_holds_up_only_its_partition_and_visibly(
     assert "KeyError" in finding.meaning
     assert "secret" not in finding.meaning
     _, *words = shlex.split(finding.fixes[0].command)
-    assert "!" in run_here(*words, "-b", service.servers)
+    assert run_here(*words, "-b", service.servers) == ("!\n", "")
 
     failures = len(attempts)
     service.drain(lambda record: attempts.append(record.attempt))
@@ -133,7 +133,7 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     assert dict(letter.headers).keys() >= {"trace", "__dlq.errors.exception", "__dlq.errors.host"}
     assert "1 dead letter" in service.findings()[0].text
     listing = run_here("groups", "dismiss-dead-letters", name, "--dry-run", "-b", service.servers)
-    assert "Reject" in listing
+    assert "Reject" in listing[0]
 
     assert service.admin.retry_dead_letters(name).count == 1
     service.drain(runs.append, value_type=int)  # It is rejected again.

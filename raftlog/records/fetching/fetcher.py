@@ -202,7 +202,14 @@ class Fetcher:
         for session in self._sessions.values():
             session.restart()
 
-    def seek(self, key: TopicPartition, offset: int, topic_id: TopicId = NO_UUID, *, epoch: int = NO_LEADER_EPOCH) -> None:
+    def seek(
+        self,
+        key: TopicPartition,
+        offset: int,
+        topic_id: TopicId = NO_UUID,
+        *,
+        epoch: int = NO_LEADER_EPOCH,
+    ) -> None:
         """Fetch a partition that is new, or was Lost or Recreated."""
         self._move(key, Position(offset, epoch, topic_id))
 

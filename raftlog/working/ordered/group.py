@@ -41,7 +41,7 @@ class OrderedGroup(GroupSetup):
         try:
             self._letters = self._open_letters(group)
         except NotAuthorized as error:
-            # A consumer's rights are enough to start, because no record is skipped without a letter.
+            # A consumer's rights are enough to start: no record is skipped without a letter.
             logger.warning("a rejected record will hold up its partition: %s. %s", error, RIGHTS)
         return Queue(group, topics, retry_topics)
 

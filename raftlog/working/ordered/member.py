@@ -81,7 +81,7 @@ class Member:
             check(code, about=f"committing for group {self._group}")
 
     def leave(self) -> None:
-        self._ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, member_epoch=LEAVING)
+        self._ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, member_epoch=LEAVING, topic_partitions=None)
 
     def _ask(self, api_key: int, **fields: Any) -> Any:
         ids = {"group_id": self._group, "member_id": self._id}

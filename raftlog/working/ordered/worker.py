@@ -129,7 +129,9 @@ class OrderedWorker:
             raise MustRejoin(f"topic {partition.key.topic} was deleted and created again")
         elif isinstance(fetched, Gap) and not self._may_have_gaps(partition.key.topic):
             logger.warning("%s", fetched.problem)
-        elif isinstance(fetched, Unreadable) and not (partition.records or partition.holdup.problem):
+        elif isinstance(fetched, Unreadable) and not (
+            partition.records or partition.holdup.problem
+        ):
             logger.warning("%s; still trying", fetched.problem)
             partition.holdup = partition.holdup._replace(problem="its leader can't read it")
 
