@@ -99,10 +99,10 @@ if TYPE_CHECKING:
     from raftlog.client.errors import Unreachable as Unreachable
     from raftlog.records.record import Record as Record
     from raftlog.records.record_file import RecordFile as RecordFile
-    from raftlog.working.api import work as work
-    from raftlog.working.handlers import Reject as Reject
     from raftlog.tables.api import read as read
     from raftlog.tables.api import write as write
+    from raftlog.working.api import work as work
+    from raftlog.working.handlers import Reject as Reject
 
 _ERRORS: Final = (
     "AlreadyExists",

@@ -18,10 +18,10 @@ import pytest
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
 from raftlog.pipeline.holdups import Holdup
-from raftlog.working.handlers import Handlers
-from raftlog.working.ordered import member, partition, worker
 from raftlog.testing import Cluster
 from raftlog.types import Finding
+from raftlog.working.handlers import Handlers
+from raftlog.working.ordered import member, partition, worker
 from tests.in_process import run_here
 from tests.queues.workers import working
 from tests.waiting import WAIT_S, eventually

@@ -15,8 +15,8 @@ import pytest
 import raftlog
 from raftlog import Admin, Record, Reject
 from raftlog.protocol.letter_headers import failure_in
-from raftlog.working import handlers
 from raftlog.testing import Cluster
+from raftlog.working import handlers
 from tests.in_process import run_here
 from tests.queues.workers import QUICK_RETRIES, working
 from tests.waiting import WAIT_S, eventually

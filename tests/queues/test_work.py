@@ -19,8 +19,8 @@ from confluent_kafka import Producer
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Reject
 from raftlog.codes import ApiKey
-from raftlog.working import handlers, worker
 from raftlog.testing import Cluster
+from raftlog.working import handlers, worker
 from tests.admin.test_access import SETTINGS as SECURE
 from tests.queues.workers import QUICK_RETRIES, SHORT_LOCKS, working
 from tests.waiting import WAIT_S, eventually
