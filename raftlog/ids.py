@@ -73,6 +73,8 @@ MIRROR_MARK: Final = "raftlog mirror"
 SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.
 # With the target of a query, these name its group, and the topic of the records that it sets aside.
 SQL_GROUP_PREFIX: Final = "sql-"
+STEP_HEADER: Final = "raftlog.step"  # Each row that a query writes has it.
+WINDOW_HEADER: Final = "raftlog.window"  # Such a row replaces the earlier ones with its key.
 SQL_ERRORS_SUFFIX: Final = "_errors"
 
 # The topic configs of a mirror topic.

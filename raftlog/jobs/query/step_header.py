@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import NotFound
+from raftlog.ids import STEP_HEADER
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
 from raftlog.tables.origin import last_headers
@@ -23,7 +24,6 @@ from raftlog.tables.scan import Scanner, Topic
 
 from .window_index import by_window
 
-STEP_HEADER: Final = "raftlog.step"
 DIGITS_MAX: Final = 18
 TAIL_OFFSETS_FIRST: Final = 16  # The search for a partition's last record begins with these.
 

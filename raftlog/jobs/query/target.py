@@ -14,6 +14,7 @@ import pyarrow as pa
 from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
 from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
 from raftlog.codes import Code
+from raftlog.ids import STEP_HEADER
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
 from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.pipeline.gaps import clear_gap, note_gap
@@ -31,7 +32,7 @@ from .output import BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
 from .row_records import RowRecords
 from .rows_ahead import RowsAhead
-from .step_header import STEP_HEADER, Tail, rows_after, tail_of, windows_after
+from .step_header import Tail, rows_after, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
 from .window_index import WindowIndex
 from .window_rows import WindowRows
@@ -264,8 +265,7 @@ class Target(Output):
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
-        records = self._row_records.of_window(rows)
-        self._records += self._windows.changes(start_ms, records, firsts)
+        self._records += self._windows.changes(start_ms, rows, firsts, self._row_records.of_window)
         return self._windows.size_bytes(start_ms)
 
     def forget(self, start_ms: int) -> None:
@@ -279,7 +279,9 @@ class Target(Output):
             bad = self._set_aside.unwritten(bad)
         if bad and not self._set_aside.exists:
             size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
-            configs = {SIZE_LIMIT: str(size_limit)}
+            # If these records expired, the job would be healthy with a result that lacks them.
+            unlimited = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
+            configs = {SIZE_LIMIT: str(size_limit), **unlimited}
             target_topic.create(self._client, self._set_aside.topic, 1, configs, self._say)
             self._set_aside.refresh()
 

@@ -1,35 +1,45 @@
 """Finds the rows of a window that differ from those in the target.
 
 The earlier rows are read from the target, because a query with ties or `random()` would not give
-them again. The last record that a step writes for a window has the header FIRSTS_HEADER, such as
-`0:17,2:5`: the first offset of the window's records in each partition. It shows when retention has
-cut the window.
+them again. Each record has the header WINDOW_HEADER. In the last one that a step writes for a
+window, its value is the first offset of the window's records in each partition, such as `0:17,2:5`.
+That shows when retention has cut the window.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final
 
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.ids import WINDOW_HEADER
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.text.lines import ANY_PARTITION, Record
 from raftlog.tables.scan import Topic
+from raftlog.tables.sql import OFFLINE
 from raftlog.text.display import iso_time
 
 from .output import Firsts
 from .window_index import WindowIndex
 from .windows import earliest
 
-FIRSTS_HEADER: Final = "raftlog.window"
 FIRST: Final = re.compile(rb"(\d{1,9}):(\d{1,19})")
-ROW_BYTES: Final = 150  # The Python objects of a row.
+KEY_BYTES: Final = 150  # The Python objects of a recalled key.
+COMPARED_ROWS_MIN: Final = 250  # To encode fewer rows is faster than to compare them in DuckDB.
+ENCODED: Final = pa.schema({"key": pa.large_binary(), "value": pa.large_binary()})
 
 
 @dataclass
 class _Written:
-    values: dict[bytes, bytes] = field(default_factory=dict)  # By key.
+    encoded: pa.Table = field(default_factory=ENCODED.empty_table)
+    rows: pa.Table | None = None  # The same rows in the same order, unless they were recalled.
     firsts: Firsts = field(default_factory=dict)
     # A key stays in its partition, even if the target has more by now. Else it would have two rows.
     partitions: dict[bytes, int] = field(default_factory=dict)
@@ -44,6 +54,7 @@ class WindowRows:
 
     def recall(self, target: Topic, starts_ms: Collection[int]) -> dict[int, Firsts]:
         found = {start_ms: _Written() for start_ms in starts_ms}
+        values: dict[int, dict[bytes, bytes]] = {start_ms: {} for start_ms in starts_ms}
         self._index.cover(target, min(starts_ms))
         for start_ms, raw in self._index.records(found):
             window = found[start_ms]
@@ -51,41 +62,59 @@ class WindowRows:
             window.partitions.update(zip(keys, raw["partition"].to_pylist(), strict=True))
             for key, value in zip(keys, raw["value"].to_pylist(), strict=True):
                 if value is None:
-                    window.values.pop(key, None)
+                    values[start_ms].pop(key, None)
                 else:
-                    window.values[key] = value
+                    values[start_ms][key] = value
             for header in raw["headers"].flatten().to_pylist():
-                if header["key"] == FIRSTS_HEADER:
+                if header["key"] == WINDOW_HEADER:
                     pairs = FIRST.findall(header["value"] or b"")
                     window.firsts = earliest(window.firsts, {int(n): int(at) for n, at in pairs})
+        for start_ms, window in found.items():
+            window.encoded = pa.table(
+                [list(values[start_ms]), list(values[start_ms].values())], schema=ENCODED
+            )
         self._windows |= found
         return {start_ms: window.firsts for start_ms, window in found.items() if window.firsts}
 
-    def changes(self, start_ms: int, rows: Sequence[Record], firsts: Firsts) -> list[Record]:
+    def changes(
+        self,
+        start_ms: int,
+        rows: pa.Table,
+        firsts: Firsts,
+        encode: Callable[[pa.Table], list[Record]],
+    ) -> list[Record]:
         """Return the records that make these the rows of a window, and take them as written."""
         old = self._windows[start_ms]
-        new = _Written({}, dict(firsts), old.partitions)
-        for row in rows:
-            assert row.key is not None
-            assert row.value is not None
-            if row.key in new.values:
-                raise PossibleLoss(
-                    f"two rows of the window {iso_time(start_ms)} have the same key; "
-                    "name the columns that tell its rows apart with --key"
-                )
-            new.values[row.key] = row.value
-        self._windows[start_ms] = new
+        places = self._places_in(old.rows, rows)
+        is_new = places < 0
+        fresh = encode(rows.filter(is_new))
+        is_replaced = np.ones(len(old.encoded), bool)
+        is_replaced[places[~is_new]] = False
+        replaced = dict(zip(*old.encoded.filter(is_replaced).to_pydict().values(), strict=True))
 
-        gone = [
-            Record(key, None, [], ANY_PARTITION, 0, b"") for key in old.values.keys() - new.values
-        ]
-        changed = [row for row in rows if old.values.get(row.key or b"") != row.value]
-        # Compaction removes tombstones, so the header needs a row, even an unchanged one.
-        if not changed and (gone or new.firsts != old.firsts):
-            changed = list(rows[:1])
+        keys = [each.key for each in fresh]
+        added = pa.table([keys, [each.value for each in fresh]], schema=ENCODED)
+        places[is_new] = len(old.encoded) + np.arange(len(added))
+        encoded = pa.concat_tables([old.encoded, added]).take(places)
+        if len(pc.unique(encoded["key"])) < len(rows):
+            raise PossibleLoss(
+                f"two rows of the window {iso_time(start_ms)} have the same key; "
+                "name the columns that tell its rows apart with --key"
+            )
+        self._windows[start_ms] = _Written(encoded, rows, dict(firsts), old.partitions)
+
+        gone = [Record(key, None, [], ANY_PARTITION, 0, b"") for key in replaced.keys() - keys]
+        changed = [each for each in fresh if replaced.get(each.key) != each.value]
+        # Compaction removes tombstones, so the offsets need a row, even an unchanged one.
+        if not changed and (gone or firsts != old.firsts):
+            changed = [
+                Record(each["key"], each["value"], [], ANY_PARTITION, 0, b"")
+                for each in encoded[:1].to_pylist()
+            ]
         # librdkafka replaces the timestamp 0 with the current time. 1 is in the same window.
         records = [
             each._replace(
+                headers=[(WINDOW_HEADER, b"")],
                 timestamp_ms=max(start_ms, 1),
                 partition=old.partitions.get(each.key or b"", ANY_PARTITION),
             )
@@ -93,14 +122,35 @@ class WindowRows:
         ]
         if records:
             text = b",".join(b"%d:%d" % each for each in sorted(firsts.items()))
-            records[-1] = records[-1]._replace(
-                headers=[*records[-1].headers, (FIRSTS_HEADER, text)]
-            )
+            records[-1] = records[-1]._replace(headers=[(WINDOW_HEADER, text)])
         return records
 
+    def _places_in(self, old: pa.Table | None, new: pa.Table) -> np.ndarray:
+        """Return the index of an equal old row for each new row, or -1 if it must be encoded."""
+        places = np.full(len(new), -1)
+        if old is None or old.schema != new.schema or min(len(old), len(new)) < COMPARED_ROWS_MIN:
+            return places
+        names = [f"c{number}" for number in range(new.num_columns)]
+        is_equal = " and ".join(f"a.{name} is not distinct from b.{name}" for name in names)
+        with self._database.cursor() as cursor:
+            cursor.execute("set enable_progress_bar = false")
+            for alias, rows in (("a", old), ("b", new)):
+                numbered = pa.table([*rows.columns, np.arange(len(rows))], [*names, "place"])
+                cursor.register(alias, numbered)
+            pairs = cursor.sql(
+                f"select a.place a, b.place b from a join b on {is_equal}"
+            ).fetchnumpy()
+        places[pairs["b"]] = pairs["a"]
+        return places
+
+    @cached_property
+    def _database(self) -> duckdb.DuckDBPyConnection:
+        return duckdb.connect(config={"temp_directory": "", "threads": 1, **OFFLINE})
+
     def size_bytes(self, start_ms: int) -> int:
-        values = self._windows[start_ms].values
-        return sum(map(len, values)) + sum(map(len, values.values())) + ROW_BYTES * len(values)
+        window = self._windows[start_ms]
+        assert window.rows is not None
+        return int(window.encoded.nbytes + window.rows.nbytes) + KEY_BYTES * len(window.partitions)
 
     def forget(self, start_ms: int) -> None:
         del self._windows[start_ms]

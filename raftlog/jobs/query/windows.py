@@ -6,6 +6,7 @@ cut is never computed again, because a smaller total would replace the right one
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -27,7 +28,9 @@ from .retention import deleted_until_ms
 from .source import Source
 from .window_index import WindowIndex, by_window
 
-CACHE_BYTES: Final = 32 * 2**20  # The windows that were used last stay up to this size.
+# Beside the open window, those that were used last stay up to this size. It grows with each window
+# that is read again, up to --memory. So only a query with late records holds many old windows.
+CACHE_BYTES: Final = 24 * 2**20
 CACHED_MIN: Final = 2  # Around its end, a window and the next one both get records.
 WINDOW_BYTES_MIN: Final = 8192  # The Python objects of a window.
 READ_OFFSETS_MAX: Final = 500_000  # The limit for windows that are read again together.
@@ -71,6 +74,8 @@ class Windows:
         self._index = WindowIndex(client, scanner, options.window_ms)
         self._cached: dict[int, _Window] = {}  # By their starts. The last one was used last.
         self._cached_bytes = 0
+        self._cache_bytes_max = CACHE_BYTES
+        self._open_ms = -1  # The newest window that has begun. It is never evicted.
         self._new: defaultdict[int, list[pa.Table]] = defaultdict(list)
         self._new |= {start_ms: [] for start_ms in output.windows_ahead}
         self._starts: Sequence[int] = ()  # The first offsets for which `_oldest_ms` holds.
@@ -120,6 +125,7 @@ class Windows:
             for start_ms, raw in self._index.records(windows):
                 records, _, _ = self._source.decode(raw)
                 self._extend(start_ms, windows[start_ms], records)
+                self._cache_bytes_max += records.nbytes
             for start_ms in list(windows):
                 reasons |= self._compute(start_ms, windows.pop(start_ms))
                 self._evict()
@@ -181,6 +187,8 @@ class Windows:
         rows = rows.add_column(0, WINDOW_START, pa.repeat(start, len(rows)))
         window.output_bytes = self._output.replace(start_ms, rows, window.firsts)
         self._cached[start_ms] = window
+        if self._open_ms < start_ms <= time.time() * 1000:
+            self._open_ms = start_ms
         self._cached_bytes += window.size_bytes + window.output_bytes
         return window.failures
 
@@ -190,8 +198,12 @@ class Windows:
         return window
 
     def _evict(self) -> None:
-        while self._cached_bytes > CACHE_BYTES and len(self._cached) > CACHED_MIN:
-            start_ms = next(iter(self._cached))
+        kept = self._cached.get(self._open_ms, _Window())
+        bytes_max = min(
+            self._cache_bytes_max + kept.size_bytes + kept.output_bytes, self._bytes_max
+        )
+        while self._cached_bytes > bytes_max and len(self._cached) > CACHED_MIN:
+            start_ms = next(each for each in self._cached if each != self._open_ms)
             self._uncache(start_ms)
             self._output.forget(start_ms)
 

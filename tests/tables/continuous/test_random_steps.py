@@ -12,7 +12,7 @@ from confluent_kafka import Producer
 
 from raftlog import Record
 from raftlog.client.errors import Unreachable
-from raftlog.jobs.query import step_header, steps, window_index, windows
+from raftlog.jobs.query import step_header, steps, window_index, window_rows, windows
 from raftlog.jobs.query.target import Target
 from tests.seeds import seeds
 from tests.tables.continuous import judge
@@ -24,12 +24,13 @@ ODD_PAGES = "select page, count(*) // 6 n from {topic} group by page having coun
 LIMITS = [
     (steps, "STEP_OFFSETS_MAX", (15, 40, 1000)),
     (windows, "CACHE_BYTES", (0, 0, 50_000, 2**20)),
-    (windows, "CACHED_MIN", (0, 2)),
+    (windows, "CACHED_MIN", (1, 2)),
     (windows, "READ_OFFSETS_MAX", (1, 100, 10_000)),
     (windows, "PARTS_MAX", (1, 32)),
     (window_index, "WINDOWS_MAX", (2, 6, 5000)),
     (window_index, "GAP_OFFSETS_MAX", (0, 3, 2000)),
     (step_header, "TAIL_OFFSETS_FIRST", (2, 16)),
+    (window_rows, "COMPARED_ROWS_MIN", (1, 1, 250)),
 ]
 BY_PAGE = {"window_ms": MINUTE_MS, "key": ("page",)}
 BURST_COUNT = 8
