@@ -546,7 +546,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "readings": lambda look: all_readings(look.pipeline, look.facts, now_ms=now_ms()),
     "beyond_end": lambda look: offsets_beyond_end(look.pipeline),
     "rebalances": lambda look: rebalances_of(
-        look.brokers, active_groups(look.pipeline), look.facts, now_ms=now_ms()
+        look.brokers, active_groups(look.pipeline), look.facts, now_ms=now_ms
     ),
     "backlogs": lambda look: growing_backlogs(
         look.brokers, stopped_groups(look.pipeline, "consumer"), now_ms=now_ms()

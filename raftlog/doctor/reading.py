@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -255,7 +255,7 @@ def first_since(
 
 
 def rebalances_of(
-    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
+    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: Callable[[], int]
 ) -> dict[str, list[int]]:
     """Return the times of each group's recent rebalances, from the logs of the coordinators.
 
@@ -270,7 +270,7 @@ def rebalances_of(
         if partition.name.topic == GROUP_METADATA_TOPIC and groups
     }
     begins = (
-        list_offsets(brokers, dict.fromkeys(coordinating, now_ms - LATELY_MS), retry_s=0)
+        list_offsets(brokers, dict.fromkeys(coordinating, now_ms() - LATELY_MS), retry_s=0)
         if coordinating
         else {}
     )
@@ -286,9 +286,11 @@ def rebalances_of(
         from raftlog.datadir.stored import generations_in
     for name, data in fetch(brokers, offsets).items():
         for header, batch in iterate_batches(data):
-            if header.leader_epoch == coordinating[name].epoch and header.max_timestamp_ms > now_ms:
+            # Take the time after the fetch. Groups continue to commit while it runs.
+            ahead_ms = header.max_timestamp_ms - now_ms()
+            if header.leader_epoch == coordinating[name].epoch and ahead_ms > 0:
                 node = f"broker {coordinating[name].leader}"
-                clocks[node] = max(clocks.get(node, 0), header.max_timestamp_ms - now_ms)
+                clocks[node] = max(clocks.get(node, 0), ahead_ms)
             for group, generation, timestamp_ms in generations_in(batch):
                 if group in times:
                     times[group].setdefault(generation, timestamp_ms)

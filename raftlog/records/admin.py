@@ -32,7 +32,7 @@ from .delivery_problems import ends_sending, error_of_kind
 from .kept_producers import KeptProducers, layout_of
 from .kept_schemas import KeptSchemas
 from .producing import ProduceOptions, with_original_topic
-from .reading.open_readers import closed_at_exit
+from .reading.iterator import RecordIterator
 from .reading.reader import Events
 from .record import ConsumedRecord, Record, Structured, is_structured, record_of
 from .record_file import RecordFile, check_file, reading
@@ -217,25 +217,27 @@ class RecordAdmin(Connected):
         acknowledge: Literal["accept", "release", "reject"] = "accept",
         read_committed: bool = False,
         registry: str | None = None,
-    ) -> Generator[ConsumedRecord, None, None]:
+    ) -> RecordIterator:
         """Return an iterator over the records of topics, in the order of each partition.
 
         By default it starts at the first record, and ends where the partitions ended when this
         method was called. The memory that it needs does not grow with the topic. To free its
-        connections and leave its group before the end, call its `close`.
+        connections and leave its group before the end, call its `close`, from any thread. It also
+        works with `async for`.
 
         In a consumer group, it starts at the group's offsets or else at the first record, and ends
         when it has caught up. A record is committed only after the caller has asked for the next
         one, so the record at which a loop fails or breaks is delivered again. Records that the
-        filters leave out are committed, too.
+        filters leave out are committed, too. One record may take 30 minutes, or the
+        `max.poll.interval.ms` of `client_config`.
 
         In a share group, records are acknowledged in the same way. The iterator ends when no record
         has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
         Locks are renewed while the loop takes a record at least every five minutes. It holds
         hundreds of records at a time, so use `raftlog.work` to spread slow jobs over workers.
 
-        A RuntimeWarning reports a group whose offset is no longer in its partition, and a failed
-        acknowledgement that raises no error.
+        A RuntimeWarning reports a group whose offset is no longer in its partition, a failed
+        acknowledgement that raises no error, and a followed topic that is missing or created again.
 
         Args:
             topic: One or more names. A pattern such as `"log*"` stands for its topics.
@@ -247,7 +249,8 @@ class RecordAdmin(Connected):
             tail: Yield this many of the newest selected records of all partitions together, sorted
                 by time.
             count: End after this many selected records.
-            follow: Wait for new records at the end, also while the cluster can't be reached.
+            follow: Wait for new records at the end, also while the cluster can't be reached. Topics
+                and partitions that come later or are created again are read from their start.
             key: Select the records with this key.
             grep: Select the records whose value matches this regular expression.
             where: Select by conditions for the fields of JSON values, such as `"amount>400"`.
@@ -261,12 +264,12 @@ class RecordAdmin(Connected):
 
         Raises:
             InvalidArgument: An argument is not valid, or contradicts another one.
-            NotFound: A topic or a partition does not exist. The call itself raises this.
+            NotFound: A partition does not exist, or without `follow` a topic. The call raises this.
             Unreachable: From the iterator, if no record arrives for 30 s before the end.
             ClientError: From the iterator, if a record can't be decoded, or a compressed batch has
                 more than 100 MB when it is unpacked. Without a group, also if records are deleted
-                before they are read, or their topic is created again. In a share group, also if the
-                loop is so slow that its locks expire.
+                before they are read, or without `follow` if their topic is created again. In a
+                group, also if the loop is so slow that it loses its membership or its locks.
         """
         options = ConsumeOptions(
             behavior=LIBRARY,
@@ -288,7 +291,7 @@ class RecordAdmin(Connected):
         topics = names_of(topic, "topic")
         consumption = Consumption(self._brokers, topics, options, warn=Events().warn)
         decode = self._decoder(registry, consumption.topics, options)
-        return closed_at_exit(_read(consumption, decode, group))
+        return RecordIterator(lambda events: _read(consumption, events, decode, group))
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
@@ -449,11 +452,11 @@ def _outgoing(record: object, number: int, partitions: Container[int]) -> lines.
 
 
 def _read(
-    consumption: Consumption, decode: Decode, group: str | None
+    consumption: Consumption, events: Events, decode: Decode, group: str | None
 ) -> Generator[ConsumedRecord, None, None]:
     """Yield the records in their public form. The reader connects when the first is requested."""
     with as_client_errors():
-        reader = consumption.open_reader(Events(), decode)
+        reader = consumption.open_reader(events, decode)
     with closing(reader), _group_errors(group), closing(consumption.records(reader)) as records:
         for found in records:
             yield record_of(_checked(found))

@@ -19,6 +19,7 @@ from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
 from raftlog.admin.queries.partitions import Choice, choose_partitions, find_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
+from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.text.spelling import Spelling, as_keyword, as_option
 
@@ -29,6 +30,7 @@ from .reading.reader import (
     READ_COMMITTED,
     READ_UNCOMMITTED,
     Events,
+    Following,
     Reader,
     Selection,
     Tail,
@@ -191,7 +193,7 @@ class Consumption:
 
         Args:
             topics: Names or patterns.
-            warn: Gets the client properties that a reader ignores.
+            warn: Gets the client properties that a reader ignores, and the topics that it awaits.
             note: Gets the first records that a filter leaves out because it can't read them.
 
         Raises:
@@ -208,21 +210,33 @@ class Consumption:
         self.topics = find_topics(brokers, topics)
         if not self.topics:
             raise InvalidArgument("name at least one topic")
+        self._numbers = _partition_numbers(options.partitions)
+        self._partitions = self._find_partitions(brokers, warn)
         self._range = self._find_range(brokers, start, until_ms)
         self.session = brokers.live_session()
+
+    def _find_partitions(
+        self, brokers: Brokers, warn: Callable[[str], None]
+    ) -> list[TopicPartition]:
+        options = self._options
+        if options.share_group is not None and options.behavior.awaits_shared_topics:
+            return []
+        existing = list(self.topics)
+        if options.follow:
+            for topic in brokers.retry(lambda: brokers.metadata(self.topics)).topics:
+                if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
+                    warn(f"topic {topic.name} does not exist; waiting for it")
+                    existing.remove(topic.name)
+        return partitions_of(brokers, existing, self._numbers) if existing else []
 
     def _find_range(
         self, brokers: Brokers, start: OffsetChoice | None, until_ms: int | None
     ) -> Range:
         options = self._options
-        if options.share_group is not None and options.behavior.awaits_shared_topics:
-            partitions = []
-        else:
-            partitions = partitions_of(brokers, self.topics, options.partitions)
         is_without_group = start is not None
         return find_range(
             brokers,
-            partitions,
+            self._partitions,
             start=start,
             until_ms=until_ms,
             # The number of records to read from the end, of all topics or of each partition.
@@ -246,6 +260,7 @@ class Consumption:
             earliest=not options.starts_at_end,
             isolation=READ_COMMITTED if options.read_committed else READ_UNCOMMITTED,
             decode=decode,
+            following=Following(set(self._partitions), self._numbers) if options.follow else None,
         )
 
     def records(self, reader: Reader | ShareReader) -> Generator[Consumed]:
@@ -299,13 +314,17 @@ def _start_of(options: ConsumeOptions) -> OffsetChoice | None:
     return OffsetChoice(to_offset=OFFSET_MAX if options.starts_at_end else 0)
 
 
+def _partition_numbers(numbers: int | Iterable[int] | None) -> tuple[int, ...] | None:
+    if numbers is None:
+        return None
+    given = numbers if isinstance(numbers, Iterable) else [numbers]
+    return tuple(whole_number(number, "a partition", minimum=0) for number in given)
+
+
 def partitions_of(
     brokers: Brokers, topics: Sequence[str], numbers: int | Iterable[int] | None
 ) -> list[TopicPartition]:
     """Return the partitions with these numbers in each topic, or all. Raises NotFound."""
-    chosen = None
-    if numbers is not None:
-        given = numbers if isinstance(numbers, Iterable) else [numbers]
-        chosen = tuple(whole_number(number, "a partition", minimum=0) for number in given)
+    chosen = _partition_numbers(numbers)
     metadata = brokers.retry(lambda: brokers.metadata(topics))
     return choose_partitions(metadata, [Choice(topic, chosen) for topic in topics])

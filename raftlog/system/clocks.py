@@ -1,6 +1,7 @@
 """The machine's real clocks, and its time zone.
 
-These clocks keep working while a test has replaced `time.time` and `time.monotonic`.
+They keep working while a test has stopped or moved the time, with freezegun or time-machine.
+Clients, workers and the test kit use them for deadlines and timestamps.
 """
 
 from __future__ import annotations
@@ -36,7 +37,18 @@ else:
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC)
 
     def wall_ns() -> int:
-        return time.clock_gettime_ns(time.CLOCK_REALTIME)
+        if "time_machine" not in sys.modules:
+            return time.clock_gettime_ns(time.CLOCK_REALTIME)
+        # time-machine replaces even that function, and another thread may start it at any moment.
+        import ctypes
+
+        timespec = (ctypes.c_long * 2)()
+        ctypes.pythonapi.clock_gettime(time.CLOCK_REALTIME, timespec)
+        return int(timespec[0] * 1_000_000_000 + timespec[1])
+
+
+def wall_ms() -> int:
+    return wall_ns() // 1_000_000
 
 
 def monotonic_s() -> float:

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from raftlog.system.clocks import monotonic_s
 from raftlog.system.signals import STOP_SIGNALS, listen_for_stop
 
 if sys.platform == "win32":
@@ -31,6 +32,13 @@ def new_loop(original: Callable[[str, str], Any] | None = None) -> asyncio.Abstr
 
     `original(module, name)` returns an attribute of a module as it was before gevent patched it.
     """
+    loop = _standard_loop(original)
+    # Its timers must also fire while a test has stopped `time.monotonic`.
+    loop.time = monotonic_s  # type: ignore[method-assign]
+    return loop
+
+
+def _standard_loop(original: Callable[[str, str], Any] | None) -> asyncio.AbstractEventLoop:
     if sys.platform == "win32":
         return windows_loop.Loop()
     if original is None:

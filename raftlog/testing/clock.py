@@ -29,7 +29,7 @@ from raftlog.errors import (
     NotCoordinator,
     UnsupportedForMessageFormat,
 )
-from raftlog.protocol.batches import HEADER_BYTES, build_batch, verify
+from raftlog.protocol.batches import HEADER_BYTES, build_batch, peek, verify
 from raftlog.protocol.compression import Compression
 from raftlog.system import clocks
 from raftlog.testing import resetting
@@ -58,7 +58,7 @@ class ClusterClock:
         self._cluster = cluster
         # How far the cluster's clock is ahead of the machine's, at the start and after a reset.
         self._start_ms = (
-            0 if start_time is None else round(start_time.timestamp() * 1000) - machine_ms()
+            0 if start_time is None else round(start_time.timestamp() * 1000) - clocks.wall_ms()
         )
         self.of_nodes = AdvancedClock(ahead_ms=self._start_ms)
 
@@ -123,7 +123,7 @@ class AdvancedClock(Clock):
 
     All nodes of a cluster share it. `monotonic_ms` is not changed.
 
-    It also works while a test has stopped `time.time` and `time.monotonic`, as freezegun does.
+    Neither freezegun nor time-machine changes it.
     """
 
     is_shared = True
@@ -137,7 +137,7 @@ class AdvancedClock(Clock):
         self._awake: set[asyncio.Task[Any]] = set()
 
     def wall_ms(self) -> int:
-        return machine_ms() + self.ahead_ms
+        return clocks.wall_ms() + self.ahead_ms
 
     def monotonic_ms(self) -> int:
         return clocks.monotonic_ns() // 1_000_000
@@ -189,7 +189,7 @@ class AdvancedClock(Clock):
         except (CorruptMessage, UnsupportedForMessageFormat):
             return records  # The broker refuses it.
         is_single_batch = header.size_bytes == len(view)
-        if not is_single_batch or abs(header.max_timestamp_ms - machine_ms()) > NEW_RECORD_MS:
+        if not is_single_batch or abs(header.max_timestamp_ms - clocks.wall_ms()) > NEW_RECORD_MS:
             return records
         dated = header._replace(
             base_timestamp_ms=header.base_timestamp_ms + self.ahead_ms,
@@ -222,9 +222,17 @@ class _Timer:
         self._handle.cancel()
 
 
-def machine_ms() -> int:
-    """Return the machine's time, which is also that of the clients, in ms since the Unix epoch."""
-    return clocks.wall_ns() // 1_000_000
+def _travelled_ms(records: Buffer) -> int:
+    """Return the test's time if the test has moved it, and a batch is stamped with it. Otherwise 0.
+
+    Clients in pure Python take their timestamps from freezegun and time-machine. By the cluster's
+    clock, those may be too far in the future.
+    """
+    test_ms = round(datetime.now(UTC).timestamp() * 1000)
+    if abs(test_ms - clocks.wall_ms()) <= NEW_RECORD_MS:
+        return 0
+    _, _, max_timestamp_ms = peek(records)
+    return test_ms if abs(max_timestamp_ms - test_ms) <= NEW_RECORD_MS else 0
 
 
 def date_new_records(node: Node, clock: AdvancedClock) -> None:
@@ -232,8 +240,8 @@ def date_new_records(node: Node, clock: AdvancedClock) -> None:
     assert node.broker is not None
     replicas = node.broker.replicas
     admit = replicas.admit
-    replicas.admit = lambda partition, records, is_sampled=False: admit(  # type: ignore[method-assign]
-        partition, clock.date(records), is_sampled
+    replicas.admit = lambda partition, records, is_sampled=False: admit(  # type: ignore[method-assign, assignment, misc]
+        partition, clock.date(records), is_sampled, _travelled_ms(records)
     )
 
 

@@ -19,7 +19,7 @@ link is delayed_link.py.
 
 disk.py measures a durable cluster on an imitated device.
 
-queues.py measures `raftlog.work` beside NATS JetStream.
+queues.py measures `raftlog.work` beside NATS JetStream, Celery and FastStream.
 
 postgres.py measures `raftlog capture` and its sinks, with postgres_setup.py and postgres_copies.py.
 

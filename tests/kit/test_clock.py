@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -212,23 +211,6 @@ def test_the_clock_is_set_back_after_its_block_and_by_a_reset(cluster: Cluster) 
     assert ahead() == 0
     with pytest.raises(ValueError, match="can only be advanced"):
         cluster.clock.advance(hours=-1)
-
-
-def test_the_cluster_works_while_a_test_has_stopped_the_time(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As freezegun does."""
-    stopped = {
-        name: getattr(time, name)() for name in ("time", "time_ns", "monotonic", "monotonic_ns")
-    }
-    for name, now in stopped.items():
-        monkeypatch.setattr(time, name, lambda now=now: now)
-    cluster.create_topic("orders")
-    send(cluster, "once")
-    consumer = consumer_of(cluster, "readers")
-    consumer.subscribe(["orders"])
-    assert receive(consumer).value() == b"once"
-    consumer.close()
 
 
 def test_a_cluster_can_begin_at_any_time() -> None:

@@ -43,6 +43,48 @@ with Cluster(1) as cluster:
     assert asyncio.run(use(AsyncCluster(of=cluster))) == []
 """
 
+# The time changes before raftlog is imported, because raftlog imports much only when it is needed.
+OTHER_TIME = """
+import asyncio, datetime, sys, threading, time
+import freezegun, pytest, time_machine
+from kafka import KafkaProducer
+sys.modules["uvloop"] = None
+
+def use(cluster, topic, year):
+    stop = threading.Event()
+    years = []
+
+    async def handle(job):
+        await asyncio.sleep(0.001)
+        years.append(datetime.date.today().year)
+        if len(years) == 2:
+            stop.set()
+
+    servers = cluster.bootstrap_servers
+    with raftlog.Admin(servers, timeout_s=60) as admin:
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, ["with the real time"])
+        producer = KafkaProducer(bootstrap_servers=servers)
+        producer.send(topic, b"with the test's time", timestamp_ms=1000 * int(time.time())).get(60)
+        producer.close()
+        assert len(list(admin.consume(topic))) == 2
+    raftlog.work(topic, handle, group=topic, stop=stop, bootstrap_servers=servers, timeout_s=60)
+    assert years == [year, year]
+
+with freezegun.freeze_time("2001-06-01"):
+    import raftlog, raftlog.testing
+    cluster = raftlog.testing.Cluster(1).__enter__()
+    use(cluster, "frozen", 2001)
+for year in (2001, 2090):
+    with time_machine.travel(datetime.date(year, 6, 1), tick=False):
+        use(cluster, f"in-{year}", year)
+with freezegun.freeze_time("2090-06-01"):
+    use(cluster, "frozen-later", 2090)
+    with cluster.disconnect("Metadata"), pytest.raises(raftlog.Unreachable):
+        raftlog.Admin(cluster.bootstrap_servers, timeout_s=0.2).list_topics()
+cluster.close()
+"""
+
 BLOCKED_SOCKETS = """
 import sys
 import pytest
@@ -148,3 +190,7 @@ def test_a_cluster_can_start_after_a_fork() -> None:
     child.start()
     child.join(TIMEOUT_S)
     assert child.exitcode == 0
+
+
+def test_freezegun_and_time_machine_stop_neither_clusters_nor_clients_nor_workers() -> None:
+    subprocess.run([sys.executable, "-c", OTHER_TIME], check=True, timeout=TIMEOUT_S)

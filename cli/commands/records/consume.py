@@ -212,7 +212,8 @@ def consume(
     A pattern such as 'log*' stands for the topics that match it now.
 
     With --follow, print only new records, as they arrive; add --from-beginning, --from or --offset
-    for older ones. With --group, start at the committed offsets of the group.
+    for older ones. It waits for a missing topic, and reads added partitions from their start.
+    With --group, start at the committed offsets of the group.
     On a terminal, control characters in records are escaped.
     """
     if share_group is not None:

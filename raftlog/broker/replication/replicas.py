@@ -393,19 +393,19 @@ class ReplicaManager:
     # --- Appending ---
 
     def admit(
-        self, partition: TopicPartition, records: Buffer, is_sampled: bool = False
+        self, partition: TopicPartition, records: Buffer, is_sampled: bool = False, now_ms: int = 0
     ) -> Buffer | UnopenedBatch | SampledBatch:
         """Check a client's records against the topic's config, and return them ready to append.
 
         See `Intake.admit`. Raises NotLeaderOrFollower, UnknownTopicOrPartition, and InvalidTopic
-        for an internal topic.
+        for an internal topic. `now_ms` replaces the node's time in the check of timestamps.
         """
         if partition.topic in INTERNAL_TOPICS:
             raise InvalidTopic(f"clients can't write to the internal topic {partition.topic}")
         hosted = self._hosted.find(partition)
         if hosted.leading is None:
             return records  # `append` refuses them.
-        return hosted.intake.admit(records, self._clock.wall_ms(), is_sampled)
+        return hosted.intake.admit(records, now_ms or self._clock.wall_ms(), is_sampled)
 
     def append(
         self,

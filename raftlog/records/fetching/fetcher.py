@@ -250,6 +250,14 @@ class Fetcher:
         """Return the next item of the last response, if there is one."""
         return self._ready.popleft() if self._ready else None
 
+    def discover(self, age_s_max: float) -> Mapping[TopicPartition, Leader]:
+        """Return the known leaders of all partitions, also of those that are not fetched.
+
+        Ask again if the metadata is older than `age_s_max`. `next` receives the answer.
+        """
+        self._leaders.refresh(is_searching=False, is_slow=False, age_s_max=age_s_max)
+        return self._leaders.current
+
     @property
     def missing_topics(self) -> Collection[str]:
         """The topics that are still to be fetched, but are missing in the last metadata."""

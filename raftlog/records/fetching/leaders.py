@@ -91,7 +91,9 @@ class Leaders:
         # The times of the first and the latest error, for each subject that keeps failing.
         self._error_times: dict[Subject, tuple[float, float]] = {}
 
-    def refresh(self, *, is_searching: bool, is_slow: bool) -> None:
+    def refresh(
+        self, *, is_searching: bool, is_slow: bool, age_s_max: float = METADATA_AGE_S_MAX
+    ) -> None:
         """Ask for metadata if it is due.
 
         It is due sooner if a leader is unknown (`is_searching`) or does not answer (`is_slow`).
@@ -104,7 +106,7 @@ class Leaders:
         elif is_slow:
             interval_s = SLOW_S / 2
         else:
-            interval_s = METADATA_AGE_S_MAX
+            interval_s = age_s_max
         if now_s - self._described_s < interval_s:
             return
 

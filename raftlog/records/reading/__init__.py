@@ -5,5 +5,5 @@ ranges.py        finds the offsets between which to read
 windows.py       steps through a partition in growing windows of offsets
 filters.py       selects records by key, by regular expression or by JSON fields
 membership.py    joins a consumer group and commits, with librdkafka
-open_readers.py  closes the iterators that are still open when the program exits
+iterator.py      the result of `Admin.consume`: closing from any thread, and `async for`
 """

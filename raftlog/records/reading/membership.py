@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
@@ -19,6 +20,14 @@ if TYPE_CHECKING:
 
 COMMITTED_WAIT_S_MIN: Final = 2.0  # For the offsets of the group. It doubles after each timeout.
 COMMITTED_WAIT_S_MAX: Final = 32.0
+DISCOVERY_S: Final = 3.0  # A reader that follows looks for new topics and partitions this often.
+POLL_INTERVAL: Final = "max.poll.interval.ms"
+# One record may take as long as a job of `work`. Without a limit, a hung member would block every
+# rebalance of its group.
+POLL_INTERVAL_MS_DEFAULT: Final = 1_800_000
+POLL_INTERVAL_MS_MIN: Final = 6_000  # Brokers refuse shorter sessions by default.
+POLL_INTERVAL_MS_MAX: Final = 86_400_000  # librdkafka's limit.
+SESSION_TIMEOUT_MS: Final = 45_000
 
 
 class Membership:
@@ -34,13 +43,20 @@ class Membership:
         group: str,
         *,
         isolation: str,
+        follows: bool,
         on_change: Callable[[Mapping[TopicPartition, tuple[int, int]] | None], None],
     ) -> None:
+        interval_ms = _poll_interval_ms(session.properties)
         settings = {
             "group.id": group,
             "enable.auto.offset.store": False,
             "isolation.level": isolation.replace("-", "_"),
+            POLL_INTERVAL: interval_ms,
+            "session.timeout.ms": min(SESSION_TIMEOUT_MS, interval_ms),
         }
+        if follows:
+            settings["topic.metadata.refresh.interval.ms"] = round(1000 * DISCOVERY_S)
+        self._follows = follows
         self._consumer = session.consumer(**settings)
         self._group = group
         self._on_change = on_change
@@ -144,9 +160,24 @@ class Membership:
         )
         if error.retriable() or is_timeout(error) or error.code() in passing_codes:
             return
+        missing_codes = (
+            Error.UNKNOWN_TOPIC_OR_PART,
+            Error.UNKNOWN_TOPIC_ID,
+            Error._UNKNOWN_TOPIC,
+            Error._UNKNOWN_PARTITION,
+        )
+        if self._follows and error.code() in missing_codes:
+            return
 
         is_about_topic = topic and error.code() != Error.GROUP_AUTHORIZATION_FAILED
         subject = topic if is_about_topic else f"group {self._group}"
         if error.code() in (Error.GROUP_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED):
             raise error_of_kind(error, f"{subject}: {error.str().rstrip('.')}: {ALLOW}")
         raise error_of_kind(error, f"{subject}: {error.str()}")
+
+
+def _poll_interval_ms(properties: Mapping[str, str]) -> int:
+    text = properties.get(POLL_INTERVAL, str(POLL_INTERVAL_MS_DEFAULT)).strip()
+    if not text.isdecimal():
+        raise InvalidArgument(f"{POLL_INTERVAL} must be a whole number, not {text!r}")
+    return max(POLL_INTERVAL_MS_MIN, min(int(text), POLL_INTERVAL_MS_MAX))

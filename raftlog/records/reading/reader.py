@@ -15,7 +15,7 @@ from __future__ import annotations
 import time
 import warnings
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import heappush, heappushpop
 from itertools import islice
@@ -30,7 +30,7 @@ from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.records.delivery_problems import may_have_gaps, why_silent, why_unread
 from raftlog.records.text.lines import Consumed
 
-from .membership import Membership
+from .membership import DISCOVERY_S, Membership
 from .ranges import Bounds, Range
 from .windows import STEP_GROWTH, Unread
 
@@ -48,7 +48,7 @@ POLL_S: Final = 0.2
 SILENCE_S_MAX: Final = 30.0
 # For a missing topic, it gives up after this time. A broker that starts may not know the topic yet.
 MISSING_S_MAX: Final = 3.0
-# A rebalance waits for members that have crashed, up to their max.poll.interval.ms of 300 s.
+# A rebalance waits for slow members, up to their max.poll.interval.ms. Kafka's default is 300 s.
 JOIN_S_MAX: Final = 330.0
 CUT_OFF: Final = "a restore or an unclean election has cut off the log"
 READ_UNCOMMITTED: Final = "read-uncommitted"
@@ -76,6 +76,14 @@ class Tail:
 
     bounds: Bounds
     count: int
+
+
+@dataclass(frozen=True, slots=True)
+class Following:
+    """Makes a reader read later partitions from their start, and outlast its topics."""
+
+    existing: Collection[TopicPartition]  # The partitions at the beginning.
+    numbers: Collection[int] | None = None  # Read only the partitions with these numbers.
 
 
 class Events:
@@ -133,6 +141,7 @@ class Reader:
         earliest: bool = True,
         isolation: str = READ_UNCOMMITTED,
         decode: Callable[[Consumed], Consumed] | None = None,
+        following: Following | None = None,
     ) -> None:
         """`decode` converts each record before it is selected. Raises Unreachable."""
         # It imports the whole protocol, which --help does not need.
@@ -144,6 +153,9 @@ class Reader:
         self._session = session
         self._topics = topics
         self._events = events
+        self._following = following
+        # Where a group without a commit has begun, and the id that the topic had then.
+        self._first_ends: dict[TopicPartition, tuple[int, TopicId]] = {}
         # Where a group starts without a valid offset.
         self._reset = EARLIEST if earliest else LATEST
         self._fetcher = Fetcher(
@@ -152,7 +164,11 @@ class Reader:
         self._member: Membership | None = None
         if group is not None:
             self._member = Membership(
-                session, group, isolation=isolation, on_change=self._rebalanced
+                session,
+                group,
+                isolation=isolation,
+                follows=following is not None,
+                on_change=self._rebalanced,
             )
         # The batches that are being read, and the rest of their records.
         self._current: tuple[Batches, Iterator[Consumed]] | None = None
@@ -212,16 +228,26 @@ class Reader:
 
     def _rebalanced(self, committed: Mapping[TopicPartition, tuple[int, int]] | None) -> None:
         """Fetch the new assignment from its committed offsets. None means that it was revoked."""
-        starts = {}
-        for key, (offset, epoch) in (committed or {}).items():
-            if offset >= 0:
-                starts[key] = offset, epoch
-            else:
-                reset = EARLIEST if key.topic in self._recreated else self._reset
-                starts[key] = reset, NO_LEADER_EPOCH
-        self._fetch(starts)
+        self._fetch(committed or {})
+        for key, (offset, _) in (committed or {}).items():
+            if offset < 0:
+                self._fetcher.seek(key, *self._start_without_commit(key))
         if committed is None:
             self._assigned = None
+
+    def _start_without_commit(self, key: TopicPartition) -> tuple[int, TopicId]:
+        is_added = self._following is not None and key not in self._following.existing
+        if self._reset == EARLIEST or is_added or key.topic in self._recreated:
+            return EARLIEST, NO_UUID
+        # Looking up the end again would skip the records that came during a rebalance.
+        return self._first_ends.get(key, (LATEST, NO_UUID))
+
+    def _add_new_partitions(self, following: Following) -> None:
+        assert self._assigned is not None
+        for key in self._fetcher.discover(DISCOVERY_S).keys() - self._assigned:
+            if following.numbers is None or key.partition in following.numbers:
+                self._assigned.add(key)
+                self._fetcher.seek(key, EARLIEST)
 
     def _fetch(
         self, starts: Mapping[TopicPartition, tuple[int, int]], topic_id: TopicId = NO_UUID
@@ -308,15 +334,19 @@ class Reader:
         """
         answered_s = time.monotonic()
         had_partitions = False
+        discovery_due_s = 0.0
         while selection.count is None or self.selected < selection.count:
             if self.is_at_end and not selection.follow:
                 return
             self._events.polling()
             if self._member is not None:
                 self._member.poll(0 if self._assigned else POLL_S)
+            elif self._following and selection.follow and time.monotonic() >= discovery_due_s:
+                discovery_due_s = time.monotonic() + POLL_S
+                self._add_new_partitions(self._following)
 
             has_advanced = self._current is not None
-            if not has_advanced and self._assigned:
+            if not has_advanced and (self._assigned or self._member is None):
                 has_advanced = self._handle(self._fetcher.next(POLL_S))
             if self._current is not None:
                 left = MESSAGES_PER_POLL_MAX
@@ -405,6 +435,9 @@ class Reader:
             if key in self._ended or fetched.offset < self._ends.get(key, 0):
                 return False
             self._ended.add(key)
+            if self._reset == LATEST and key not in self._first_ends:
+                leader = self._fetcher.discover(DISCOVERY_S).get(key)
+                self._first_ends[key] = fetched.offset, leader.topic_id if leader else NO_UUID
             return True
         if isinstance(fetched, Gap):
             self._note_gap(fetched)
@@ -439,7 +472,11 @@ class Reader:
         if self._member is not None:
             self._member.restart(key)
         elif recreated.offset > 0:
-            self._events.gap(f"{key}: the topic was deleted and created again")
+            problem = f"{key}: the topic was deleted and created again"
+            if self._following is None:
+                self._events.gap(problem)
+            else:
+                self._events.warn(f"{problem}; continuing at the start of the partition")
         self._fetcher.seek(key, EARLIEST)
 
     def _reset_group_offset(self, member: Membership, lost: Lost) -> None:

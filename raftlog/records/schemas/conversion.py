@@ -6,7 +6,7 @@ reported if that fails.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from typing import Any, Final
@@ -32,18 +32,30 @@ class Decoder:
     """
 
     def __init__(
-        self, codec: Codec, subjects: Collection[str], *, warn: Callable[[str], None] | None
+        self,
+        codec: Codec,
+        topics: Iterable[str],
+        subjects_of: Callable[[str], set[str]],
+        *,
+        warn: Callable[[str], None] | None,
     ) -> None:
-        """`subjects` are those of the topics that the registry has.
+        """`subjects_of` returns the subjects that the registry has for a topic.
 
         `warn` gets one problem for each schema.
         """
         self._codec = codec
-        self._subjects = subjects
+        self._subjects_of = subjects_of
+        found = {topic: subjects_of(topic) for topic in topics}
+        self._subjects = {subject for subjects in found.values() for subject in subjects}
+        # A reader may start before the first producer. It asks again at the topic's first record.
+        self._without_subjects = {topic for topic in found if not found[topic]}
         self._warn = warn
         self._reported: set[object] = set()
 
     def __call__(self, record: Consumed) -> Consumed:
+        if record.topic in self._without_subjects:
+            self._subjects |= self._subjects_of(record.topic)
+            self._without_subjects.discard(record.topic)
         earlier: dict[str, Callable[[], bytes]] = {}
         if self.has_key_schema(record):
             record = self._decoded(record, "key", earlier)

@@ -101,13 +101,10 @@ class SchemaRegistry:
         self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None
     ) -> Decoder:
         """Return a decoder for the records of these topics. Raises ClientError."""
-        subjects = {
-            subject_of(topic, part)
-            for topic in topics
-            for part in PARTS
-            if self._latest(topic, part) is not None
-        }
-        return Decoder(self.codec, subjects, warn=warn)
+        return Decoder(self.codec, topics, self._subjects_of, warn=warn)
+
+    def _subjects_of(self, topic: str) -> set[str]:
+        return {subject_of(topic, part) for part in PARTS if self._latest(topic, part) is not None}
 
     def _schema(self, schema_id: SchemaId) -> Schema | None:
         """Fetch a schema, or return None if it is missing. Raises ValueError, ClientError."""

@@ -77,7 +77,7 @@ def warn_for_producer(
 
 def warn_for_reader(properties: Mapping[str, str], warn: Callable[[str], object]) -> None:
     """Warn of the properties that a reader ignores."""
-    unused = _not_for_connections(properties)
+    unused = _not_for_connections(properties).keys() - {"max.poll.interval.ms"}
     ignored = [name for name in unused if not name.startswith(OF_PRODUCERS)]
     _warn(ignored, "reading", warn)
 

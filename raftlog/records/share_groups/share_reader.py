@@ -53,7 +53,8 @@ class ShareReader:
         self._group = group
         self._events = events
         self._decode = decode
-        self._fetcher = ShareFetcher(session, group, topics, on_outage=events.outage)
+        self._join = lambda: ShareFetcher(session, group, topics, on_outage=events.outage)
+        self._fetcher = self._join()
 
     def close(self) -> None:
         """Leave the group. Records that were not acknowledged go to other members."""
@@ -133,6 +134,24 @@ class ShareReader:
                     return
                 quiet_s_max = math.inf if follow else self._session.timeout_s
 
+    def _poll(self, count_max: int | None, *, follow: bool) -> Delivery | None:
+        """Wait a moment for records. With `follow`, join again if the group is gone."""
+        try:
+            return self._fetcher.next(POLL_S, count_max=count_max)
+        except Refused as error:
+            # Before the first assignment, this code means that the group is of another type.
+            if not (
+                follow and error.code == Code.GROUP_ID_NOT_FOUND and self._fetcher.was_assigned
+            ):
+                raise
+        self._events.warn(
+            f"group {self._group} no longer exists; joining it as a new group, "
+            "which skips existing records unless its share.auto.offset.reset is earliest"
+        )
+        self._fetcher.close()
+        self._fetcher = self._join()
+        return None
+
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if the leaders have had none for `quiet_s_max`.
 
@@ -142,7 +161,7 @@ class ShareReader:
         while quiet_s < quiet_s_max:
             began_s = time.monotonic()
             self._events.polling()
-            if (delivery := self._fetcher.next(POLL_S, count_max=count_max)) is not None:
+            if (delivery := self._poll(count_max, follow=quiet_s_max == math.inf)) is not None:
                 return delivery
             if (trouble := self._fetcher.trouble) is None:
                 quiet_s += time.monotonic() - began_s

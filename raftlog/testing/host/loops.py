@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 from raftlog.errors import RaftlogError
-from raftlog.system import clocks
 from raftlog.system.loops import new_loop
 from raftlog.testing.host.sockets import check_connections
 from raftlog.testing.host.threads import has_greenlets, in_thread, original
@@ -39,9 +38,7 @@ def _slower_loop() -> asyncio.AbstractEventLoop:
             "which has its own: pip install uvloop"
         )
     check_connections()
-    loop = new_loop(original)
-    loop.time = clocks.monotonic_s  # type: ignore[method-assign]
-    return loop
+    return new_loop(original)
 
 
 def _run_in_thread(_: object, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:

@@ -13,11 +13,13 @@ from share_member import ShareMember
 from raftlog.admin.queries.groups import commit_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
+from raftlog.doctor import reading as doctor_reading
 from raftlog.doctor.checks import examine
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.gathering import gather
 from raftlog.doctor.reading import readings_of
 from raftlog.ids import TopicPartition
+from raftlog.system.clocks import wall_ms
 from raftlog.testing import Cluster
 from raftlog.version import RELEASE
 from tests.in_process import run_here
@@ -216,3 +218,23 @@ def test_a_last_transaction_marker_is_no_lag(
     with Brokers(Session(cli.cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
         (reading,) = readings_of(brokers, [name], Facts(), now_ms=2**42)
     assert reading.lag == lag
+
+
+def test_a_commit_during_a_slow_look_is_not_a_clock_that_is_ahead(
+    raftlog_cluster_factory: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = raftlog_cluster_factory(nodes=1)
+    cluster.create_topic("t")
+    session = Session(cluster.bootstrap_servers, timeout_s=WAIT_S)
+    fetch = doctor_reading.fetch
+
+    def fetch_after_commit(brokers: Brokers, offsets: dict[TopicPartition, int]) -> object:
+        commit_offsets(brokers, "g", {TopicPartition("t", 0): 0})
+        return fetch(brokers, offsets)
+
+    with Brokers(session) as brokers:
+        commit_offsets(brokers, "g", {TopicPartition("t", 0): 0})
+        facts = Facts(partitions=gather(session).partitions)
+        monkeypatch.setattr(doctor_reading, "fetch", fetch_after_commit)
+        doctor_reading.rebalances_of(brokers, ["g"], facts, now_ms=wall_ms)
+    assert facts.clocks == []

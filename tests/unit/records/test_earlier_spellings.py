@@ -47,7 +47,9 @@ def is_found(
 def change() -> Consumed:
     key = CODEC.encode(json.dumps(VALUE["e"]).encode(), 2)
     value = CODEC.encode(json.dumps(VALUE).encode(), 1)
-    record = Decoder(CODEC, ["t-key", "t-value"], warn=None)(Consumed("t", 0, 0, 0, key, value, []))
+    record = Decoder(CODEC, ["t"], lambda _: {"t-key", "t-value"}, warn=None)(
+        Consumed("t", 0, 0, 0, key, value, [])
+    )
     assert json.loads(record.value or "") == VALUE
     return record
 
@@ -114,7 +116,7 @@ def test_plain_json_has_one_spelling() -> None:
 
 def test_bytes_that_may_have_their_length_get_one_warning() -> None:
     warnings: list[str] = []
-    decode = Decoder(CODEC, ["t-value"], warn=warnings.append)
+    decode = Decoder(CODEC, ["t"], lambda _: {"t-value"}, warn=warnings.append)
     for offset, payload in enumerate([b"", b"milk", b"\x08milk", b"\x06tea"]):
         assert (
             decode(Consumed("t", 0, offset, 0, None, prefix_of(3) + payload, [])).value
@@ -122,3 +124,11 @@ def test_bytes_that_may_have_their_length_get_one_warning() -> None:
         )
     assert len(warnings) == 1
     assert "offset 2: the value begins with its own length" in warnings[0]
+
+
+def test_a_key_schema_that_is_registered_after_the_start_is_used() -> None:
+    subjects: set[str] = set()
+    decode = Decoder(CODEC, ["t"], lambda _: set(subjects), warn=None)
+    subjects.add("t-key")
+    key = CODEC.encode(json.dumps(VALUE["e"]).encode(), 2)
+    assert json.loads(decode(Consumed("t", 0, 0, 0, key, None, [])).key or "") == VALUE["e"]

@@ -1,0 +1,150 @@
+"""The iterator that `Admin.consume` returns.
+
+Asking for a record commits the one before it, so nothing here reads ahead.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from contextlib import suppress
+from inspect import GEN_RUNNING, getgeneratorstate
+from typing import Any, Final, Self
+from weakref import WeakKeyDictionary
+
+from raftlog.client.errors import ClientError
+from raftlog.records.record import ConsumedRecord
+
+from .reader import Events
+
+
+class _Closed(Exception):
+    """Ends the wait of a reader whose iterator was closed."""
+
+
+class _UntilClosed(Events):
+    is_closed = False
+
+    def polling(self) -> None:
+        if self.is_closed:
+            raise _Closed
+
+
+class _Reading:
+    """A generator of records, which threads use in turn.
+
+    A waiting thread refers only to this, so that it does not keep an abandoned iterator alive.
+    """
+
+    def __init__(self, read: Callable[[Events], Generator[ConsumedRecord]]) -> None:
+        self.events = _UntilClosed()
+        self.records = read(self.events)
+        self._lock = threading.RLock()  # A signal handler may run in the thread that holds it.
+        _open[self] = os.getpid()
+
+    def next(self) -> ConsumedRecord | None:
+        with self._lock:
+            try:
+                return None if self.events.is_closed else next(self.records, None)
+            except _Closed:
+                return None
+
+    def close(self) -> None:
+        self.events.is_closed = True
+        with self._lock:
+            # If a signal has interrupted the generator, it ends when the handler has returned.
+            if getgeneratorstate(self.records) != GEN_RUNNING:
+                self.records.close()
+
+
+class RecordIterator(Generator[ConsumedRecord, None, None]):
+    """The result of `consume`, for `for` and `async for`.
+
+    A wait that is cancelled loses no record: the next wait gets it.
+    """
+
+    def __init__(self, read: Callable[[Events], Generator[ConsumedRecord]]) -> None:
+        self._reading = _Reading(read)
+        self._awaited: Future[ConsumedRecord | None] | None = None
+
+    def __del__(self) -> None:
+        self._reading.events.is_closed = True
+
+    def send(self, value: None = None) -> ConsumedRecord:
+        """Return the next record, as a generator does."""
+        record = self._reading.next() if self._awaited is None else self._awaited.result()
+        self._awaited = None
+        if record is None or self._reading.events.is_closed:
+            self.close()
+            raise StopIteration
+        return record
+
+    __next__ = send
+
+    def throw(self, *exception: Any) -> ConsumedRecord:
+        """End the iterator with an exception, as a generator does."""
+        return self._reading.records.throw(*exception)
+
+    def close(self) -> None:
+        """Commit the finished records, leave the group, and end a waiting loop.
+
+        Any thread or signal handler may call this.
+        """
+        self._reading.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ConsumedRecord:
+        # Loop, because another task may have taken the record that this one has waited for.
+        while self._awaited is None or not self._awaited.done():
+            self._awaited = self._awaited or _start(self._reading.next)
+            await _wait_for(self._awaited)
+        if (record := next(self, None)) is None:
+            raise StopAsyncIteration
+        return record
+
+    async def aclose(self) -> None:
+        """Close the iterator without blocking the event loop."""
+        await _wait_for(_start(self.close))
+
+
+def _start(function: Callable[[], ConsumedRecord | None]) -> Future[ConsumedRecord | None]:
+    """Call a function in a daemon thread.
+
+    In asyncio's own pool, a few quiet topics would occupy all threads, and prevent the exit.
+    """
+    future: Future[ConsumedRecord | None] = Future()
+    future.set_running_or_notify_cancel()  # From now on, cancelling a task does not cancel it.
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="raftlog-consume", daemon=True).start()
+    return future
+
+
+async def _wait_for(future: Future[ConsumedRecord | None]) -> None:
+    import asyncio  # The commands start faster without it.
+
+    await asyncio.wrap_future(future)
+
+
+# The open iterators, each with the id of the process that created it. A forked child must not
+# close those of its parent.
+_open: Final[WeakKeyDictionary[_Reading, int]] = WeakKeyDictionary()
+
+
+@atexit.register
+def _close_all() -> None:
+    """Close the iterators while their threads still run, so that they can leave their groups."""
+    for reading, process_id in list(_open.items()):
+        with suppress(ClientError):
+            if process_id == os.getpid():
+                reading.close()
