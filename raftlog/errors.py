@@ -13,15 +13,18 @@ import sys
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
+from raftlog.system.clocks import real_datetime_class
+
 # Hide hypothesis while kio is imported. kio imports it if it is installed, which takes a third of
 # a second, and a test that starts nodes would pay that several times.
-if "hypothesis" not in sys.modules:
-    sys.modules["hypothesis"] = None  # type: ignore[assignment]
-    import kio.static.primitive  # noqa: F401
+with real_datetime_class():
+    if "hypothesis" not in sys.modules:
+        sys.modules["hypothesis"] = None  # type: ignore[assignment]
+        import kio.static.primitive  # noqa: F401
 
-    del sys.modules["hypothesis"]
+        del sys.modules["hypothesis"]
 
-from kio.schema.errors import ErrorCode
+    from kio.schema.errors import ErrorCode
 
 __all__ = ["ApiError", "ConfigError", "ErrorCode", "RaftlogError", "StorageError", "error_for"]
 

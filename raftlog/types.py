@@ -43,8 +43,8 @@ from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.status import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
-from raftlog.records.record import ConsumedRecord, Content, JobRecord, Record
 from raftlog.records.reading.iterator import RecordIterator
+from raftlog.records.record import ConsumedRecord, Content, JobRecord, Record
 from raftlog.records.record_file import RecordFile
 
 __all__ = [
@@ -109,8 +109,8 @@ __all__ = [
     "QuorumReplica",
     "Quota",
     "Record",
-    "RecordIterator",
     "RecordFile",
+    "RecordIterator",
     "ReplicaLog",
     "Retried",
     "Scrub",

@@ -26,6 +26,7 @@ from raftlog.client.progress import OnProgress, Progress
 from raftlog.protocol import archive_questions
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import FULL, REFUSED, ArchiveReport
+from raftlog.system.clocks import monotonic_s
 
 from .checked_calls import seconds_of
 from .connected import Connected
@@ -173,18 +174,18 @@ class ArchiveAdmin(Connected):
         A full store is an error only after `room_wait_s`.
         """
         reports = self._writable_archive()
-        start_s = time.monotonic()
+        start_s = monotonic_s()
         ordered_s = start_s - REPEAT_S
         while True:
-            if time.monotonic() - ordered_s >= REPEAT_S:
-                ordered_s = time.monotonic()
+            if monotonic_s() - ordered_s >= REPEAT_S:
+                ordered_s = monotonic_s()
                 for node in reports:
                     order(self._brokers, node, archive_questions.NOW)
             time.sleep(PAUSE_S)
 
             # Read the clock before the reports. Then unarchived data that is at most this old
             # was written after the start, and need not be waited for.
-            elapsed_s = time.monotonic() - start_s
+            elapsed_s = monotonic_s() - start_s
             reports = self._writable_archive()
             fatal_kinds = (REFUSED, FULL) if elapsed_s >= room_wait_s else (REFUSED,)
             _check_problems(reports, fatal_kinds)

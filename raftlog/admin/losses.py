@@ -12,7 +12,6 @@ are:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -23,6 +22,7 @@ from raftlog.protocol.batches import Compression
 from raftlog.protocol.lost_schemas import loss_record
 from raftlog.protocol.repair_requests import ScrubAction, is_covered
 from raftlog.protocol.scrub_report import ScrubReport
+from raftlog.system.clocks import wall_ms
 
 from .damage_results import REPAIRING, Damage, Loss, of_open_damage
 from .queries.partitions import partitions_in
@@ -118,7 +118,7 @@ def _skip_schema_ids(brokers: Brokers) -> ClientError | None:
 
     Return why that has failed, or None.
     """
-    record = loss_record(now_ms=time.time_ns() // 1_000_000)
+    record = loss_record(now_ms=wall_ms())
     try:
         PartitionClient(brokers, SCHEMAS).write([record], Compression.NONE)
     except ClientError as error:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from raftlog.client.errors import InvalidArgument, Unreachable
+from raftlog.system.clocks import wall_ms
 
 from .choosing import node_id_of
 from .connected import Connected
@@ -64,7 +64,7 @@ class QuorumAdmin(Connected):
             raise Unreachable(
                 f"{error}; it seems that there is no active controller. `raftlog doctor` says why"
             ) from None
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = wall_ms()
         return QuorumDescription(
             leader=quorum.leader_id if quorum.leader_id >= 0 else None,
             epoch=quorum.leader_epoch,

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from raftlog.client.errors import ClientError, Refused, errors_about
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
+from raftlog.system.clocks import wall_ms
 
 from .arguments import (
     Duration,
@@ -148,7 +148,7 @@ class TransactionAdmin(Connected):
         Raises:
             NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
-        before_ms = time.time_ns() // 1_000_000 - milliseconds_of(older_than_ms, "older_than_ms")
+        before_ms = wall_ms() - milliseconds_of(older_than_ms, "older_than_ms")
         chosen = choose(self._brokers, partitions, internal=True)
         found = successes(queries.open_transactions(self._brokers, chosen), on_error)
         old = [one for each in found.values() for one in each if one.last_timestamp_ms <= before_ms]

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, TopicPartition
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.addresses import Server
 
 from .deadlines import limited
@@ -223,9 +224,9 @@ class Brokers:
         probe_s = min(limited(self.timeout_s) / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
 
         if known:
-            deadline_s = time.monotonic() + limited(self.timeout_s)
+            deadline_s = monotonic_s() + limited(self.timeout_s)
             for server in sorted(given + known, key=self._silence_rank):
-                if time.monotonic() >= deadline_s:
+                if monotonic_s() >= deadline_s:
                     break
                 if client := self._probe(server, probe_s, is_given=server in given):
                     return client
@@ -392,12 +393,12 @@ class Brokers:
 
         An error is retriable if it means that a leader, a coordinator or a connection is changing.
         """
-        deadline_s = time.monotonic() + limited(self.retry_s)
+        deadline_s = monotonic_s() + limited(self.retry_s)
         while True:
             try:
                 return ask()
             except (Unreachable, Refused) as error:
-                if not is_retriable(error) or time.monotonic() + RETRY_PAUSE_S >= deadline_s:
+                if not is_retriable(error) or monotonic_s() + RETRY_PAUSE_S >= deadline_s:
                     raise
             time.sleep(RETRY_PAUSE_S)
 
@@ -419,7 +420,7 @@ class Brokers:
         with one of `retried_codes`. The argument `retry_s` can shorten that time.
         """
         limit_s = self.retry_s if retry_s is None else min(retry_s, self.retry_s)
-        deadline_s = time.monotonic() + limit_s
+        deadline_s = monotonic_s() + limit_s
         outcomes: dict[TopicPartition, T | ClientError] = {}
         pending = list(partitions)
         while pending:
@@ -427,7 +428,7 @@ class Brokers:
             outcomes.update(self._ask_leaders_once(pending, ask, leaders))
             leaders = None  # They may change before the next attempt.
             pending = [key for key in pending if is_retriable(outcomes[key], retried_codes)]
-            if pending and time.monotonic() + RETRY_PAUSE_S >= deadline_s:
+            if pending and monotonic_s() + RETRY_PAUSE_S >= deadline_s:
                 break
             if pending:
                 time.sleep(RETRY_PAUSE_S)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.extras import needed_for
 from raftlog.system import sockets
+from raftlog.system.clocks import monotonic_s
 from raftlog.text import addresses
 from raftlog.text.addresses import PORT_DEFAULT, PROTOCOLS, Server, servers_text
 
@@ -124,13 +125,13 @@ class Session:
         """
         given = [(server.host, server.port) for server in self.servers]
         servers = [server for server in given if server not in last] + list(last)
-        started = time.monotonic()
+        started = monotonic_s()
         limit_s = limited(self.timeout_s)
         reasons: dict[tuple[str, int], str] = {}
         status = self.status()
         while True:
             for server in servers:
-                left_s = started + limit_s - time.monotonic()
+                left_s = started + limit_s - monotonic_s()
                 timeout_s = max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))
                 try:
                     sockets.connect(*server, timeout_s=timeout_s).close()
@@ -139,7 +140,7 @@ class Session:
                 except OSError as error:
                     reasons[server] = _connection_reason(error)
 
-            elapsed_s = time.monotonic() - started
+            elapsed_s = monotonic_s() - started
             tried = ", ".join(
                 f"{host}:{port} ({reason})" for (host, port), reason in reasons.items()
             )

@@ -13,12 +13,12 @@ import socket
 import ssl
 import struct
 import threading
-import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.codes import ApiKey, Code
 from raftlog.system import sockets
+from raftlog.system.clocks import monotonic_s
 
 from .deadlines import limited
 from .errors import (
@@ -122,7 +122,7 @@ class WireClient:
 
         No other thread may use the connection meanwhile.
         """
-        if self._login is not None and time.monotonic() >= self._renewal_s:
+        if self._login is not None and monotonic_s() >= self._renewal_s:
             host, _port = self.server
             self._log_in(self._login, host)
 
@@ -147,7 +147,7 @@ class WireClient:
                         lambda: asyncio.run(login.log_in(ask)),
                     ).result()
                     self._renewal_s = (
-                        time.monotonic() + RENEWAL_SHARE * lifetime_ms / 1000
+                        monotonic_s() + RENEWAL_SHARE * lifetime_ms / 1000
                         if lifetime_ms
                         else math.inf
                     )
@@ -289,7 +289,7 @@ class WireClient:
             if self._is_broken:
                 raise Unreachable(f"{self.address}: connection closed")
             timeout_s = limited(self.timeout_s)
-            deadline = time.monotonic() + timeout_s
+            deadline = monotonic_s() + timeout_s
             # The flag stays set if anything interrupts the exchange, also Ctrl-C. Otherwise the
             # next request would read the response to this one.
             self._is_broken = True
@@ -310,7 +310,7 @@ class WireClient:
     def _read(self, size: int, deadline: float) -> bytes:
         parts = []  # Joining them once saves a copy, which is 5% of the time of `raftlog.read`.
         while size:
-            self._socket.settimeout(max(0.001, deadline - time.monotonic()))
+            self._socket.settimeout(max(0.001, deadline - monotonic_s()))
             part = self._socket.recv(size)
             if not part:
                 raise ConnectionResetError("connection closed")

@@ -56,6 +56,7 @@ from raftlog.ids import (
 )
 from raftlog.pipeline.assessment import assess_jobs
 from raftlog.pipeline.owners import Pipeline
+from raftlog.system.clocks import wall_ms
 
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
@@ -515,7 +516,7 @@ def jobs_of(look: Look) -> list[JobStatus]:
 
 
 def now_ms() -> int:
-    return time.time_ns() // 1_000_000
+    return wall_ms()
 
 
 # The parts of the facts, in the order in which they are asked for: later ones use earlier ones.

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import os
-import time
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.spelling import as_keyword
 
 from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode
@@ -380,12 +380,12 @@ class _Source:
 
         A record that goes to the rejects file is not a failure.
         """
-        reported_s = time.monotonic()
+        reported_s = monotonic_s()
 
         def refresh() -> None:
             nonlocal reported_s
-            if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
-                reported_s = time.monotonic()
+            if monotonic_s() - reported_s >= PROGRESS_EVERY_S:
+                reported_s = monotonic_s()
                 report(Progress(sender.counts, completed=sender.acknowledged))
 
         def failure() -> KafkaError | None:

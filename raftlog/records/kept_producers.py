@@ -9,7 +9,6 @@ of one call because of a bad record of another.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -20,6 +19,7 @@ from raftlog.admin.queries.partitions import Choice, choose_partitions
 from raftlog.client.brokers import Brokers
 from raftlog.client.deadlines import limited
 from raftlog.client.session import Session
+from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
 
 from .producing import ProduceOptions
@@ -83,15 +83,15 @@ class KeptProducers:
 
         Do this before `borrow`. It takes at most half of the time until the call's deadline.
         """
-        deadline_s = time.monotonic() + limited(2 * TURN_S_MAX) / 2
+        deadline_s = monotonic_s() + limited(2 * TURN_S_MAX) / 2
         with self._lock:
             ends_s = self._turn_ends_s
             while len(ends_s) >= PRODUCERS_MAX:
-                wait_s = min(ends_s[-PRODUCERS_MAX], deadline_s) - time.monotonic()
+                wait_s = min(ends_s[-PRODUCERS_MAX], deadline_s) - monotonic_s()
                 if wait_s <= 0:
                     break
                 self._lock.wait(wait_s)
-            end_s = time.monotonic() + TURN_S_MAX
+            end_s = monotonic_s() + TURN_S_MAX
             ends_s.append(end_s)
         try:
             yield
@@ -119,7 +119,7 @@ class KeptProducers:
                 each
                 for each in idle
                 if each.layouts.get(topic, layout) == layout
-                and time.monotonic() - each.used_s < IDLE_S_MAX
+                and monotonic_s() - each.used_s < IDLE_S_MAX
             ]
             kept = next((each for each in idle if each.settings == settings), None)
             if kept is not None:
@@ -133,7 +133,7 @@ class KeptProducers:
         yield kept.producer
 
         if options.transactional_id is None:
-            kept.used_s = time.monotonic()
+            kept.used_s = monotonic_s()
             with self._lock:
                 idle.insert(0, kept)
                 del idle[PRODUCERS_MAX:]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -14,6 +13,7 @@ from raftlog.network.peer_login import Login
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch
+from raftlog.system.clocks import wall_ms
 from raftlog.text.shell import shell_command
 
 CLIENT_ID: Final = "schema-registry"
@@ -161,7 +161,7 @@ class Topic:
         sequence: int,
     ) -> Offset:
         """Append one batch, and return its offset when all in-sync replicas have it."""
-        now_ms = int(time.time() * 1000)
+        now_ms = wall_ms()
         batch = encode_batch(
             [Record(0, now_ms, key, value) for key, value in records],
             producer_id=producer_id,

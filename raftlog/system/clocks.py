@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Final
 
@@ -53,6 +55,18 @@ def wall_ms() -> int:
 
 def monotonic_s() -> float:
     return monotonic_ns() / 1e9
+
+
+@contextmanager
+def real_datetime_class() -> Iterator[None]:
+    """Undo freezegun's replacement of `datetime`, from which kio can't derive its classes."""
+    names = vars(sys.modules["datetime"])
+    current = names["datetime"]
+    names["datetime"] = getattr(sys.modules.get("freezegun.api"), "real_datetime", current)
+    try:
+        yield
+    finally:
+        names["datetime"] = current
 
 
 def with_local_zone(moment: datetime) -> datetime:

@@ -45,31 +45,30 @@ with Cluster(1) as cluster:
 
 # The time changes before raftlog is imported, because raftlog imports much only when it is needed.
 OTHER_TIME = """
-import asyncio, datetime, sys, threading, time
+import asyncio, datetime, sys, time
 import freezegun, pytest, time_machine
 from kafka import KafkaProducer
 sys.modules["uvloop"] = None
 
 def use(cluster, topic, year):
-    stop = threading.Event()
     years = []
 
     async def handle(job):
         await asyncio.sleep(0.001)
         years.append(datetime.date.today().year)
-        if len(years) == 2:
-            stop.set()
 
     servers = cluster.bootstrap_servers
     with raftlog.Admin(servers, timeout_s=60) as admin:
         admin.create_topic(topic, partitions=1)
-        admin.produce(topic, ["with the real time"])
+        admin.produce(topic, [{"at": datetime.datetime.now(), "day": datetime.date.today()}])
         producer = KafkaProducer(bootstrap_servers=servers)
         producer.send(topic, b"with the test's time", timestamp_ms=1000 * int(time.time())).get(60)
         producer.close()
         assert len(list(admin.consume(topic))) == 2
-    raftlog.work(topic, handle, group=topic, stop=stop, bootstrap_servers=servers, timeout_s=60)
-    assert years == [year, year]
+    options = {"until_empty": True, "bootstrap_servers": servers, "timeout_s": 60}
+    raftlog.work(topic, handle, group=topic, **options)
+    raftlog.work(topic, handle, group=f"{topic}-ordered", ordered=True, **options)
+    assert years == 4 * [year]
 
 with freezegun.freeze_time("2001-06-01"):
     import raftlog, raftlog.testing

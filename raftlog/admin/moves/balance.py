@@ -16,6 +16,7 @@ from raftlog.client.brokers import NO_PARTITION, Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.progress import OnProgress
 from raftlog.ids import TopicPartition
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import counted, size_text
 
 from ..queries.reassignments import Ongoing, alter_reassignments, list_ongoing
@@ -116,7 +117,7 @@ class _Mover:
         self._meter = CopyMeter(brokers)
         self._ongoing: dict[TopicPartition, Ongoing] = {}
         self._moving: set[TopicPartition] = set()
-        self._changed_s = time.monotonic()
+        self._changed_s = monotonic_s()
         self._limit_bytes = rate_bytes  # Includes what clients write.
         self._throttles = Throttles(brokers)
         # Multiplies the throttle. It doubles each time that no move has ended by `_due_s`.
@@ -138,10 +139,10 @@ class _Mover:
         moving = self._ongoing.keys() | started.keys()
         if moving != self._moving:
             self._moving = moving
-            self._changed_s = time.monotonic()
+            self._changed_s = monotonic_s()
             self._set_deadline()
-        elif time.monotonic() - self._changed_s > STALLED_S:
-            self._changed_s = time.monotonic()
+        elif monotonic_s() - self._changed_s > STALLED_S:
+            self._changed_s = monotonic_s()
             self._check_receivers()
         return bool(self._moving or self._pending)
 
@@ -150,7 +151,7 @@ class _Mover:
 
         The controller learns of a lifted cordon only with the broker's next heartbeat.
         """
-        deadline_s = time.monotonic() + self._brokers.timeout_s
+        deadline_s = monotonic_s() + self._brokers.timeout_s
         while moves:
             answers = alter_reassignments(self._brokers, moves).items()
             # Partitions that were deleted meanwhile are left out.
@@ -160,7 +161,7 @@ class _Mover:
                 if problem is not None and getattr(problem, "code", None) != NO_PARTITION.code
             }
             for key, problem in problems.items():
-                if "cordoned" not in str(problem) or time.monotonic() > deadline_s:
+                if "cordoned" not in str(problem) or monotonic_s() > deadline_s:
                     if isinstance(problem, Refused):
                         raise Refused(problem.code, f"{key}: {problem}")
                     raise problem
@@ -170,7 +171,7 @@ class _Mover:
     def _set_deadline(self) -> None:
         """Set the time by which a move should have ended: twice what the largest one needs."""
         largest = max(map(self._weight, self._moving), default=0)
-        self._due_s = time.monotonic() + 2 * max(AHEAD_S, largest / max(1, self._rate_bytes))
+        self._due_s = monotonic_s() + 2 * max(AHEAD_S, largest / max(1, self._rate_bytes))
 
     def _check_receivers(self) -> None:
         """Raise ClientError if a broker that should get replicas has stopped."""
@@ -215,7 +216,7 @@ class _Mover:
         It follows the rate at which clients write, and doubles whenever the moves are overdue.
         """
         needed = self._rate_bytes + int(self._meter.written_bytes_s)
-        if self._moving and self._rate_bytes and time.monotonic() > self._due_s:
+        if self._moving and self._rate_bytes and monotonic_s() > self._due_s:
             self._rate_factor *= 2
             self._set_deadline()
         needed *= self._rate_factor

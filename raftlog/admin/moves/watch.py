@@ -12,6 +12,7 @@ from raftlog.client.errors import ClientError
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.ids import TopicPartition
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import size_text
 
 from ..queries.log_dirs import replica_sizes
@@ -57,8 +58,8 @@ class Reporter:
 
 def wait_for_metadata(brokers: Brokers, plan: Assignment) -> None:
     """Wait until the brokers' metadata shows what the controller has just completed."""
-    deadline_s = time.monotonic() + brokers.timeout_s
-    while time.monotonic() < deadline_s:
+    deadline_s = monotonic_s() + brokers.timeout_s
+    while monotonic_s() < deadline_s:
         current = assignment_of(brokers.retry(brokers.metadata))
         if all(current.get(key) == replicas for key, replicas in plan.items()):
             return
@@ -82,7 +83,7 @@ class CopyMeter:
 
     def fraction(self, ongoing: Mapping[TopicPartition, Ongoing]) -> float:
         """Return the copied part, from 0 to 1."""
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         elapsed_s = now_s - self._asked_s
         if elapsed_s < SIZES_EVERY_S:
             return self._fraction

@@ -5,7 +5,6 @@ They use Kafka's config APIs: a question describes a hidden broker config, and a
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -14,6 +13,7 @@ from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_questions import ORDER, OWNER, Answer
 from raftlog.protocol.archive_report import CONFIG_NAME, ArchiveReport
+from raftlog.system.clocks import monotonic_s
 
 from .configs import (
     BROKER,
@@ -66,14 +66,14 @@ def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> Answer 
 
     Return None if the broker has no archive, or is of an earlier release. Raises ClientError.
     """
-    deadline_s = time.monotonic() + wait_s
+    deadline_s = monotonic_s() + wait_s
     # This loop needs no sleep, because the broker pauses before a pending answer.
     while (text := _hidden_config(brokers, node, question)) is not None:
         try:
             answer = Answer.parse(text)
         except ValueError as error:
             raise ClientError(f"the answer of broker {node} can't be read: {error}") from None
-        if not answer.is_pending or time.monotonic() >= deadline_s:
+        if not answer.is_pending or monotonic_s() >= deadline_s:
             return answer
     return None
 

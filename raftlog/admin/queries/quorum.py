@@ -10,6 +10,7 @@ from raftlog.client.errors import InvalidArgument, Refused
 from raftlog.client.wire import WireClient, check
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import METADATA_TOPIC
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.shell import shell_command
 
 if TYPE_CHECKING:
@@ -131,13 +132,13 @@ def _until_done(brokers: Brokers, change: Callable[[], None]) -> tuple[int, ...]
 
     Returns the voters.
     """
-    deadline_s = time.monotonic() + brokers.timeout_s
+    deadline_s = monotonic_s() + brokers.timeout_s
     while True:
         try:
             brokers.retry(change)
             return tuple(sorted(brokers.retry(lambda: _members(brokers)).voters))
         except Refused as error:
-            if error.code != Code.REQUEST_TIMED_OUT or time.monotonic() + PAUSE_S >= deadline_s:
+            if error.code != Code.REQUEST_TIMED_OUT or monotonic_s() + PAUSE_S >= deadline_s:
                 raise
         time.sleep(PAUSE_S)
 

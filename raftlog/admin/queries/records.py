@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -28,6 +27,7 @@ from raftlog.protocol.batches import (
     encode_batch,
     iterate_batches,
 )
+from raftlog.system.clocks import monotonic_s
 
 FETCH_LIMITS: Final = FetchLimits(
     partition_bytes_max=1 << 20, response_bytes_max=1 << 20, wait_ms=FETCH_WAIT_MS
@@ -69,13 +69,13 @@ class PartitionClient:
 
     def _batches_at(self, offset: int) -> list[tuple[BatchHeader, memoryview]]:
         """Return at least one batch. A leader sends none while it waits for its archive."""
-        deadline_s = time.monotonic() + self._brokers.retry_s
+        deadline_s = monotonic_s() + self._brokers.retry_s
         while True:
             data = self._brokers.retry(lambda: self._fetch(offset))
             found = list(iterate_batches(data))
             if found:
                 return found
-            if time.monotonic() >= deadline_s:
+            if monotonic_s() >= deadline_s:
                 raise ClientError(
                     f"{self.name}: the leader has not sent offset {offset}; try again"
                 )

@@ -12,6 +12,7 @@ from raftlog.client.errors import AlreadyExists, ClientError, NotFound, Refused,
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import FIXED_PARTITIONS, TopicId, TopicPartition
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.shell import shell_command
 
 from .configs import BROKER, Resource, config_values, describe_configs
@@ -192,9 +193,9 @@ def _wait_until_shown(
     brokers: Brokers, names: Sequence[str], is_shown: Callable[[int], bool]
 ) -> None:
     """Wait for SHOWN_WAIT_S at most. This never raises, because the change has been made."""
-    deadline_s = time.monotonic() + min(SHOWN_WAIT_S, brokers.timeout_s)
+    deadline_s = monotonic_s() + min(SHOWN_WAIT_S, brokers.timeout_s)
     with contextlib.suppress(ClientError):
-        while names and time.monotonic() < deadline_s:
+        while names and monotonic_s() < deadline_s:
             visible = (
                 topic
                 for topic in brokers.metadata(names).topics

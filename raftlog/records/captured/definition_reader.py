@@ -19,6 +19,7 @@ from raftlog.ids import (
 )
 from raftlog.records.fetching.ranges import offsets_of, records_in
 from raftlog.records.identity import Origin, identity_of, mirror_configs, moves_in
+from raftlog.system.clocks import monotonic_s
 
 from .definitions import Definition, decode_definition, places_of
 
@@ -55,7 +56,7 @@ class DefinitionReader:
             if name not in self._logs:
                 self._logs[name] = _Log(self._brokers, name)
             log = self._logs[name]
-            if time.monotonic() - log.read_s >= age_s_max:
+            if monotonic_s() - log.read_s >= age_s_max:
                 log.read()
             if value := log.values.get(key):
                 if key not in log.decoded:
@@ -97,7 +98,7 @@ class _Log:
         self._awaited_end: Offset = 0
 
     def read(self) -> None:
-        started_s = time.monotonic()
+        started_s = monotonic_s()
         try:
             self._read_new_records()
             self.is_denied = False
@@ -128,10 +129,10 @@ class _Log:
         """Wait for the transactions before `end`, but only once for each."""
         wait_s = 0.0 if end == self._awaited_end else COMMIT_WAIT_S_MAX
         self._awaited_end = end
-        deadline_s = time.monotonic() + wait_s
+        deadline_s = monotonic_s() + wait_s
         while True:
             offsets = offsets_of(self._brokers, self._key, is_committed=True)
-            if offsets.stop >= end or time.monotonic() >= deadline_s:
+            if offsets.stop >= end or monotonic_s() >= deadline_s:
                 return offsets
             time.sleep(POLL_S)
 

@@ -10,7 +10,6 @@ in one step. The latest of all these positions applies.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator, Mapping
 
 import msgspec
@@ -26,6 +25,7 @@ from raftlog.client.errors import NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
+from raftlog.system.clocks import monotonic_s
 
 from ..fetching.single_fetch import read_windows
 from ..identity import mirror_configs, shared_ends
@@ -88,11 +88,11 @@ class OpenLetters:
 
     def count(self, *, timeout_s: float) -> tuple[int, bool]:
         """Return the number of letters, and False if the time was too short to count all."""
-        deadline_s = time.monotonic() + timeout_s
+        deadline_s = monotonic_s() + timeout_s
         count = 0
         for record in read_windows(self._brokers, self._windows()):
             count += self._is_own(record)
-            if time.monotonic() > deadline_s:
+            if monotonic_s() > deadline_s:
                 return count, False
         return count, True
 

@@ -5,7 +5,6 @@ A transaction would not do that: by default, share groups also deliver aborted r
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -22,6 +21,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record
+from raftlog.system.clocks import wall_ms
 
 from ..fetching.single_fetch import UNPACKED_BYTES_MAX
 from ..text.lines import Consumed
@@ -68,7 +68,7 @@ class Retry:
 
         letters.position.offsets |= {job.partition: job.offset + 1 for job in jobs}
         position = (POSITION_HEADER, msgspec.json.encode(letters.position))
-        now_ms = time.time_ns() // 1_000_000  # Retention starts again.
+        now_ms = wall_ms()  # Retention starts again.
         records = [
             Record(number, now_ms, job.key, job.value, tuple(job.headers))
             for number, job in enumerate(jobs)

@@ -9,7 +9,6 @@ librdkafka is not used for this, because it unpacks a whole response at once, wi
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Mapping
 from itertools import groupby
@@ -21,6 +20,7 @@ from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
+from raftlog.system.clocks import monotonic_s
 
 from .batch_order import Order, begins_with, check_order
 from .broker_threads import Address, BrokerThreads, Request
@@ -194,7 +194,7 @@ class Fetcher:
             if key not in ends or offset < ends[key]
         }
         self._ends = ends
-        self._assigned_s = time.monotonic()
+        self._assigned_s = monotonic_s()
         self._plan = None
         self._ready.clear()
         self._failing_s.clear()
@@ -231,10 +231,10 @@ class Fetcher:
 
     def next(self, wait_s: float) -> Fetched | None:
         """Return what was fetched next, or None if nothing arrives in time. Raises ClientError."""
-        deadline_s = time.monotonic() + wait_s
+        deadline_s = monotonic_s() + wait_s
         while not self._ready:
             self._send()
-            left_s = deadline_s - time.monotonic()
+            left_s = deadline_s - monotonic_s()
             if not self._ready:
                 received = self._broker_threads.receive(max(0, min(left_s, RETRY_PAUSE_S)))
                 if received is not None:
@@ -295,7 +295,7 @@ class Fetcher:
         return dict(plan)
 
     def _send(self) -> None:
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         self._limit_search(now_s)
         if self._plan is None:
             self._plan = self._make_plan()
@@ -359,7 +359,7 @@ class Fetcher:
         is_fetch = request.api_key == ApiKey.FETCH
         code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
         if self._size is not None and is_fetch:
-            self._size.took(time.monotonic() - sent_s, size_bytes=_records_bytes(answer))
+            self._size.took(monotonic_s() - sent_s, size_bytes=_records_bytes(answer))
         if isinstance(answer, Unreachable):
             self._give_back(wanted, answer)
         elif code == Code.FETCH_SESSION_ID_NOT_FOUND:
@@ -407,7 +407,7 @@ class Fetcher:
         """
         ((key, (leader, position)),) = wanted.items()
         if (
-            not self._stalls.is_stalled(key, time.monotonic())
+            not self._stalls.is_stalled(key, monotonic_s())
             or self._leaders.current.get(key) != leader
         ):
             return
@@ -419,7 +419,7 @@ class Fetcher:
         self._note_failure(key, f"{problem}, although the partition goes on. {scrub_advice(key)}")
 
     def _note_failure(self, key: TopicPartition, problem: str) -> None:
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         duration_s = now_s - self._failing_s.setdefault(key, now_s)
         if duration_s >= UNREADABLE_S:
             self._ready.append(Unreadable(key, problem, duration_s))
@@ -476,7 +476,7 @@ class Fetcher:
         # later leader appears within DOUBT_S, the group's offsets are from another cluster.
         seems_deposed = (
             NO_LEADER_EPOCH < leader.epoch < position.epoch
-            and time.monotonic() - self._assigned_s < DOUBT_S
+            and monotonic_s() - self._assigned_s < DOUBT_S
         )
         if code in PASSING_CODES or seems_deposed:
             self._leaders.forget(key)
@@ -572,7 +572,7 @@ class Fetcher:
             self._stalls.end(key)
             self._ready.append(End(key, position.offset))
         elif not has_batch:
-            self._stalls.begin(key, time.monotonic())
+            self._stalls.begin(key, monotonic_s())
 
     def _refute(self, key: TopicPartition, leader: Leader, position: Position) -> None:
         """Handle a batch after a gap that the leader does not have at the offset in its header.

@@ -6,7 +6,6 @@ so is the id of a deleted topic (KIP-320, KIP-516).
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -18,6 +17,7 @@ from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
+from raftlog.system.clocks import monotonic_s
 
 from .broker_threads import Address, BrokerThreads, Request
 
@@ -98,7 +98,7 @@ class Leaders:
 
         It is due sooner if a leader is unknown (`is_searching`) or does not answer (`is_slow`).
         """
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         if now_s - self._described_s > SLOW_S:  # The last search has ended.
             self._pause_s = RETRY_PAUSE_S
         if is_searching:
@@ -171,7 +171,7 @@ class Leaders:
 
     def _raise_if_lasting(self, subject: Subject, error: ClientError) -> None:
         """Note an error, and raise it if the subject has been failing for DOUBT_S."""
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         first_s, last_s = self._error_times.get(subject, (now_s, now_s))
         if now_s - last_s >= 2 * METADATA_AGE_S_MAX:  # The last error is too old to count.
             first_s = now_s

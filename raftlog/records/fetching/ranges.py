@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -12,6 +11,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.ids import TopicPartition
 from raftlog.records.text.lines import Consumed
+from raftlog.system.clocks import monotonic_s
 
 from .unpacking import Batches
 
@@ -26,7 +26,7 @@ def records_in(
     brokers: Brokers, key: TopicPartition, offsets: range, *, is_committed: bool = True
 ) -> Iterator[Consumed]:
     offset = offsets.start
-    progress_s = time.monotonic()
+    progress_s = monotonic_s()
     while offset < offsets.stop:
         fetched = fetch_partitions(
             brokers, {key: offset}, LIMITS, retry_s=brokers.retry_s, is_committed=is_committed
@@ -37,6 +37,6 @@ def records_in(
         yield from batches.checked(offsets.stop)
         if batches.offset > offset:
             offset = batches.offset
-            progress_s = time.monotonic()
-        elif time.monotonic() - progress_s > brokers.timeout_s:
+            progress_s = monotonic_s()
+        elif monotonic_s() - progress_s > brokers.timeout_s:
             raise Unreachable(f"can't read {key} at offset {offset}: a transaction may be open")

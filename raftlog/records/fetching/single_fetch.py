@@ -17,6 +17,7 @@ from raftlog.codes import Code
 from raftlog.errors import MessageTooLarge, RaftlogError
 from raftlog.ids import TopicPartition
 from raftlog.records.text.lines import Consumed
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.shell import shell_command
 
 from .unpacking import Batches, DamagedBatch, unreadable
@@ -80,7 +81,7 @@ def read_windows(
     """
     offsets = {key: start for key, (start, _) in windows.items()}
     leaders = brokers.leaders({key.topic for key in windows})
-    answered_s = time.monotonic()
+    answered_s = monotonic_s()
     while offsets:
         before = dict(offsets)
         fetched = fetch(
@@ -110,8 +111,8 @@ def read_windows(
             if offsets[key] >= end:
                 del offsets[key]
         if offsets != before:
-            answered_s = time.monotonic()
-        elif time.monotonic() - answered_s > SILENCE_S_MAX:
+            answered_s = monotonic_s()
+        elif monotonic_s() - answered_s > SILENCE_S_MAX:
             raise Unreachable(
                 f"no records from the leader of {next(iter(offsets))} for {SILENCE_S_MAX:.0f} s"
             )

@@ -12,7 +12,6 @@ before it continues at another offset.
 
 from __future__ import annotations
 
-import time
 import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
@@ -29,6 +28,7 @@ from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.records.delivery_problems import may_have_gaps, why_silent, why_unread
 from raftlog.records.text.lines import Consumed
+from raftlog.system.clocks import monotonic_s
 
 from .membership import DISCOVERY_S, Membership
 from .ranges import Bounds, Range
@@ -332,7 +332,7 @@ class Reader:
 
         Raises ClientError, Unreachable.
         """
-        answered_s = time.monotonic()
+        answered_s = monotonic_s()
         had_partitions = False
         discovery_due_s = 0.0
         while selection.count is None or self.selected < selection.count:
@@ -341,8 +341,8 @@ class Reader:
             self._events.polling()
             if self._member is not None:
                 self._member.poll(0 if self._assigned else POLL_S)
-            elif self._following and selection.follow and time.monotonic() >= discovery_due_s:
-                discovery_due_s = time.monotonic() + POLL_S
+            elif self._following and selection.follow and monotonic_s() >= discovery_due_s:
+                discovery_due_s = monotonic_s() + POLL_S
                 self._add_new_partitions(self._following)
 
             has_advanced = self._current is not None
@@ -355,10 +355,10 @@ class Reader:
                 yield from self._take(*self._current, min(selection.batch_max, left), selection)
 
             if has_advanced or selection.follow or self.has_partitions != had_partitions:
-                answered_s = time.monotonic()
+                answered_s = monotonic_s()
                 had_partitions = self.has_partitions
             self._check_silence(
-                time.monotonic() - answered_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX
+                monotonic_s() - answered_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX
             )
 
     def batches(self) -> Iterator[Batches]:
@@ -370,7 +370,7 @@ class Reader:
         """
         from raftlog.records.fetching.fetcher import Recreated
 
-        answered_s = time.monotonic()
+        answered_s = monotonic_s()
         while not self.is_at_end:
             self._events.polling()
             fetched = self._fetcher.next(POLL_S)
@@ -384,8 +384,8 @@ class Reader:
                     batches, _ = self._current
                     yield batches
                     self._finish(batches)
-                answered_s = time.monotonic()
-            self._check_silence(time.monotonic() - answered_s, SILENCE_S_MAX)
+                answered_s = monotonic_s()
+            self._check_silence(monotonic_s() - answered_s, SILENCE_S_MAX)
 
     def _check_silence(self, silence_s: float, silence_s_max: float) -> None:
         """Raise NotFound or Unreachable if the reader has waited too long."""

@@ -14,7 +14,6 @@ A record counts as acknowledged only when its delivery report has arrived.
 from __future__ import annotations
 
 import math
-import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -95,7 +94,7 @@ class Sender:
         self._topic = topic
         self._acks = acks
         self._rejects = rejects
-        self._started_s = self._answered_s = time.monotonic()
+        self._started_s = self._answered_s = monotonic_s()
         self._is_silence_explained = False
         # The records of refused batches. They are sent again only if there is a rejects file.
         self._to_resend: deque[Record] = deque()
@@ -123,13 +122,13 @@ class Sender:
             problem = ClientError(str(error))
         except KeyboardInterrupt:
             problem = Interrupted("interrupted")
-            wait_until_s = time.monotonic() + INTERRUPTED_S_MAX
+            wait_until_s = monotonic_s() + INTERRUPTED_S_MAX
             self._is_silence_explained = True
 
         self._deadline_s = monotonic_s() + self.limit.left_s
         try:
             # Without a deadline, each record fails after the delivery timeout.
-            while self._is_waiting() and time.monotonic() < wait_until_s:
+            while self._is_waiting() and monotonic_s() < wait_until_s:
                 if monotonic_s() >= self._deadline_s:
                     self._expire()
                 refresh()
@@ -211,7 +210,7 @@ class Sender:
 
     def _explain_silence(self) -> None:
         """Warn once, with the reason, if no acknowledgement has arrived for SILENCE_S_MAX."""
-        if time.monotonic() - self._answered_s <= SILENCE_S_MAX:
+        if monotonic_s() - self._answered_s <= SILENCE_S_MAX:
             return
         from confluent_kafka import KafkaException
 
@@ -220,7 +219,7 @@ class Sender:
             self._producer.poll(0)
         is_silent = (
             self.sent > self.acknowledged + self.failed
-            and time.monotonic() - self._answered_s > SILENCE_S_MAX
+            and monotonic_s() - self._answered_s > SILENCE_S_MAX
         )
         if is_silent and not self._is_silence_explained:
             self._is_silence_explained = True
@@ -280,7 +279,7 @@ class Sender:
             arguments["timestamp"] = record.timestamp_ms
         if self.sent == self.acknowledged + self.failed:
             # No record is in flight, so the wait for an acknowledgement begins here.
-            self._answered_s = time.monotonic()
+            self._answered_s = monotonic_s()
         while True:
             try:
                 self._producer.produce(self._topic, **arguments)
@@ -332,7 +331,7 @@ class Sender:
         if error is None:
             self.end_offsets[message.partition() or 0] = (message.offset() or 0) + 1
             self.acknowledged += 1
-            self._answered_s = time.monotonic()
+            self._answered_s = monotonic_s()
         else:
             self._fail(self._expiry or error)
 
@@ -371,7 +370,7 @@ class Sender:
 
     @property
     def elapsed_s(self) -> float:
-        return time.monotonic() - self._started_s
+        return monotonic_s() - self._started_s
 
     @property
     def is_complete(self) -> bool:
@@ -479,7 +478,7 @@ class TransactionalSender(Sender):
         """
         from confluent_kafka import KafkaError, KafkaException
 
-        deadline_s = time.monotonic() + limited(timeout_s or 0)
+        deadline_s = monotonic_s() + limited(timeout_s or 0)
         arguments = () if timeout_s is None else (STEP_S_MAX,)
         while True:
             try:
@@ -487,12 +486,12 @@ class TransactionalSender(Sender):
                 return
             except KafkaException as error:
                 if self.interrupts.count:
-                    deadline_s = min(deadline_s, time.monotonic() + INTERRUPTED_S_MAX)
+                    deadline_s = min(deadline_s, monotonic_s() + INTERRUPTED_S_MAX)
                 # After a timeout, librdkafka continues the step, and the next call waits for it.
                 cause = error.args[0]
                 # It may name the last error instead, such as a coordinator that is loading.
                 is_pending = cause.code() == KafkaError._TIMED_OUT or cause.retriable()
-                if not is_pending or time.monotonic() >= deadline_s:
+                if not is_pending or monotonic_s() >= deadline_s:
                     step_name = step.__name__.replace("_", " ")
                     raise _refusal(cause, f"{step_name}: {cause.str()}") from None
 

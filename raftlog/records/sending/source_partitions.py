@@ -12,6 +12,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import counted
 
 if TYPE_CHECKING:
@@ -87,8 +88,8 @@ def _wait_until_known(producer: Producer, topic: str, count: int, *, timeout_s: 
     """Wait until the producer knows `count` partitions. It refuses records for unknown ones."""
     from confluent_kafka import KafkaException
 
-    deadline_s = time.monotonic() + timeout_s
-    while time.monotonic() < deadline_s:
+    deadline_s = monotonic_s() + timeout_s
+    while monotonic_s() < deadline_s:
         with suppress(KafkaException):
             if len(producer.list_topics(topic, timeout_s).topics[topic].partitions) >= count:
                 return

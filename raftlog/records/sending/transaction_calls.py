@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
+
+from raftlog.system.clocks import monotonic_s
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -20,7 +21,7 @@ def finish(
     """Wait for a call such as `commit_transaction`, which continues after each timeout."""
     from confluent_kafka import KafkaException
 
-    started_s = time.monotonic()
+    started_s = monotonic_s()
     while True:
         try:
             step(STEP_S)
@@ -30,9 +31,9 @@ def finish(
             # After a timeout, the code may be that of the last attempt, such as a loading
             # coordinator.
             may_continue = cause.retriable() or cause.code() == cause._TIMED_OUT
-            if not may_continue or time.monotonic() - started_s >= timeout_s:
+            if not may_continue or monotonic_s() - started_s >= timeout_s:
                 raise
-        on_wait(time.monotonic() - started_s)
+        on_wait(monotonic_s() - started_s)
 
 
 def kafka_error_of(error: BaseException | None) -> KafkaError | None:

@@ -20,6 +20,7 @@ from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey
 from raftlog.records.fetching.broker_threads import Address
+from raftlog.system.clocks import monotonic_s
 
 from .acquired import Acquired
 from .share_membership import SharePlace
@@ -98,13 +99,13 @@ class ShareFetcher:
 
     def next(self, wait_s: float, *, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if none arrive in time. Raises ClientError."""
-        deadline_s = time.monotonic() + wait_s
-        while not self._ready and time.monotonic() < deadline_s:
+        deadline_s = monotonic_s() + wait_s
+        while not self._ready and monotonic_s() < deadline_s:
             if self._refusal is not None:
                 raise self._refusal
             self._send(count_max)
             self._receive(RETRY_PAUSE_S if self._plan else RETRY_PAUSE_S / 10)
-        self._progress_s = self._renewed_s = time.monotonic()
+        self._progress_s = self._renewed_s = monotonic_s()
         self._held = self._ready.popleft() if self._ready else None
         return self._held
 
@@ -116,7 +117,7 @@ class ShareFetcher:
         parts = delivery.parts.items()
         with self._lock:
             self.is_acknowledgement_due = False
-            self._progress_s = time.monotonic()
+            self._progress_s = monotonic_s()
             if is_last:
                 self._held = None
                 self._holes |= {place: size for place, part in parts if (size := part.hole_size())}
@@ -128,7 +129,7 @@ class ShareFetcher:
             # If the locks are lost, the caller learns that from its next acknowledgement.
             with self._lock, suppress(ClientError):
                 held = self._held
-                now_s = time.monotonic()
+                now_s = monotonic_s()
                 is_due = now_s - self._renewed_s >= self._sessions.renewal_s
                 if held is not None and is_due and now_s - self._progress_s < HOLD_S_MAX:
                     self._renewed_s = now_s
@@ -178,8 +179,8 @@ class ShareFetcher:
 
     def _await(self, address: Address) -> bool:
         """Wait for the open request to a broker. Return False if it is not answered in time."""
-        deadline_s = time.monotonic() + self._timeout_s
-        while address in self._sessions.asking and (left_s := deadline_s - time.monotonic()) > 0:
+        deadline_s = monotonic_s() + self._timeout_s
+        while address in self._sessions.asking and (left_s := deadline_s - monotonic_s()) > 0:
             self._receive(left_s)
         return address not in self._sessions.asking
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import threading
-import time
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicId
 from raftlog.records.fetching.leaders import DOUBT_S, PASSING_CODES, SEARCH_PAUSE_S_MAX
+from raftlog.system.clocks import monotonic_s
 
 JOINING: Final = 0  # Epochs of a member.
 LEAVING: Final = -1
@@ -51,7 +51,7 @@ class ShareMembership:
         self._epoch = JOINING
         self._assigned: frozenset[SharePlace] = frozenset()
         self._error: Exception | None = None
-        self._used_s = time.monotonic()
+        self._used_s = monotonic_s()
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="raftlog-heartbeat", daemon=True)
         self._thread.start()
@@ -72,7 +72,7 @@ class ShareMembership:
 
     def keep_alive(self) -> None:
         """Continue the heartbeats for another IDLE_S_MAX."""
-        self._used_s = time.monotonic()
+        self._used_s = monotonic_s()
 
     def _run(self) -> None:
         try:
@@ -91,7 +91,7 @@ class ShareMembership:
         # Since when heartbeats have failed with an error that may be permanent, such as a login.
         failing_since_s: float | None = None
         while not self._closing.wait(pause_s):
-            if time.monotonic() - self._used_s > IDLE_S_MAX:
+            if monotonic_s() - self._used_s > IDLE_S_MAX:
                 continue
             try:
                 pause_s = self._beat(brokers)
@@ -114,8 +114,8 @@ class ShareMembership:
                 elif isinstance(error, Refused):
                     raise
                 else:
-                    failing_since_s = failing_since_s or time.monotonic()
-                    if time.monotonic() - failing_since_s > DOUBT_S:
+                    failing_since_s = failing_since_s or monotonic_s()
+                    if monotonic_s() - failing_since_s > DOUBT_S:
                         raise
 
     def _beat(self, brokers: Brokers) -> float:

@@ -13,8 +13,8 @@ in between.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.errors import Refused, Unreachable
@@ -22,6 +22,7 @@ from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.records.reading.reader import POLL_S, SILENCE_S_MAX, Events
 from raftlog.records.text.lines import Consumed
+from raftlog.system.clocks import monotonic_s
 
 if TYPE_CHECKING:
     from .share_fetcher import Delivery
@@ -53,7 +54,7 @@ class ShareReader:
         self._group = group
         self._events = events
         self._decode = decode
-        self._join = lambda: ShareFetcher(session, group, topics, on_outage=events.outage)
+        self._join = partial(ShareFetcher, session, group, topics, on_outage=events.outage)
         self._fetcher = self._join()
 
     def close(self) -> None:
@@ -87,7 +88,7 @@ class ShareReader:
 
             before = confirmed = yielded
             failure = None
-            polled_s = time.monotonic()
+            polled_s = monotonic_s()
             is_finished = False
             try:
                 parts = delivery.parts.values()
@@ -110,7 +111,7 @@ class ShareReader:
                 has_lost_locks = (
                     isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
                 )
-                busy_s = time.monotonic() - polled_s
+                busy_s = monotonic_s() - polled_s
                 # Locks are also lost when the leader changes, so the time must fit, too.
                 is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN
                 if failure is not None and yielded > confirmed and not is_too_slow:
@@ -159,14 +160,14 @@ class ShareReader:
         """
         quiet_s = failing_s = 0.0
         while quiet_s < quiet_s_max:
-            began_s = time.monotonic()
+            began_s = monotonic_s()
             self._events.polling()
             if (delivery := self._poll(count_max, follow=quiet_s_max == math.inf)) is not None:
                 return delivery
             if (trouble := self._fetcher.trouble) is None:
-                quiet_s += time.monotonic() - began_s
+                quiet_s += monotonic_s() - began_s
                 continue
-            failing_s += time.monotonic() - began_s
+            failing_s += monotonic_s() - began_s
             # A reader that follows has no limit, and waits for the cluster.
             if failing_s > SILENCE_S_MAX and quiet_s_max < math.inf:
                 raise Unreachable(

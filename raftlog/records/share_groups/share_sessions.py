@@ -6,7 +6,6 @@ member's records.
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from raftlog.ids import EPOCH_MAX, TopicPartition
 from raftlog.records.fetching.broker_threads import Address, BrokerThreads, Request
 from raftlog.records.fetching.leaders import PASSING_CODES, SLOW_S, Leaders
 from raftlog.records.fetching.single_fetch import ANSWER_BYTES_MAX
+from raftlog.system.clocks import monotonic_s
 
 from .acquired import RENEWED, Acknowledgement
 from .share_membership import ShareMembership, SharePlace
@@ -103,7 +103,7 @@ class ShareSessions:
 
     def is_slow(self, address: Address) -> bool:
         """True if the open request to this broker should have been answered by now."""
-        return time.monotonic() - self.asking[address] > SLOW_S
+        return monotonic_s() - self.asking[address] > SLOW_S
 
     def key(self, place: SharePlace) -> TopicPartition:
         topic_id, number = place
@@ -172,7 +172,7 @@ class ShareSessions:
         self._ask(address, ApiKey.SHARE_ACKNOWLEDGE, fields)
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
-        self.asking[address] = time.monotonic()
+        self.asking[address] = monotonic_s()
         epoch = {"share_session_epoch": self._sessions[address].epoch}
         self._broker_threads.send(Request(address, api_key, self.member.ids | epoch | fields))
 

@@ -67,7 +67,7 @@ class Broker:
         self.now_s = 0.0
         monkeypatch.setattr(fetcher, "BrokerThreads", lambda _session: self)
         for module in (fetcher, leaders, reader):
-            monkeypatch.setattr(module, "time", Fields(monotonic=lambda: self.now_s))
+            monkeypatch.setattr(module, "monotonic_s", lambda: self.now_s)
 
     def receive(self, _wait_s: float) -> tuple[Request, Any] | None:
         self.now_s += 0.1

@@ -30,7 +30,7 @@ class Producer:
 @pytest.mark.parametrize(("is_answering", "count"), [(True, 0), (False, 1)])
 def test_a_slow_pipe_gets_a_warning_only_in_an_outage(monkeypatch, is_answering, count):
     clock = mock.Mock(return_value=0)
-    monkeypatch.setattr(sender, "time", SimpleNamespace(monotonic=clock))
+    monkeypatch.setattr(sender, "monotonic_s", clock)
     monkeypatch.setattr(sender, "why_no_answer", lambda session, topic: None)
     warnings = []
 
