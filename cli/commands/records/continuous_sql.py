@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
+from zoneinfo import available_timezones
 
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.jobs.query.options import MEMORY_BYTES_DEFAULT, WINDOW_START, Options
+from raftlog.jobs.query.options import MEMORY_BYTES_DEFAULT, UTC, WINDOW_START, Options
 from raftlog.jobs.runtime.work import OnReport, Task, Work
 from raftlog.system.terminal import check_reader
 from raftlog.text.numbers import parse_size
@@ -37,6 +38,19 @@ def parse_memory(text: str | None) -> int:
         return MEMORY_BYTES_DEFAULT if text is None else parse_size(text)
     except ValueError as error:
         raise InvalidArgument(f"--memory: {error}") from None
+
+
+def parse_zone(text: str | None) -> str | None:
+    """Return the official spelling. `localtime` would be another zone on a standby."""
+    if text is None:
+        return None
+    for name in {UTC, *available_timezones()} - {"localtime"}:
+        if name.lower() == text.lower():
+            return name
+    raise InvalidArgument(
+        f"--time-zone: this machine knows no zone {text!r}; give a name such as Europe/Berlin. "
+        "If it knows none, install the package tzdata"
+    )
 
 
 def parse_key(texts: Sequence[str], *, has_windows: bool) -> tuple[str, ...]:

@@ -30,7 +30,7 @@ from ...exits import EXIT_OK
 from ...terminal.output import print_error
 from ...terminal.signals import check_interrupted, raising_on_hangup
 from ...work import Action, as_plain_command
-from .continuous_sql import continuous_task, parse_key, parse_memory, parse_window
+from .continuous_sql import continuous_task, parse_key, parse_memory, parse_window, parse_zone
 from .table_options import TypesOption
 from .table_output import FORMS, Warnings, print_batches, save_batches
 
@@ -213,7 +213,7 @@ def sql(
         types=tuple(types or ()),
         latest=tuple(latest or ()),
         latest_rows=tuple(latest_rows or ()),
-        time_zone=time_zone,
+        time_zone=parse_zone(time_zone),
         registry=registry,
         sample=sample,
         memory_bytes=parse_memory(memory),

@@ -16,11 +16,14 @@ options.py       what the user has asked for
 steps.py         reads new records, computes their rows, and commits
 query.py         runs the query over some records
 syntax.py        PURE: finds the clocks, file functions and unnamed columns of a query
+own_columns.py   lets a named `_timestamp` or `_key` win over that of a `*`
 plans.py         PURE: refuses a query whose answer would depend on the size of a step
 source.py        chooses the types of the source once, and decodes its records
 windows.py       keeps the records of recent windows, and reads those of the others again
+grid.py          PURE: where windows begin, in a time zone
+redo.py          divides the windows of a changed query into steps
 window_index.py  finds the records of a window in a topic
-retention.py     estimates up to which time the source's records were deleted
+retention.py     tells what retention will take, and estimates what it has taken
 output.py        the interface of the target and of the terminal
 target.py        writes the rows into a topic, with the offsets
 target_topic.py  creates that topic, and waits until its commits are readable

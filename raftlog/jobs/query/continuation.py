@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.tables.scan import Topic
 from raftlog.text.shell import shell_command
 
-from .options import Options, group_of
-from .position import Position
+from .grid import Grid
+from .options import UTC, Options, group_of
+from .position import Layout, Position
 
 
 def position_to_continue(
-    options: Options, stored: Position | None, fingerprint: str, last_step: int | None
+    options: Options,
+    stored: Position | None,
+    fingerprint: str,
+    last_step: int | None,
+    source: Topic,
 ) -> Position | None:
     """Return the position, or None to begin at the start of the source. Raises PossibleLoss.
 
     `last_step` has written the target's newest row. It is None if the target is empty.
+    The position of a changed query has no types, because it may use other fields.
     """
     target = options.target
     assert target is not None
@@ -24,9 +31,17 @@ def position_to_continue(
         return stored if stored is not None and is_same and not stored.facts.step else None
     advice = new_target_advice(target)
     if stored is not None and not is_same:
-        raise PossibleLoss(
-            f"{target} has the rows of another query, or of other --window, --key or "
-            f"--types. {advice}"
+        if problem := _obstacle_to_change(options, stored.facts.layout, source.name):
+            raise PossibleLoss(
+                f"{target} has the rows of another query{problem}. Otherwise: {advice}"
+            )
+        # If all records are computed again, those that were set aside get another chance.
+        is_redone = options.window_ms and not any(each.start for each in source.offsets.values())
+        return stored.with_facts(
+            fingerprint=fingerprint,
+            types="",
+            redo_ms=0 if options.window_ms else None,
+            run=f"{fingerprint[:8]}-{last_step}" if is_redone else stored.facts.run,
         )
     if stored is None and not options.accepts_loss:
         if not last_step:  # The name may be a slip, so do not advise to delete the topic.
@@ -40,6 +55,50 @@ def position_to_continue(
             "mirror is bringing the source back, restart the query after the promotion instead"
         )
     return stored
+
+
+def change_text(options: Options, position: Position, source: str) -> str:
+    if options.window_ms:
+        return f"the query has changed; computing the windows again that {source} still has whole"
+    if layout_of(options, source).is_view:
+        return "the query has changed; computing all its rows again"
+    places = (f"{source}-{n} at offset {offset}" for n, offset in sorted(position.offsets.items()))
+    return f"the query has changed; earlier rows stay, and the change begins in {', '.join(places)}"
+
+
+def layout_of(options: Options, source: str) -> Layout:
+    is_view = source in (*options.latest, *options.latest_rows)
+    return Layout(source, is_view, options.window_ms, options.time_zone)
+
+
+def _obstacle_to_change(options: Options, old: Layout | None, source: str) -> str | None:
+    """Return why the query must not replace the stored one, as the end of a sentence."""
+    if old is None:
+        return (
+            ", whose --window an earlier release did not store. To change it in place, start it "
+            "once as it was, and then the new one with --accept-change"
+        )
+    new = layout_of(options, source)
+    zone = old.time_zone or UTC
+    if (old.source, old.is_view) != (new.source, new.is_view):
+        kind = "table" if old.is_view else "stream"
+        return f", which reads {old.source} as a {kind}. That can't be changed in place"
+    if _grid_of(old) != _grid_of(new):
+        windows = (
+            f"--window {old.window_ms}ms --time-zone {zone}" if old.window_ms else "no --window"
+        )
+        return f", which has {windows}. That can't be changed in place"
+    if not options.accepts_change:
+        return (
+            f", or of other options such as --key, --types or --time-zone (it has {zone}). "
+            "--accept-change (in a job: `accept-change = true`) changes it in place, and keeps "
+            "its history"
+        )
+    return None
+
+
+def _grid_of(layout: Layout) -> Grid | None:
+    return Grid.of(layout.window_ms, layout.time_zone) if layout.window_ms else None
 
 
 def new_target_advice(target: str) -> str:

@@ -9,6 +9,7 @@ from raftlog.ids import SQL_ERRORS_SUFFIX, SQL_GROUP_PREFIX
 from raftlog.tables import SAMPLE_DEFAULT
 
 WINDOW_START: Final = "window_start"  # Each row of a window gets this column.
+UTC: Final = "UTC"
 MEMORY_BYTES_DEFAULT: Final = 2**30
 
 

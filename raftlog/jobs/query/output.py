@@ -43,6 +43,7 @@ class Output:
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()
     retention = Retention()  # The source's retention at the last start.
+    has_own_times = False  # True if the query computes the timestamps of its rows.
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         """Drop what is not committed. Return where to continue, or None for a first start."""

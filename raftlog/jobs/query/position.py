@@ -24,6 +24,15 @@ LAST_RECORD: Final = re.compile(rf"{SQL_MARK} (\d{{1,19}}):(\d{{1,10}})")
 METADATA_BYTES_MAX: Final = 4095  # Kafka's default limit, without a final zero byte.
 
 
+class Layout(NamedTuple):
+    """What a row of the target stands for. A changed query must keep this meaning."""
+
+    source: str
+    is_view: bool
+    window_ms: int | None
+    time_zone: str | None
+
+
 class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The metadata of the offsets. It is committed with them, so the two always agree."""
 
@@ -35,6 +44,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     writer: str = ""  # It is random, and tells an instance that another one has taken over.
     last: LastRecord | None = None  # Only the stored form has it here, for partition 0.
     caught_up_ms: int | None = None  # Only for a query that passes deletes on.
+    layout: Layout | None = None  # Earlier releases did not store it.
+    redo_ms: int | None = None  # The windows from this one on are still those of an earlier query.
 
 
 class Position(NamedTuple):
@@ -67,7 +78,9 @@ class Position(NamedTuple):
             return f"{SQL_MARK} {last.offset}:{last.checksum}" if last else SQL_MARK
         text = msgspec.json.encode(self.with_facts(last=last).facts)
         if len(PREFIX) + len(text) > METADATA_BYTES_MAX:  # The types need the room.
-            text = msgspec.json.encode(self.with_facts(last=None, caught_up_ms=None).facts)
+            text = msgspec.json.encode(
+                self.with_facts(last=None, caught_up_ms=None, layout=None).facts
+            )
         return PREFIX + text.decode()
 
     def commits(self, source: str) -> dict[TopicPartition, Commit]:

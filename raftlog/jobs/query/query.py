@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import pairwise
@@ -42,8 +43,10 @@ from raftlog.tables.sql_tables import (
 from raftlog.tables.sql_uses import name_in_query
 
 from . import syntax
-from .options import WINDOW_START, Options, errors_topic_of
+from .grid import HOUR_MS
+from .options import UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
+from .own_columns import with_own_column
 from .plans import check_per_record, may_reorder, refuse_null_words
 
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
@@ -52,6 +55,10 @@ RECORD_ERRORS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSup
 NEW_FIELD: Final = pa.field("raftlog_new", pa.string())  # It tests what a later field would change.
 # A query works with these types as with the usual ones. They test where a column comes from.
 OTHER_TYPES: Final = pa.schema({OFFSET: pa.int32(), TIMESTAMP: pa.timestamp("us")})
+# These words make a time whose hour and day depend on the time zone.
+ZONE_WORDS: Final = frozenset(
+    {"timestamptz", "to_timestamp", "make_timestamptz", "strptime", "zone"}
+)
 FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of these is a file.
 
 
@@ -97,7 +104,8 @@ class Query:
             self._database = stack.enter_context(duckdb.connect(config=config))
             self._database.execute(
                 "set enable_progress_bar = false; set explain_output = 'all'; "
-                f"set TimeZone = 'UTC'; set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
+                f"set TimeZone = {sql_text.quoted_string(options.time_zone or UTC)}; "
+                f"set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
             if options.target is not None:
@@ -129,7 +137,14 @@ class Query:
         names = [call.replaced_by(sql_text.quoted_string(call.name)) for call in calls]
         tokens = sql_text.tokens_of(sql_text.edited(options.text, names))
         parts = [[each.text for each in tokens if each.text != ";"], options.window_ms, options.key]
-        return hashlib.sha256(json.dumps([*parts, options.types]).encode()).hexdigest()[:16]
+        # Options of later releases count only if they are given, so stored hashes stay valid.
+        later = {
+            "time_zone": options.time_zone != UTC and options.time_zone,
+            "latest": sorted(options.latest),
+            "latest_rows": sorted(options.latest_rows),
+        }
+        given = [(name, value) for name, value in later.items() if value]
+        return hashlib.sha256(json.dumps([*parts, options.types, *given]).encode()).hexdigest()[:16]
 
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
@@ -168,6 +183,23 @@ class Query:
     def _keeps_times(self) -> bool:
         """True if each row becomes a record with the timestamp of the one that it comes from."""
         return self._options.target is not None and self._options.window_ms is None
+
+    @property
+    def has_own_times(self) -> bool:
+        return self._keeps_times and syntax.defines(self._tables.nodes, TIMESTAMP)
+
+    def _warn_of_zone(self, columns: pa.Schema) -> None:
+        """Warn if the query may give other rows than it did when it ran once, in the local zone."""
+        if self._options.time_zone or not (time.timezone or time.daylight):
+            return
+        places = (at for at, kind in simple_types(pa.struct(columns)) if getattr(kind, "tz", None))
+        uses_times = not self._identifiers.isdisjoint([*ZONE_WORDS, *map(name_in_query, places)])
+        window_ms = self._options.window_ms or 1
+        if uses_times or window_ms > HOUR_MS or time.timezone * 1000 % window_ms:
+            self._warn(
+                "the hours and days of this query are those of UTC, not of this machine's time "
+                "zone; --time-zone chooses one, and `--time-zone UTC` ends this warning"
+            )
 
     def _only_topic(self, topics: Sequence[str]) -> str:
         found = topics_among(self._tables.names, topics)
@@ -229,6 +261,9 @@ class Query:
                 self._tables.uses,
                 may_bind=True,
             )
+            for name in WRITTEN_COLUMNS:
+                if self._keeps_times and syntax.defines(self._tables.nodes, name):
+                    self._text = with_own_column(self._database, self._text, name)
             result = with_bignums_as_text(self._database.sql(self._text))
             check_exportable(result)
             self._order_by = ""
@@ -244,6 +279,7 @@ class Query:
             kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
             self.schema = pa.schema(zip(names, kinds, strict=True))
             self._check_names()
+            self._warn_of_zone(columns)
             for view in self._views:
                 check_doubts(self._database, self._text, view, self._warn)
                 view.report(self._warn, is_saved=False)

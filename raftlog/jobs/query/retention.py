@@ -1,18 +1,58 @@
-"""Estimates up to which time retention has deleted the records of a topic. No broker tells that."""
+"""Tells what retention will take from a query, and estimates what it has taken."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from statistics import median_low
 from typing import Final
 
 from raftlog.client.errors import NotAuthorized
+from raftlog.pipeline.positions import Retention
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner, Topic
+from raftlog.text.display import duration_text
+from raftlog.text.shell import shell_command
+
+from .options import Options
 
 HEAD_OFFSETS: Final = 100  # A partition with fewer offsets counts as quiet.
 HEAD_RECORDS: Final = 3  # Their median ignores one record that is late, or from the future.
+
+
+def retention_problems(
+    options: Options,
+    source: str,
+    of_source: Retention,
+    of_target: Retention,
+    *,
+    has_own_times: bool,
+) -> Iterator[str]:
+    """Yield a warning for each topic whose retention does not suit the query."""
+    window_ms = options.window_ms
+    if window_ms and of_source.records_ms is not None and of_source.records_ms <= window_ms:
+        yield (
+            f"the retention of {source} is {duration_text(of_source.records_ms / 1000)}, too short "
+            f"for a window of {duration_text(window_ms / 1000)}. After a restart, a window that "
+            "has lost records keeps its rows, and its new records are set aside. Add up shorter "
+            f"windows with --latest, or run `{_keeping(source, 2 * window_ms)}`"
+        )
+    if options.target is None or of_target.records_ms is None:
+        return
+    is_shorter = of_source.records_ms is None or of_target.records_ms < of_source.records_ms
+    if window_ms or has_own_times or is_shorter:
+        yield (
+            f"the retention of {options.target} deletes rows whose timestamps are older than "
+            f"{duration_text(of_target.records_ms / 1000)}, even if they were just written. "
+            f"To keep them, run `{_keeping(options.target, -1)}`"
+        )
+
+
+def _keeping(topic: str, retention_ms: int) -> str:
+    return shell_command(
+        "raftlog", "topics", "alter", "-c", f"retention.ms={retention_ms}", names=[topic]
+    )
 
 
 def deleted_until_ms(client: TableClient, scanner: Scanner, topic: Topic) -> int:

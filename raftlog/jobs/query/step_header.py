@@ -22,6 +22,7 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.origin import last_headers
 from raftlog.tables.scan import Scanner, Topic
 
+from .grid import Grid
 from .window_index import by_window
 
 DIGITS_MAX: Final = 18
@@ -69,12 +70,12 @@ def rows_after(step: int, scanner: Scanner, target: Topic) -> Iterator[pa.Record
             yield raw.filter(steps > step)
 
 
-def windows_after(step: int, scanner: Scanner, target: Topic, size_ms: int) -> set[int]:
+def windows_after(step: int, scanner: Scanner, target: Topic, grid: Grid) -> set[int]:
     """Return the starts of the windows that have rows of later steps. Raises ClientError."""
     return {
         start_ms
         for raw in rows_after(step, scanner, target)
-        for start_ms, _ in by_window(raw["timestamp_ms"].to_numpy(), size_ms)
+        for start_ms, _ in by_window(raw["timestamp_ms"].to_numpy(), grid)
     }
 
 

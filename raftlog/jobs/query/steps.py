@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import secrets
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final
@@ -30,13 +30,15 @@ from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import last_records_of
 from raftlog.tables.scan import Chunk, Offsets, Scanner, Topic, count_of
-from raftlog.text.display import counted
+from raftlog.text.display import counted, iso_time
 
+from .grid import Grid
 from .losses import Losses
 from .options import Options, group_of, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
+from .redo import redo_steps
 from .source import Source, choose_types
 from .windows import Windows
 
@@ -164,7 +166,9 @@ class ContinuousQuery:
         topic = client.find(query.topic)
         self._scanner = stack.enter_context(closing(Scanner(client.session(), topic, signals)))
         stored = self._output.start(topic, query.fingerprint)
-        position = stored or self._first_position(topic)
+        self._output.has_own_times = query.has_own_times
+        # A changed query chooses its types like a new one, and `prepare` returns its offsets.
+        position = stored if stored and stored.facts.types else self._first_position(topic)
         if position is None:
             return False
 
@@ -240,7 +244,8 @@ class ContinuousQuery:
     def _wanted(self, topic: Topic) -> Offsets:
         """Return the offsets that a first start reads. A start time is that of its whole window."""
         since_ms = self._options.since_ms or 0
-        since_ms -= since_ms % (self._options.window_ms or 1)
+        grid = Grid.of(self._options.window_ms or 1, self._options.time_zone)
+        since_ms = int(grid.starts_of(np.array([since_ms]))[0])
         found = self._client.offsets_since(topic, topic.offsets, since_ms)
         # Records that came meanwhile, or are not committed yet, may put a start after the end.
         return {n: range(min(each.start, each.stop), each.stop) for n, each in found.items()}
@@ -255,6 +260,8 @@ class ContinuousQuery:
         # The first commit tells a fenced instance that it was replaced. It takes no records, so
         # that it comes before that instance starts again and fences this one.
         self._step(topic, {number: each[:0] for number, each in unread.items()})
+        if self._windows is not None and self._position.facts.redo_ms is not None:
+            self._redo(self._windows, topic, self._position.facts.redo_ms)
         commit_s = time.monotonic() + IDLE_COMMIT_S
         while True:
             began_s = time.monotonic()
@@ -276,6 +283,31 @@ class ContinuousQuery:
                 took_s = time.monotonic() - began_s
                 pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
             self._signals.polling()
+
+    def _redo(self, windows: Windows, topic: Topic, since_ms: int) -> None:
+        """Compute the windows of a changed query again, from the records before the position."""
+        read = {n: range(topic.offsets[n].start, at.start) for n, at in self._unread(topic).items()}
+        has_begun = False
+        for starts_ms, next_ms in redo_steps(self._scanner, read, windows.grid, since_ms):
+            topic = self._find()
+            windows.redo(starts_ms)
+            self._position = self._position.with_facts(redo_ms=next_ms)
+            self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
+            self._retries.note_progress()
+            if kept := set(starts_ms) - set(windows.redone):
+                self._signals.warn(
+                    f"retention has cut {counted(len(kept), 'window')} up to "
+                    f"{iso_time(max(kept))}, whose rows stay those of the earlier query"
+                )
+            if windows.redone and not has_begun:
+                has_begun = True
+                verb = "continues" if since_ms else "begins"
+                self._signals.warn(
+                    f"the change {verb} with the window {iso_time(windows.redone[0])}"
+                )
+        windows.redo(())
+        if not has_begun:
+            self._signals.warn("no whole window is left, so the change begins with the next one")
 
     def _find(self) -> Topic:
         """Look at the source, and move the goal to its end."""
@@ -343,6 +375,8 @@ class ContinuousQuery:
         offsets = {number: each.stop for number, each in read.items()}
         position = self._with_time(Position(facts, offsets, epochs, lasts))
         bad = _bad_records(topic.name, batches, reasons)
+        if self._windows is not None:
+            bad += _bad_records(topic.name, self._windows.redone_records(), reasons)
         self._output.commit(position, bad)
         self._position = position
         self._wider_types = None
@@ -385,7 +419,7 @@ def _next_step(unread: Offsets) -> Offsets:
 
 
 def _bad_records(
-    topic: str, batches: Sequence[pa.RecordBatch], reasons: Reasons
+    topic: str, batches: Iterable[pa.RecordBatch], reasons: Reasons
 ) -> list[BadRecord]:
     """Return those of a step's records that have a reason. Earlier ones were set aside before."""
     offsets = [offset for _, offset in reasons]

@@ -54,6 +54,16 @@ def names_in_any_select(nodes: Nodes) -> set[str]:
     return _names_in(node.get("select_list", ()) for node in nodes)
 
 
+def defines(nodes: Nodes, column: str) -> bool:
+    """True if an alias, or the REPLACE or RENAME of a star, gives a value this name."""
+    return any(
+        node.get("alias") == column
+        or any(each["key"] == column for each in node.get("replace_list", ()))
+        or any(each["value"] == column for each in node.get("rename_list", ()))
+        for node in nodes
+    )
+
+
 def _names_in(lists: Iterable[Nodes]) -> set[str]:
     return {
         each["alias"] or each.get("column_names", [""])[-1]

@@ -26,10 +26,12 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Scanner, Topic
 
 from . import set_aside, target_topic
-from .continuation import position_to_continue
+from .continuation import change_text, layout_of, position_to_continue
+from .grid import Grid
 from .options import Options, group_of
 from .output import BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
+from .retention import retention_problems
 from .row_records import RowRecords
 from .rows_ahead import RowsAhead
 from .step_header import Tail, rows_after, tail_of, windows_after
@@ -84,7 +86,7 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
-        return position_to_continue(self._options, stored, fingerprint, self._tail().step)
+        return position_to_continue(self._options, stored, fingerprint, self._tail().step, source)
 
     def _check_source(self, name: str) -> None:
         self._source_configs = self._client.topic_configs(name)
@@ -126,8 +128,11 @@ class Target(Output):
         tail = self._tail()
         last_step = tail.step
         continued = position_to_continue(
-            self._options, stored, position.facts.fingerprint, last_step
+            self._options, stored, position.facts.fingerprint, last_step, source
         )
+        if continued and stored and continued.facts.fingerprint != stored.facts.fingerprint:
+            continued = continued.with_facts(types=position.facts.types)
+            self._say(change_text(self._options, continued, source.name))
         if continued is not None and continued.facts.types != position.facts.types:
             raise Unreachable(f"another instance has just begun to write {self._name}")
         if continued is None and stored is not None and stored.facts.step and last_step is None:
@@ -136,13 +141,16 @@ class Target(Output):
         if foreign := of_other_sources(commits, source.name):
             with suppress(NotAuthorized):
                 delete_offsets(self._client.brokers, self._group, foreign)
-        position = (continued or position).with_facts(writer=self._writer)
+        position = (continued or position).with_facts(
+            writer=self._writer, layout=layout_of(self._options, source.name)
+        )
         self._step = max(position.facts.step, last_step or 0)
 
         self._scanner = Scanner(self._client.session(), self._topic, self._events)
         self._opened.callback(self._scanner.close)
         if size_ms := self._options.window_ms:
-            self._windows = WindowRows(WindowIndex(self._client, self._scanner, size_ms))
+            self._grid = Grid.of(size_ms, self._options.time_zone)
+            self._windows = WindowRows(WindowIndex(self._client, self._scanner, self._grid))
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
@@ -222,8 +230,7 @@ class Target(Output):
         self.note_gap(problem)
 
     def _windows_after(self, step: int) -> set[int]:
-        assert self._options.window_ms
-        return windows_after(step, self._scanner, self._topic, self._options.window_ms)
+        return windows_after(step, self._scanner, self._topic, self._grid)
 
     def _to_commit(self, position: Position) -> Position:
         """Keep the first position while rows are ahead. With `random()`, some may never come."""
@@ -242,14 +249,26 @@ class Target(Output):
         """Create the target if it is missing, and return its configs."""
         has_windows = self._options.window_ms is not None
         if self._name not in self._client.topic_names():
-            configs = target_topic.configs_for(self._source_configs, has_windows=has_windows)
+            configs = target_topic.configs_for(
+                self._source_configs, has_windows=has_windows, has_own_times=self.has_own_times
+            )
             target_topic.create(self._client, self._name, len(source.offsets), configs, self._say)
             target_topic.allow_any_timestamp(self._client, self._name)
+            if self.has_own_times:
+                self._say(f"{self._name} has no retention.ms, since its rows may have old times")
         found = self._client.topic_configs(self._name)
         if has_windows and found.get(TIME_TYPE) == "LogAppendTime":
             raise InvalidArgument(
                 f"{self._name} has {TIME_TYPE}=LogAppendTime, but rows need their window's time"
             )
+        for problem in retention_problems(
+            self._options,
+            source.name,
+            self.retention,
+            Retention.of(found),
+            has_own_times=self.has_own_times,
+        ):
+            self._events.warn(problem)
         return found
 
     def _settled(self) -> Topic:

@@ -30,15 +30,17 @@ RETENTION: Final = "retention.ms"
 TOMBSTONES_MS: Final = 7 * 24 * 3600 * 1000
 
 
-def configs_for(source_configs: Mapping[str, str], *, has_windows: bool) -> dict[str, str]:
+def configs_for(
+    source_configs: Mapping[str, str], *, has_windows: bool, has_own_times: bool
+) -> dict[str, str]:
     """Return the configs of a new target."""
     configs = {SIZE_LIMIT: source_configs[SIZE_LIMIT], TIME_TYPE: "CreateTime"}
     if has_windows:  # The timestamps may be old, so retention would delete rows.
         configs["cleanup.policy"] = "compact"
         configs["delete.retention.ms"] = str(TOMBSTONES_MS)
-    elif "delete" in source_configs["cleanup.policy"]:
+    elif "delete" in source_configs["cleanup.policy"] and not has_own_times:
         configs[RETENTION] = source_configs[RETENTION]
-    else:  # A source that is only compacted keeps records of any age, and so must the target.
+    else:  # Times from a field may be of any age, like those of a source that is only compacted.
         configs[RETENTION] = "-1"
     return configs
 

@@ -20,15 +20,17 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Scanner, Topic
 from raftlog.tables.table import TIMES_MS
 
+from .grid import Grid
+
 WINDOWS_MAX: Final = 5000  # It knows the places of so many single windows, and of as many periods.
 GAP_OFFSETS_MAX: Final = 2000  # To read over such a gap is faster than another fetch.
 
 Places: TypeAlias = dict[int, list[range]]  # Offsets, by partition.
 
 
-def by_window(times_ms: np.ndarray, size_ms: int) -> Iterator[tuple[int, np.ndarray]]:
+def by_window(times_ms: np.ndarray, grid: Grid) -> Iterator[tuple[int, np.ndarray]]:
     """Yield the start of each window, and the indexes of its timestamps in ascending order."""
-    starts_ms = times_ms // size_ms * size_ms
+    starts_ms = grid.starts_of(times_ms)
     order = np.argsort(starts_ms, kind="stable")
     found, places = np.unique(starts_ms[order], return_index=True)
     return zip(found.tolist(), np.split(order, places[1:]), strict=False)
@@ -37,17 +39,17 @@ def by_window(times_ms: np.ndarray, size_ms: int) -> Iterator[tuple[int, np.ndar
 class WindowIndex:
     """The index of one topic. All methods raise ClientError."""
 
-    def __init__(self, client: TableClient, scanner: Scanner, size_ms: int) -> None:
+    def __init__(self, client: TableClient, scanner: Scanner, grid: Grid) -> None:
         self._client = client
         self._scanner = scanner
-        self._size_ms = size_ms
+        self._grid = grid
         self._indexed: dict[int, range] = {}  # It has all records at these offsets.
         self._since_ms = math.inf  # The records before those offsets are older than this.
         self._kept: Offsets = {}  # The topic's offsets at the last `cover`.
         self._windows: dict[int, Places] = {}  # By their starts. The first was seen first.
         # The places of earlier windows are joined, in periods of several windows.
         self._periods: dict[int, Places] = {}
-        self._period_ms = size_ms
+        self._period_ms = grid.size_ms
 
     def cover(self, topic: Topic, since_ms: int) -> None:
         """Index the windows from `since_ms` on, up to the end of the topic's offsets."""
@@ -85,7 +87,7 @@ class WindowIndex:
     def _note(self, raw: pa.RecordBatch) -> None:
         partitions = raw["partition"].to_numpy()
         offsets = raw["offset"].to_numpy()
-        for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), self._size_ms):
+        for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), self._grid):
             if not 0 <= start_ms < TIMES_MS.stop:  # Such records are set aside.
                 continue
             window = self._windows.setdefault(start_ms, {})
@@ -135,7 +137,7 @@ class WindowIndex:
         # A scan takes one range of each partition.
         for turn in zip_longest(*places.values(), fillvalue=range(0)):
             for raw, _ in self._scanner.chunks(dict(zip(places, turn, strict=True))):
-                for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), self._size_ms):
+                for start_ms, rows in by_window(raw["timestamp_ms"].to_numpy(), self._grid):
                     if start_ms in starts_ms:
                         yield start_ms, raw.take(rows)
 

@@ -21,6 +21,7 @@ from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from raftlog.tables.scan import Offsets, Scanner, Topic
 from raftlog.text.display import iso_time, size_text
 
+from .grid import Grid
 from .options import WINDOW_START, Options
 from .output import Firsts, Output, Reasons
 from .query import Earlier, Query, empty_table
@@ -62,7 +63,8 @@ class Windows:
         on_wait: Callable[[], None],
     ) -> None:
         assert options.window_ms is not None
-        self._size_ms = options.window_ms
+        self.grid = Grid.of(options.window_ms, options.time_zone)
+        self.redone: list[int] = []  # The windows of the last `redo` that the source has whole.
         self._bytes_max = options.memory_bytes
         self._client = client
         self._scanner = scanner
@@ -71,7 +73,7 @@ class Windows:
         self._output = output
         self._warn = warn
         self._on_wait = on_wait
-        self._index = WindowIndex(client, scanner, options.window_ms)
+        self._index = WindowIndex(client, scanner, self.grid)
         self._cached: dict[int, _Window] = {}  # By their starts. The last one was used last.
         self._cached_bytes = 0
         self._cache_bytes_max = CACHE_BYTES
@@ -84,12 +86,20 @@ class Windows:
     def add(self, records: pa.Table, times_ms: np.ndarray) -> Reasons:
         """Take decoded records. Return those that belong to no window."""
         reasons: Reasons = {}
-        for start_ms, rows in by_window(times_ms, self._size_ms):
+        for start_ms, rows in by_window(times_ms, self.grid):
             if start_ms < 0:
                 reasons |= _all_of([records.take(rows)], "it has no timestamp, so it has no window")
             else:
                 self._new[start_ms].append(records.take(rows))
         return reasons
+
+    def redo(self, starts_ms: Sequence[int]) -> None:
+        """Make the next step compute these windows, although they have no new records."""
+        self.redone = list(starts_ms)
+        self._new |= {start_ms: [] for start_ms in starts_ms}
+
+    def redone_records(self) -> Iterator[pa.RecordBatch]:
+        return (raw for _, raw in self._index.records(self.redone))
 
     def compute(self, topic: Topic, step: Offsets, batches: Sequence[pa.RecordBatch]) -> Reasons:
         """Give the output the rows of each window with new records, and return the bad records.
@@ -115,7 +125,10 @@ class Windows:
             windows = {}
             for start_ms in starts_ms:
                 firsts = known.get(start_ms, {})
-                if is_cut(firsts, topic):
+                # A change must not add the rows of a part of a window.
+                is_unknown = not firsts and start_ms in self.redone
+                if is_cut(firsts, topic) or (is_unknown and start_ms < self._deleted_until(topic)):
+                    self.redone = [each for each in self.redone if each != start_ms]
                     problem = f"retention has deleted records of its window {iso_time(start_ms)}"
                     reasons |= _all_of(self._new.pop(start_ms), f"{problem}, whose rows stay")
                     self._output.forget(start_ms)
@@ -123,7 +136,8 @@ class Windows:
                     windows[start_ms] = _Window(firsts=dict(firsts))
             self._warn_of_oldest(topic, windows.keys() - known.keys())
             for start_ms, raw in self._index.records(windows):
-                records, _, _ = self._source.decode(raw)
+                records, _, misfits = self._source.decode(raw)
+                reasons |= misfits
                 self._extend(start_ms, windows[start_ms], records)
                 self._cache_bytes_max += records.nbytes
             for start_ms in list(windows):
@@ -144,15 +158,16 @@ class Windows:
             count += self._index.offset_count(start_ms)
         yield group
 
-    def _warn_of_oldest(self, topic: Topic, starts_ms: Collection[int]) -> None:
-        """Warn of old windows without rows. Nothing tells whether retention has cut them."""
+    def _deleted_until(self, topic: Topic) -> int:
         starts = [each.start for each in topic.offsets.values()]
-        if not starts_ms or not any(starts):
-            return
-        if starts != self._starts:
+        if any(starts) and starts != self._starts:
             self._oldest_ms = deleted_until_ms(self._client, self._scanner, topic)
             self._starts = starts
-        if doubtful := [start_ms for start_ms in starts_ms if start_ms < self._oldest_ms]:
+        return self._oldest_ms
+
+    def _warn_of_oldest(self, topic: Topic, starts_ms: Collection[int]) -> None:
+        """Warn of old windows without rows. Nothing tells whether retention has cut them."""
+        if doubtful := [each for each in starts_ms if each < self._deleted_until(topic)]:
             self._warn(
                 f"retention has deleted records of {topic.name} up to about "
                 f"{iso_time(self._oldest_ms)}, so the window {iso_time(max(doubtful))} and earlier "

@@ -15,7 +15,7 @@ def ids_in(pipeline: Pipeline) -> list[int]:
     return sorted(row["id"] for row in pipeline.rows())
 
 
-def test_a_changed_query_needs_a_new_target(pipeline: Pipeline) -> None:
+def test_a_changed_query_is_refused_by_default(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=1), at(0, id=2))
     pipeline.run(COUNT, *BY_MINUTE)
     for query, *options in (

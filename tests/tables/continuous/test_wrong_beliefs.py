@@ -12,6 +12,7 @@ import pytest
 from raftlog import Record
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.query import window_index
+from raftlog.jobs.query.grid import Grid
 from raftlog.jobs.query.window_index import WindowIndex
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
@@ -44,7 +45,7 @@ def test_the_index_finds_old_windows_without_reading_all_again(
     with TableClient(pipeline.servers) as client:
         topic = client.find(pipeline.source)
         with closing(CountingScanner(client.session(), topic, Events())) as scanner:
-            index = WindowIndex(client, scanner, MINUTE_MS)
+            index = WindowIndex(client, scanner, Grid(MINUTE_MS))
             covered = 0
             read = 0
             for minute in minutes:
