@@ -14,6 +14,7 @@ from raftlog.core.sharing.records_in_flight import (
     Acknowledgement,
     Acquired,
     Backoff,
+    DeadLetters,
     RecordsInFlight,
     Rules,
     Snapshot,
@@ -300,10 +301,10 @@ def test_dead_letters() -> None:
         StoredBatch(0, 0, 3, 1),
         StoredBatch(1, 3, 0, 1),
     ]
-    assert records.take_dead_letters([(0, 4)]) == [(0, 1, 1, True)]
+    assert records.take_dead_letters([(0, 4)]) == [DeadLetters(0, 1, 1, True)]
     acquire(records, log, rules=rules)
     released = records.release(rules, now_ms=5000)
-    assert records.take_dead_letters(released) == [(1, 4, 2, False)]
+    assert records.take_dead_letters(released) == [DeadLetters(1, 4, 2, False)]
     assert records.take_dead_letters([(0, 4)]) == []
     assert records.start == 0
     assert records.snapshot(records.archive(1, 4)) == Snapshot(0, 3, [StoredBatch(1, 3, 4, 2)])
