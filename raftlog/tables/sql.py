@@ -62,6 +62,7 @@ from .sql_tables import (
     rewritten,
     tables_in,
     topics_among,
+    topics_named,
     views_of_files,
 )
 from .sql_uses import ColumnUses, TableUses, name_in_query
@@ -306,13 +307,9 @@ def _prepare(
     text = rewritten(database, text, tables, widened, {view.file: str(view) for view in views})
 
     latest, latest_rows = (
-        [(topics_among([[name]], topics) or [name])[0] for name in given]
+        topics_named(given, topics, topics if request.is_one_of_several else names)
         for given in (request.latest, request.latest_rows)
     )
-    if unused := {*latest, *latest_rows} - set(topics if request.is_one_of_several else names):
-        raise InvalidArgument(
-            f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic"
-        )
 
     wanted = wanted_by_topic(request.types, read=names, topics=topics)
     json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))

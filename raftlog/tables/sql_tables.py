@@ -98,6 +98,16 @@ def _words_in(node: Any) -> Iterator[str]:
         yield from _words_in(inner)
 
 
+def topics_named(given: Sequence[str], topics: Sequence[str], read: Sequence[str]) -> list[str]:
+    """Return the topics of an option such as --latest. Raises InvalidArgument unless `read`."""
+    found = [(topics_among([[name]], topics) or [name])[0] for name in given]
+    if unused := set(found) - set(read):
+        raise InvalidArgument(
+            f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic"
+        )
+    return found
+
+
 def files_in(text: str, tables: Tables, topics: Sequence[str]) -> list[FileReference]:
     """Return the tables that are not topics, and the calls that read files, each once."""
     names = [".".join(parts) for parts in tables.names if not topics_among([parts], topics)]

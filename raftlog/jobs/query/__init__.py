@@ -24,6 +24,11 @@ grid.py          PURE: where windows begin, in a time zone
 redo.py          divides the windows of a changed query into steps
 window_index.py  finds the records of a window in a topic
 retention.py     tells what retention will take, and estimates what it has taken
+view.py          a query of tables alone, which is one window
+lookups.py       gives a query the present rows of its tables and files
+live_table.py    reads a table's topic to its end, and again after a migration
+table_rows.py    applies records to the rows of a table
+file_versions.py notices that a file has changed
 output.py        the interface of the target and of the terminal
 target.py        writes the rows into a topic, with the offsets
 target_topic.py  creates that topic, and waits until its commits are readable

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import ExitStack, closing
+from dataclasses import replace
 
 from raftlog.admin.queries.topics import create_topics
 from raftlog.client.errors import NotAuthorized
@@ -10,11 +11,13 @@ from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner
 
+from .lookups import Lookups
 from .options import Options, errors_topic_of, group_of, rights_text
 from .query import Query
 from .source import Source, choose_types
 from .steps import Signals
 from .target import Target
+from .view import View
 
 
 def problems_of(client: TableClient, options: Options) -> list[str]:
@@ -49,6 +52,14 @@ def problems_of(client: TableClient, options: Options) -> list[str]:
 
 
 def _try_start(client: TableClient, query: Query, options: Options, signals: Signals) -> None:
+    with ExitStack() as stack:
+        lookups = Lookups(client, query, replace(options, until_end=True), signals, stack)
+        lookups.refresh()
+        if query.is_view:
+            View(
+                query, lookups, Target(client, options, signals, signals.warn), options, signals
+            ).bind()
+            return
     topic = client.find(query.topic)
     position = Target(client, options, signals, signals.warn).start(topic, query.fingerprint)
     with closing(Scanner(client.session(), topic, signals)) as scanner:

@@ -11,6 +11,9 @@ from raftlog.tables import SAMPLE_DEFAULT
 WINDOW_START: Final = "window_start"  # Each row of a window gets this column.
 UTC: Final = "UTC"
 MEMORY_BYTES_DEFAULT: Final = 2**30
+BEYOND_MEMORY: Final = (
+    "raise --memory, or select fewer columns. For more than one machine's memory, use Apache Flink"
+)
 
 
 @dataclass(frozen=True, kw_only=True)

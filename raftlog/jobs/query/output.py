@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 # Without windows, these columns become parts of the new record.
 WRITTEN_COLUMNS: Final = (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
+ALL_TIME: Final = -1  # A view is one window, and this stands for its start.
 
 Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
 # The first offset of a window's records in each partition. Retention deletes these first.
@@ -39,6 +40,7 @@ class Output:
     A step gives it rows, and then calls `commit`. After any error, the next call is `start`.
     """
 
+    is_view = False  # A view sets it before `start`.
     differences: Sequence[Difference] = ()
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()

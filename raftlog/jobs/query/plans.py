@@ -68,7 +68,7 @@ def check_per_record(plan: Mapping[str, Any], topic: str) -> None:
             refuse("a join or a subquery that compares records with each other")
         is_per_record = kind in KEEPING_LEFT if is_left else kind == "INNER" and name in JOINS
         if not is_per_record:
-            refuse("a join or a subquery that goes through the rows of a file")
+            refuse("a join or a subquery that goes through the rows of a file or a table")
 
     if not reads_topic(plan):
         raise InvalidArgument(f"the result does not come from the records of {topic}")

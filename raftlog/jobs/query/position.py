@@ -20,6 +20,7 @@ from raftlog.pipeline import positions
 from raftlog.tables.last_records import LastRecord
 
 PREFIX: Final = f"{SQL_MARK} 1 "
+TABLE_MARK: Final = f"{SQL_MARK} table"  # The metadata for the further tables of a view.
 LAST_RECORD: Final = re.compile(rf"{SQL_MARK} (\d{{1,19}}):(\d{{1,10}})")
 METADATA_BYTES_MAX: Final = 4095  # Kafka's default limit, without a final zero byte.
 
@@ -53,6 +54,7 @@ class Position(NamedTuple):
     offsets: Mapping[int, int]  # The next offset of each partition.
     epochs: Mapping[int, int] = {}  # The leader epoch of the record before it, if that is known.
     last_records: Mapping[int, LastRecord] = {}
+    others: Mapping[str, Mapping[int, int]] = {}  # The offsets of the further tables of a view.
 
     def with_facts(self, **changes: object) -> Position:
         return self._replace(facts=msgspec.structs.replace(self.facts, **changes))
@@ -84,7 +86,12 @@ class Position(NamedTuple):
         return PREFIX + text.decode()
 
     def commits(self, source: str) -> dict[TopicPartition, Commit]:
-        return {
+        others = {
+            TopicPartition(topic, number): Commit(offset, TABLE_MARK, NO_LEADER_EPOCH)
+            for topic, offsets in self.others.items()
+            for number, offset in offsets.items()
+        }
+        return others | {
             TopicPartition(source, number): Commit(
                 offset, self._metadata(number), self.epochs.get(number, NO_LEADER_EPOCH)
             )
@@ -106,6 +113,11 @@ def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Positi
 
     If this topic has no commits, those of another one count: a query of it has the same target.
     """
+    others: dict[str, dict[int, int]] = {}
+    for key, commit in commits.items():
+        if commit.metadata.startswith(TABLE_MARK):
+            others.setdefault(key.topic, {})[key.partition] = commit.offset
+    commits = {key: commit for key, commit in commits.items() if key.topic not in others}
     if all(key.topic != source for key in commits):
         source = min((key.topic for key in of_other_sources(commits, source)), default=source)
     own = {key.partition: commit for key, commit in commits.items() if key.topic == source}
@@ -129,4 +141,5 @@ def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Positi
         {number: commit.offset for number, commit in own.items()},
         {number: each.leader_epoch for number, each in own.items() if each.leader_epoch >= 0},
         lasts | ({0: facts.last} if facts.last else {}),
+        others,
     )

@@ -6,7 +6,7 @@ import hashlib
 import json
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
@@ -38,13 +38,16 @@ from raftlog.tables.sql_tables import (
     rewritten,
     tables_in,
     topics_among,
+    topics_named,
     views_of_files,
 )
 from raftlog.tables.sql_uses import name_in_query
+from raftlog.tables.usual_types import UsualType
 
 from . import syntax
+from .file_versions import versions_of
 from .grid import HOUR_MS
-from .options import UTC, WINDOW_START, Options, errors_topic_of
+from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
 from .own_columns import with_own_column
 from .plans import check_per_record, may_reorder, refuse_null_words
@@ -78,9 +81,10 @@ NO_EARLIER: Final = Earlier(0, {})
 
 
 class Query:
-    """A query of one topic and any files. Call `bind` before `run`, and `close` at the end.
+    """A query of a topic, tables and files. Call `bind` before `run`, and `close` at the end.
 
-    The files are read here, once. All methods raise ClientError.
+    `topic` is the stream. A view has none, so there it is the first of the `tables`.
+    All methods raise ClientError.
     """
 
     def __init__(
@@ -94,6 +98,10 @@ class Query:
         self._options = options
         self._warn = warn
         self._on_wait = on_wait
+        self.is_bound = False  # It is False again when a table or a file has other columns.
+        self.file_problem: str | None = None
+        self._table_rows: dict[str, pa.Table] = {}
+        self._usual_types: dict[str, Mapping[Place, UsualType]] = {}
         self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
         self._names = {token.name.lower() for token in self._tokens}
         self._identifiers = {token.name.lower() for token in self._tokens if not token.is_string}
@@ -110,18 +118,25 @@ class Query:
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
             if options.target is not None:
                 syntax.refuse_clock(self._tables.nodes)
-            self.topic = self._only_topic(topics)
-            self._views = self._read_files(topics, Path(folder))
-            views = {view.file: str(view) for view in self._views}
-            text = rewritten(self._database, options.text, self._tables, (), views)
-            self._unbound = sql_text.without_ending(text)
-            declared = wanted_by_topic(options.types, read=[self.topic], topics=topics)[self.topic]
-            self.wanted = Wanted(
-                declared.declaration,
-                declared.option,
-                json_names=sql_text.names_used_as_json(self._tokens),
-                uses=self._tables.uses.of_table(self.topic),
-            )
+            self._choose_topics(topics)
+            self._folder = folder
+            self._topics = topics
+            self._files = files_in(options.text, self._tables, topics)
+            self._file_versions = versions_of(self._files)
+            self._load_files()
+            read = list(dict.fromkeys([self.topic, *self.tables]))
+            self.wanted_by_topic = {
+                name: Wanted(
+                    declared.declaration,
+                    declared.option,
+                    json_names=sql_text.names_used_as_json(self._tokens),
+                    uses=self._tables.uses.of_table(name),
+                )
+                for name, declared in wanted_by_topic(
+                    options.types, read=read, topics=topics
+                ).items()
+            }
+            self.wanted = self.wanted_by_topic[self.topic]
             self.close = stack.pop_all().close
 
     @property
@@ -182,7 +197,7 @@ class Query:
     @property
     def _keeps_times(self) -> bool:
         """True if each row becomes a record with the timestamp of the one that it comes from."""
-        return self._options.target is not None and self._options.window_ms is None
+        return self._options.target is not None and self._is_per_record
 
     @property
     def has_own_times(self) -> bool:
@@ -201,7 +216,11 @@ class Query:
                 "zone; --time-zone chooses one, and `--time-zone UTC` ends this warning"
             )
 
-    def _only_topic(self, topics: Sequence[str]) -> str:
+    @property
+    def _is_per_record(self) -> bool:
+        return self._options.window_ms is None and not self.is_view
+
+    def _choose_topics(self, topics: Sequence[str]) -> None:
         found = topics_among(self._tables.names, topics)
         ctes = {
             entry["key"].lower()
@@ -214,15 +233,52 @@ class Query:
                 "the query names no topic that exists and that you may see; "
                 "`raftlog topics list` shows the topics"
             )
-        if len(names) > 1:
+        options = self._options
+        self.tables = sorted(
+            set(topics_named([*options.latest, *options.latest_rows], topics, names))
+        )
+        streams = [name for name in names if name not in self.tables]
+        if len(streams) > 1:
             raise InvalidArgument(
-                f"a continuous query reads one topic, but this one reads {' and '.join(names)}. "
-                "It can join a local file. For joins of streams, see `raftlog docs continuous-sql`"
+                f"a continuous query reads one topic as a stream, but this one reads "
+                f"{' and '.join(streams)}. It can join local files, and the topics that --latest "
+                "or --latest-rows name. For joins of streams, see `raftlog docs continuous-sql`"
             )
-        target = self._options.target
-        if target is not None and names[0] in (target, errors_topic_of(target)):
-            raise InvalidArgument(f"the query would read its own rows from {names[0]}")
-        return names[0]
+        if options.target and (own := {options.target, errors_topic_of(options.target)} & {*names}):
+            raise InvalidArgument(f"the query would read its own rows from {min(own)}")
+        self.topic = (streams or self.tables)[0]
+        self.is_view = not streams
+        if self.is_view and (options.window_ms or options.since_ms):
+            raise InvalidArgument(
+                "--window and --from need a stream, but the query reads only tables; "
+                "leave them out, and group or filter by a column of time"
+            )
+
+    def use_table(self, name: str, rows: pa.Table, usual_types: Mapping[Place, UsualType]) -> None:
+        """Set the present rows of one of the `tables`."""
+        self.is_bound = self.is_bound and rows.schema == self._table_rows[name].schema
+        self._table_rows[name] = rows
+        self._usual_types[name] = usual_types
+        self._database.register(name, rows)
+
+    def _load_files(self) -> None:
+        with tempfile.TemporaryDirectory(dir=self._folder) as folder:
+            self._views = self._read_files(self._topics, Path(folder))
+        views = {view.file: str(view) for view in self._views}
+        text = rewritten(self._database, self._options.text, self._tables, (), views)
+        self._unbound = sql_text.without_ending(text)
+
+    def _plans(self) -> dict[str, str]:
+        """Return DuckDB's plans, in which only `topic` is an Arrow table."""
+        lookups = {name: rows for name, rows in self._table_rows.items() if name != self.topic}
+        for number, (name, rows) in enumerate(lookups.items()):
+            self._database.execute(f"drop table if exists raftlog_lookup_{number}")
+            self._database.from_arrow(rows[:1]).create(f"raftlog_lookup_{number}")
+            self._database.register(name, self._database.table(f"raftlog_lookup_{number}"))
+        plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
+        for name, rows in lookups.items():
+            self._database.register(name, rows)
+        return plans
 
     def _read_files(self, topics: Sequence[str], folder: Path) -> list[FileView]:
         """Copy each file into a table, and return the views that stand for them."""
@@ -231,13 +287,13 @@ class Query:
             database, self._options.text, self._tables, topics, folder, self._warn
         )
         known = {view.file for view in views}
-        for number, file in enumerate(files_in(self._options.text, self._tables, topics)):
+        for number, file in enumerate(self._files):
             if file.text not in known and (file.function or not FILE_MARKS.isdisjoint(file.name)):
                 names = database.sql(file.query).columns
                 schema = f"raftlog_file_{number}"
                 views.append(FileView(file.text, schema, file.alias, names, {}, file.query))
         for view in views:
-            database.execute(f"create table {view.schema}_rows as {view.query}")
+            database.execute(f"create or replace table {view.schema}_rows as {view.query}")
         return [view._replace(query=f"from {view.schema}_rows") for view in views]
 
     def bind(self, columns: pa.Schema) -> Skips:
@@ -249,9 +305,13 @@ class Query:
         def register() -> dict[str, list[Column]]:
             self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, {})}
-            return register_views(self._database, self._views) | of_topic
+            of_tables = {
+                name.lower(): columns_of(rows.column_names, self._usual_types[name])
+                for name, rows in self._table_rows.items()
+            }
+            return register_views(self._database, self._views) | of_topic | of_tables
 
-        usual_types = {view.file: view.usual_types for view in self._views}
+        usual_types = {view.file: view.usual_types for view in self._views} | self._usual_types
         with _own_errors():
             self._text = converted_text(
                 self._database,
@@ -267,9 +327,9 @@ class Query:
             result = with_bignums_as_text(self._database.sql(self._text))
             check_exportable(result)
             self._order_by = ""
-            plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
+            plans = self._plans()
             refuse_null_words(plans["logical_opt"])
-            if self._options.window_ms is None:
+            if self._is_per_record:
                 plan = json.loads(plans["logical_plan"])[0]
                 check_per_record(plan, self.topic)
                 if may_reorder(plan):
@@ -286,6 +346,8 @@ class Query:
             skips = self._skips(columns)
             if self._keeps_times and TIMESTAMP not in self.schema.names:
                 self._select_timestamp(columns)
+        self._columns = columns
+        self.is_bound = True
         return skips
 
     def _keep_order(self, columns: pa.Schema) -> None:
@@ -397,7 +459,8 @@ class Query:
 
     def _check_record_columns(self) -> None:
         """Refuse columns that the user has asked for, and that the target would not get."""
-        written = () if self._options.window_ms else WRITTEN_COLUMNS
+        written: Sequence[str] = () if self._options.window_ms else WRITTEN_COLUMNS
+        written = (KEY,) if self.is_view else written
         has_star = syntax.has_star(self._tables.nodes)
         asked = syntax.selected_names(self._tables.nodes) | (set(self._options.key) - {KEY})
         in_subqueries = syntax.names_in_any_select(self._tables.nodes)
@@ -436,8 +499,31 @@ class Query:
                 return True
         return TOMBSTONE not in self._identifiers and not self._identifiers.isdisjoint(OF_RECORD)
 
+    def refresh_files(self) -> bool:
+        """Read the files again if one has changed, and return True. A bad one changes nothing."""
+        if not self.is_bound or (versions := versions_of(self._files)) == self._file_versions:
+            return False
+        self._file_versions = versions
+        views, unbound, schema = self._views, self._unbound, self.schema
+        self._database.begin()
+        try:
+            with _own_errors():
+                self._load_files()
+                self.bind(self._columns)
+            self._database.commit()
+            self.file_problem = None
+        except ClientError as error:
+            self._database.rollback()
+            self._views, self._unbound = views, unbound
+            self.bind(self._columns)
+            self.file_problem = f"a file has changed, but the query keeps its earlier rows: {error}"
+        self.is_bound = self.schema == schema
+        return True
+
     def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""
+        if self.is_view:  # It leaves no row out, so it raises RECORD_ERRORS.
+            return Result(self._rows_of(records), {})
         # Always try all records first. A divisor that was 0 in the last step may be more by now.
         with suppress(*RECORD_ERRORS):
             return Result(self._rows_of(records), {})
@@ -468,7 +554,7 @@ class Query:
                 yield place, f"the query fails: {_reason_of(error)}"
 
     def _rows_of(self, records: pa.Table) -> pa.Table:
-        if not len(records):  # A total would have a row.
+        if not (len(records) or self.is_view):  # A total would have a row.
             return empty_table(self.schema)
         try:
             self._database.register(self.topic, records)
@@ -477,9 +563,8 @@ class Query:
         except RECORD_ERRORS:
             raise
         except duckdb.OutOfMemoryException:
-            raise PossibleLoss(
-                "the query needs more memory; raise --memory, or choose a shorter window"
-            ) from None
+            advice = BEYOND_MEMORY if self.tables else "raise --memory, or choose a shorter window"
+            raise PossibleLoss(f"the query needs more memory; {advice}") from None
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self.schema.names).cast(self.schema)

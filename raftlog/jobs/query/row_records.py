@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 
 from raftlog.records.schemas.codec import header_of
 from raftlog.records.text.lines import Headers, Record
-from raftlog.tables.columns import OF_RECORD, TIMESTAMP, TIMESTAMP_TYPE, WHOLE_VALUE
+from raftlog.tables.columns import KEY, OF_RECORD, TIMESTAMP, TIMESTAMP_TYPE, WHOLE_VALUE
 from raftlog.tables.formats.types import VALUE
 from raftlog.tables.typed_records import types_header, with_header_types
 from raftlog.tables.writing import Rows
@@ -20,6 +20,7 @@ from .output import WRITTEN_COLUMNS
 
 # These headers of the source describe its own encoding.
 ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
+NULL_KEY: Final = rb"\N"  # A compacted topic needs a key, also for a total and for the null group.
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
 
 
@@ -51,6 +52,12 @@ class RowRecords:
     def of_window(self, rows: pa.Table) -> list[Record]:
         """Return the records for the rows of one window. Their keys begin with its start."""
         return list(self._records_of(rows, (WINDOW_START, *self._key), ()))
+
+    def of_view(self, rows: pa.Table) -> list[Record]:
+        """Return the records for rows of a view. Without --key, they keep a column `_key`."""
+        self.headers = []  # The types of a view change without a new start.
+        records = self._records_of(rows, self._key, (KEY,))
+        return [each._replace(key=NULL_KEY) if each.key is None else each for each in records]
 
     def _records_of(
         self, rows: pa.Table, key: Sequence[str], own: Collection[str]

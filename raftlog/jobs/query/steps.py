@@ -33,6 +33,7 @@ from raftlog.tables.scan import Chunk, Offsets, Scanner, Topic, count_of
 from raftlog.text.display import counted, iso_time
 
 from .grid import Grid
+from .lookups import Lookups
 from .losses import Losses
 from .options import Options, group_of, rights_text
 from .output import BadRecord, Output, Reasons
@@ -40,6 +41,7 @@ from .position import Facts, Position
 from .query import Query
 from .redo import redo_steps
 from .source import Source, choose_types
+from .view import View
 from .windows import Windows
 
 STEP_OFFSETS_MAX: Final = 200_000
@@ -87,6 +89,8 @@ class ContinuousQuery:
         self._output = output
         self._signals = signals
         self._source: Source | None = None
+        self._lookups: Lookups | None = None
+        self._view: View | None = None
         self._wider_types: str | None = None  # They have new fields, and are not committed yet.
         self._may_widen = self._options.target is not None
         self._losses = Losses(client, options, output, signals.warn)
@@ -124,7 +128,7 @@ class ContinuousQuery:
         except NotAuthorized as error:
             if self._options.target is None:
                 raise
-            rights = rights_text(query.topic, self._options.target)
+            rights = rights_text(" and ".join(query.wanted_by_topic), self._options.target)
             raise NotAuthorized(error.code, f"{error}. {rights}") from None
         report(self._report())
         return True
@@ -132,6 +136,12 @@ class ContinuousQuery:
     def _attempt(self) -> bool | None:
         """Return True at the end of the source, or None to start again with wider types."""
         with suppress(Widened), ExitStack() as stack:
+            self._view = None
+            self._lookups = Lookups(self._client, self._query, self._options, self._signals, stack)
+            if self._query.is_view:
+                self._follow_view(self._lookups)
+                return True
+            self._lookups.refresh()
             if self._start(stack):
                 self._follow()
             return True
@@ -146,13 +156,26 @@ class ContinuousQuery:
                 f"({self._source.new_field}). Select the columns by name, for a new target"
             )
             differences.append(Difference(target, reason))
+        problems = list(self._lookups.problems) if self._lookups else []
+        if self._view and self._view.problem:
+            problems.append(self._view.problem)
+        differences += [Difference(target, problem) for problem in problems if target]
         return WorkReport(
             copied_count=self._read_count,
             lag_records=None if self._retries.error else self._lag,
             lag_s=None if self._done_s is None else time.monotonic() - self._done_s,
             error=self._retries.error,
             differences=tuple(differences),
-            links=(Link(self._query.topic, target, group_of(target)),) if target else (),
+            links=self._links(target) if target else (),
+        )
+
+    def _links(self, target: str) -> tuple[Link, ...]:
+        """A stream's lookups have no offsets in the group."""
+        query = self._query
+        sources = query.tables if query.is_view else [query.topic]
+        return tuple(
+            Link(name, target, group_of(target) if name in sources else None)
+            for name in dict.fromkeys([*sources, *query.tables])
         )
 
     # --- starting ---
@@ -268,6 +291,9 @@ class ContinuousQuery:
             topic = self._find()
             unread = self._unread(topic)
             self._lag = count_of(unread)
+            # This is after `_find`, so a record sees all changes that were committed before it.
+            if self._lookups and self._lookups.refresh() and not self._query.is_bound:
+                raise Widened
             if self._lag or began_s >= commit_s:
                 self._step(topic, _next_step(unread))
                 commit_s = began_s + IDLE_COMMIT_S
@@ -308,6 +334,20 @@ class ContinuousQuery:
         windows.redo(())
         if not has_begun:
             self._signals.warn("no whole window is left, so the change begins with the next one")
+
+    def _follow_view(self, lookups: Lookups) -> None:
+        view = self._view = View(self._query, lookups, self._output, self._options, self._signals)
+        self._lag = sum(count_of(table.unread) for table in lookups.tables)
+        while True:
+            began_s = time.monotonic()
+            view.step(idle_commit_s=IDLE_COMMIT_S)
+            self._retries.note_progress()
+            self._read_count = sum(table.read_count for table in lookups.tables)
+            self._lag = 0
+            self._done_s = began_s
+            if self._options.until_end:
+                return
+            pause(PAUSE_S, self._signals.polling)
 
     def _find(self) -> Topic:
         """Look at the source, and move the goal to its end."""

@@ -36,7 +36,7 @@ from .row_records import RowRecords
 from .rows_ahead import RowsAhead
 from .step_header import Tail, rows_after, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
-from .window_index import WindowIndex
+from .window_index import WholeTopic, WindowIndex
 from .window_rows import WindowRows
 from .windows import is_cut
 
@@ -95,8 +95,8 @@ class Target(Output):
             raise InvalidArgument(
                 f"{name} is compacted, so a window could not be computed again from it. "
                 "If it has events, copy them into another topic with a query without --window, "
-                "and read that. If it has the rows of windows, add them up with an ordinary "
-                "query and --latest"
+                "and read that. If it is a table or has the rows of windows, give --latest or "
+                "--latest-rows instead of --window"
             )
 
     def prepare(
@@ -138,7 +138,8 @@ class Target(Output):
         if continued is None and stored is not None and stored.facts.step and last_step is None:
             self._say(f"{self._name} is new, so the query reads {source.name} from its start")
         # An earlier query of another topic must not continue from its offsets into these rows.
-        if foreign := of_other_sources(commits, source.name):
+        foreign = of_other_sources(commits, source.name)
+        if foreign := [key for key in foreign if key.topic not in position.others]:
             with suppress(NotAuthorized):
                 delete_offsets(self._client.brokers, self._group, foreign)
         position = (continued or position).with_facts(
@@ -151,6 +152,8 @@ class Target(Output):
         if size_ms := self._options.window_ms:
             self._grid = Grid.of(size_ms, self._options.time_zone)
             self._windows = WindowRows(WindowIndex(self._client, self._scanner, self._grid))
+        elif self.is_view:
+            self._windows = WindowRows(WholeTopic(self._scanner))
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
@@ -166,6 +169,8 @@ class Target(Output):
         size_ms = self._options.window_ms
         if continued is None and tail.step is None:
             clear_gap(self._client.brokers, self._link)
+        elif self.is_view:
+            return  # It compares all rows anyway.
         elif continued is None:
             # In all other cases, `skip_written` finds out whether the result is whole.
             if size_ms or not tail.step or any(each.start for each in source.offsets.values()):
@@ -250,7 +255,9 @@ class Target(Output):
         has_windows = self._options.window_ms is not None
         if self._name not in self._client.topic_names():
             configs = target_topic.configs_for(
-                self._source_configs, has_windows=has_windows, has_own_times=self.has_own_times
+                self._source_configs,
+                has_windows=has_windows or self.is_view,
+                has_own_times=self.has_own_times,
             )
             target_topic.create(self._client, self._name, len(source.offsets), configs, self._say)
             target_topic.allow_any_timestamp(self._client, self._name)
@@ -284,7 +291,8 @@ class Target(Output):
         return self._windows.recall(self._settled(), starts_ms)
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
-        self._records += self._windows.changes(start_ms, rows, firsts, self._row_records.of_window)
+        encode = self._row_records.of_view if self.is_view else self._row_records.of_window
+        self._records += self._windows.changes(start_ms, rows, firsts, encode)
         return self._windows.size_bytes(start_ms)
 
     def forget(self, start_ms: int) -> None:

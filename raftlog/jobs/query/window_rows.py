@@ -21,13 +21,13 @@ import pyarrow.compute as pc
 
 from raftlog.ids import WINDOW_HEADER
 from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.tables.scan import Topic
 from raftlog.tables.sql import OFFLINE
 from raftlog.text.display import iso_time
 
-from .output import Firsts
-from .window_index import WindowIndex
+from .output import ALL_TIME, Firsts
+from .window_index import WholeTopic, WindowIndex
 from .windows import earliest
 
 FIRST: Final = re.compile(rb"(\d{1,9}):(\d{1,19})")
@@ -48,7 +48,7 @@ class _Written:
 class WindowRows:
     """The rows that the target has for some windows. All methods raise ClientError."""
 
-    def __init__(self, index: WindowIndex) -> None:
+    def __init__(self, index: WindowIndex | WholeTopic) -> None:
         self._index = index
         self._windows: dict[int, _Written] = {}
 
@@ -97,8 +97,9 @@ class WindowRows:
         places[is_new] = len(old.encoded) + np.arange(len(added))
         encoded = pa.concat_tables([old.encoded, added]).take(places)
         if len(pc.unique(encoded["key"])) < len(rows):
+            result = "the view" if start_ms == ALL_TIME else f"the window {iso_time(start_ms)}"
             raise PossibleLoss(
-                f"two rows of the window {iso_time(start_ms)} have the same key; "
+                f"two rows of {result} have the same key; "
                 "name the columns that tell its rows apart with --key"
             )
         self._windows[start_ms] = _Written(encoded, rows, dict(firsts), old.partitions)
@@ -106,7 +107,7 @@ class WindowRows:
         gone = [Record(key, None, [], ANY_PARTITION, 0, b"") for key in replaced.keys() - keys]
         changed = [each for each in fresh if replaced.get(each.key) != each.value]
         # Compaction removes tombstones, so the offsets need a row, even an unchanged one.
-        if not changed and (gone or firsts != old.firsts):
+        if firsts and not changed and (gone or firsts != old.firsts):
             changed = [
                 Record(each["key"], each["value"], [], ANY_PARTITION, 0, b"")
                 for each in encoded[:1].to_pylist()
@@ -115,7 +116,7 @@ class WindowRows:
         records = [
             each._replace(
                 headers=[(WINDOW_HEADER, b"")],
-                timestamp_ms=max(start_ms, 1),
+                timestamp_ms=NOW if start_ms == ALL_TIME else max(start_ms, 1),
                 partition=old.partitions.get(each.key or b"", ANY_PARTITION),
             )
             for each in (*gone, *changed)

@@ -1,0 +1,195 @@
+"""Keeps the rows of a topic in memory, and up to date: the source of a view, or a lookup.
+
+The rows are those that the ordinary query would read now. So if the topic loses records that were
+read, or a migration changes its table, they are simply read again.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing, suppress
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.positions import Retention
+from raftlog.records.captured.definitions import Definition
+from raftlog.records.reading.reader import Events
+from raftlog.tables.changes.captured import checked_definition, has_other_producer
+from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
+from raftlog.tables.client import TableClient
+from raftlog.tables.columns import ERROR, OFFSET, PARTITION
+from raftlog.tables.last_records import last_records_of
+from raftlog.tables.late_values import ReadAgain
+from raftlog.tables.scan import Scanner, Topic, count_of
+from raftlog.text.display import counted, size_text
+
+from .losses import Losses
+from .options import BEYOND_MEMORY, Options
+from .output import Output
+from .position import Facts, Position
+from .query import Query
+from .table_rows import ROW_ID, ChangedRows, LatestRecords
+
+
+class LiveTable:
+    """Call `refresh` before using the rows, and `close` at the end. All raise ClientError."""
+
+    def __init__(
+        self, client: TableClient, name: str, query: Query, options: Options, events: Events
+    ) -> None:
+        self.topic = client.find(name)
+        self.read_count = 0
+        self.version = 0  # It grows whenever the rows may have changed.
+        self._client = client
+        self._query = query
+        self._options = options
+        self._events = events
+        self._has_changes = name.lower() in map(str.lower, options.latest_rows)
+        nowhere = Output()
+        nowhere.retention = Retention.of(client.topic_configs(name))
+        if nowhere.retention.records_ms is not None:
+            events.warn(
+                f"retention deletes the old records of {name}, and their rows then leave the "
+                "table; cleanup.policy=compact keeps them"
+            )
+        self._losses = Losses(client, replace(options, accepts_loss=False), nowhere, events.warn)
+        self.definition = checked_definition(client, self.topic, events.warn)
+        self._reset()
+        self._scanner = Scanner(client.session(), self.topic, events)
+        self.close = self._scanner.close
+        self._losses.at_start(self.position, self.topic, self._scanner)
+
+    @property
+    def rows(self) -> pa.Table:
+        """The columns for the query. A star must not copy the reader's own ones to the target."""
+        table = self.content.table
+        hidden = [name for name in (EVENT_US, UNAVAILABLE) if name not in self._options.text]
+        return table.select([name for name in table.column_names if name not in (ROW_ID, *hidden)])
+
+    @property
+    def awaited(self) -> str | None:
+        """What the capture must still send until the rows are those of its table."""
+        definition = self.definition
+        if definition is None or definition.status != "followed":
+            return None
+        if not definition.snapshot.is_read_at(self.position.offsets):
+            return f"the snapshot of {definition.name}"
+        checked = definition.checked_offsets
+        is_newer = any(at >= checked.get(n, 0) for n, at in self.content.undescribed.items())
+        return f"the new columns of {definition.name}" if is_newer else None
+
+    @property
+    def problem(self) -> str | None:
+        """Describes the rows with a value that can't be read, until they are replaced."""
+        table = self.content.table
+        if not (count := len(table) - table[ERROR].null_count):
+            return None
+        (row,) = table.select([PARTITION, OFFSET, ERROR]).drop_null()[:1].to_pylist()
+        return (
+            f"values are missing in {counted(count, 'row')}, such as {self.topic.name}-"
+            f"{row[PARTITION]} at offset {row[OFFSET]}: {row[ERROR]}"
+        )
+
+    @property
+    def unread(self) -> dict[int, range]:
+        offsets = self.position.offsets
+        return {n: range(offsets.get(n, 0), kept.stop) for n, kept in self.topic.offsets.items()}
+
+    def refresh(self, bytes_max: int) -> None:
+        """Read to the end of the topic. Raises PossibleLoss if the rows need more memory."""
+        while True:
+            try:
+                if self._read_to_end(bytes_max):
+                    return
+            except ReadAgain:
+                self._rewind()
+
+    def _reset(self) -> None:
+        kind = ChangedRows if self._has_changes else LatestRecords
+        self.content = kind(self._client, self.topic, self._query, self._options, self._events.warn)
+        self.content.begin(self.definition)
+        self._rewind()
+
+    def _rewind(self) -> None:
+        """Begin at the latest snapshot. Earlier events may have outdated keys and types."""
+        firsts = self.definition.snapshot.start_offsets if self.definition else {}
+        starts = {
+            number: min(max(kept.start, firsts.get(number, 0)), kept.stop)
+            for number, kept in self.topic.offsets.items()
+        }
+        self.position = Position(
+            Facts(fingerprint="", source_id=str(self.topic.id), types=""), starts
+        )
+        self.version += 1
+
+    def _read_to_end(self, bytes_max: int) -> bool:
+        """Return False if the rows are not yet a state that the table has had."""
+        now_ms = int(time.time() * 1000)
+        self._move_to(self._client.find(self.topic.name))
+        before = self.position
+        unread = self.unread
+        if not count_of(unread):
+            return self._keeps_definition()
+        lasts = dict(before.last_records)
+        with closing(self._scanner.chunks(unread)) as chunks:
+            for raw in filter(len, (chunk.batch for chunk in chunks)):
+                self.content.apply(raw)
+                self.version += 1
+                self.read_count += len(raw)
+                lasts |= last_records_of(raw)
+                self._check_size(bytes_max)
+        ends = {number: each.stop for number, each in unread.items()}
+        found = {number: self._scanner.epoch_before(number, end) for number, end in ends.items()}
+        epochs = {**before.epochs, **{n: each for n, each in found.items() if each is not None}}
+        self.position = Position(before.facts, ends, epochs, lasts).with_facts(caught_up_ms=now_ms)
+        # Compaction may have removed a key's record in favour of one after these offsets.
+        is_whole = not self._scanner.is_compacted(unread)
+        with suppress(PossibleLoss):
+            self._losses.after_reading(before, self.topic, unread)
+            self._losses.check_new_epochs(before, self.topic, epochs)
+            return self._keeps_definition() and is_whole
+        self._reset()
+        return False
+
+    def _move_to(self, topic: Topic) -> None:
+        """Take the topic's new offsets, and drop the rows that retention has deleted."""
+        try:
+            self._losses.before_step(self.position, topic)
+        except PossibleLoss as loss:
+            self._events.gap(str(loss))  # The next start finds out what that means.
+        if any(topic.offsets[n].start > kept.start for n, kept in self.topic.offsets.items()):
+            starts = np.array([kept.start for _, kept in sorted(topic.offsets.items())])
+            table = self.content.table
+            self.content.remove(pc.less(table[OFFSET], starts[table[PARTITION].to_numpy()]))
+            self.version += 1
+        self.topic = topic
+
+    def _keeps_definition(self) -> bool:
+        """Read the definition. Drop the rows and return False if it has changed their meaning."""
+        old = self.definition
+        new = self._client.definitions.of(self.topic.name)
+        self.definition = None if new is None or has_other_producer(new, self.topic) else new
+        if _shape_of(self.definition) == _shape_of(old):
+            return True
+        self.topic = self._client.find(self.topic.name)
+        self._reset()
+        return False
+
+    def _check_size(self, bytes_max: int) -> None:
+        if self.content.table.nbytes > bytes_max:
+            raise PossibleLoss(
+                f"with the rows of {self.topic.name}, the tables need more than "
+                f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"
+            )
+
+
+def _shape_of(definition: Definition | None) -> object:
+    return definition and (
+        definition.columns,
+        definition.renamed_fields,
+        definition.snapshot.number,
+    )

@@ -1,0 +1,226 @@
+"""Applies records to the rows of a table, as `--latest` and `--latest-rows` read them.
+
+The rows are in Arrow, with only the columns that the query may use. No types are stored: each start
+reads the whole topic, and so does a record that changes the type of such a column.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, partial
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.records.captured.definitions import Definition
+from raftlog.records.schemas.declared_types import Place
+from raftlog.tables.changes.arrow_rows import convert_rows, table_of
+from raftlog.tables.changes.captured import by_field, columns_of
+from raftlog.tables.changes.change import NO_HORIZON, PLAIN, Change, NetChanges, RowId, completed
+from raftlog.tables.changes.layout import EVENT_US, ChangeLayout, Naming, declared_kinds
+from raftlog.tables.changes.null_word_rows import clear_null_words
+from raftlog.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
+from raftlog.tables.changes.parsing import ChangeParser, horizon_after, obstacle
+from raftlog.tables.client import TableClient
+from raftlog.tables.columns import ERROR, OFFSET, PARTITION
+from raftlog.tables.decoding import null_word_warner
+from raftlog.tables.late_values import ReadAgain
+from raftlog.tables.scan import Topic
+from raftlog.tables.table import TopicTable
+from raftlog.tables.unpacking import unpack
+from raftlog.tables.usual_types import UsualType
+
+from .options import Options
+from .query import Query
+
+ROW_ID: Final = "raftlog row"  # The column with the partition and the key.
+ALWAYS_KEPT: Final = (PARTITION, OFFSET, ERROR, EVENT_US)
+PARTS_MAX: Final = 100  # DuckDB is slow with many small parts.
+
+
+class TableRows:
+    """`apply` raises ClientError. After ReadAgain, it has no rows, and needs all records again."""
+
+    def __init__(
+        self,
+        client: TableClient,
+        topic: Topic,
+        query: Query,
+        options: Options,
+        warn: Callable[[str], None],
+    ) -> None:
+        self.table = pa.table({})
+        self.usual_types: Mapping[Place, UsualType] = {}
+        # The last offsets of events whose columns are not those of the definition, by partition.
+        self.undescribed: dict[int, int] = {}
+        self._client = client
+        self._topic = topic
+        self._may_use = cache(query.may_use)
+        self._wanted = query.wanted_by_topic[topic.name]
+        self._options = options
+        self._warn = warn
+
+    def begin(self, definition: Definition | None) -> None:
+        """Give the empty table the columns that are known without records."""
+        raise NotImplementedError
+
+    def apply(self, raw: pa.RecordBatch) -> None:
+        raise NotImplementedError
+
+    def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
+        names = [name for name in rows.column_names if name in ALWAYS_KEPT or self._may_use(name)]
+        rows = rows.select(names).append_column(ROW_ID, ids)
+        if len(self.table) and rows.schema != self.table.schema:
+            self.table = rows[:0]
+            raise ReadAgain
+        if len(self.table):
+            self.remove(pc.is_in(self.table[ROW_ID], removed, skip_nulls=True))
+            rows = pa.concat_tables([self.table, rows])
+        self.table = rows.combine_chunks() if rows[ROW_ID].num_chunks > PARTS_MAX else rows
+
+    def remove(self, is_removed: pa.ChunkedArray) -> None:
+        if pc.any(is_removed).as_py():
+            self.table = self.table.filter(pc.invert(is_removed.fill_null(False)))
+
+
+class LatestRecords(TableRows):
+    """The last record of each key in each partition, and all records without a key."""
+
+    def begin(self, definition: Definition | None) -> None:
+        self._find_registry = cache(partial(self._client.registry, self._options.registry))
+        self._samples: list[pa.RecordBatch] = []  # The records that have decided the types.
+        self._decoder = self._decoder_for([])
+        self.apply(unpack([]))
+
+    def apply(self, raw: pa.RecordBatch) -> None:
+        prefixes = raw["partition"].cast(pa.string()).cast(pa.binary())
+        ids = pc.binary_join_element_wise(prefixes, raw["key"], b" ")
+        last = {each or index: index for index, each in enumerate(ids.to_pylist())}
+        raw = raw.append_column(ROW_ID, ids).take(pa.array(sorted(last.values()), pa.int64()))
+        raw = raw.filter(pc.or_(raw["value"].is_valid(), raw["key"].is_null()))
+        rows = self._decoder.decoded(raw)
+        while self._learns_from(raw.filter(rows[ERROR].is_valid()) if self._samples else raw):
+            rows = self._decoder.decoded(raw)
+        self._replace(ids, pa.Table.from_batches([rows]), raw[ROW_ID])
+
+    def _learns_from(self, raw: pa.RecordBatch) -> bool:
+        """Choose the types again with these records. Return True if they have changed."""
+        if not len(raw):
+            return False
+        decoder = self._decoder_for([*self._samples, raw])
+        if self._samples and decoder.schema == self._decoder.schema:
+            return False
+        self._samples.append(raw)
+        self._decoder = decoder
+        self.usual_types = decoder.usual_types
+        return True
+
+    def _decoder_for(self, samples: Sequence[pa.RecordBatch]) -> TopicTable:
+        is_named = self._options.registry is not None
+        keys, values = self._client.surveys(self._topic, self._find_registry, is_named=is_named)
+        declared = self._wanted.resolve(self._find_registry)
+        keys.declare(declared.of_keys())
+        values.declare(declared.of_values())
+        for raw in samples:
+            values.add(raw)
+            keys.add(raw)
+            values.end_sample()
+            values.is_structured |= values.has_mostly_fields
+        columns = values.decoder(option=self._wanted.option, is_for_sql=True, warn=self._warn)
+        decoder = TopicTable(
+            self._client.session(), self._topic, keys=keys.decoder(is_for_sql=True), values=columns
+        )
+        decoder.guessed = columns
+        return decoder
+
+
+class ChangedRows(TableRows):
+    """The table that results from change events. A captured one has its definition's columns."""
+
+    def begin(self, definition: Definition | None) -> None:
+        declared = by_field(declared_kinds(self._wanted), definition)
+        self._parser = ChangeParser(self._client, self._topic.name, self._options.registry)
+        self._parser.use(declared, has_fields=False)
+        self._parser.rename(definition.renamed_fields if definition else {})
+        columns = columns_of(definition) if definition else ()
+        self._defined = {column.field for column in columns}
+        self._layout = ChangeLayout(is_upsert=True, columns=columns).declaring(declared, Naming())
+        self._horizon = NO_HORIZON
+        self._on_null_word = null_word_warner(self._topic.name, self._warn)
+        self._upsert([], ())
+
+    def apply(self, raw: pa.RecordBatch) -> None:
+        changes = self._parser.parse(raw)
+        self._horizon = horizon_after(self._horizon, changes, self._topic, self._warn)
+        for change in changes:
+            self._check(change)
+        net = NetChanges(changes, horizon=self._horizon)
+        for number in net.truncated:
+            self.remove(pc.equal(self.table[PARTITION], number))
+        if net.truncated_before != NO_HORIZON:
+            self.remove(pc.less(self.table[EVENT_US], net.truncated_before.time_us))
+        self._upsert(list(net.rows.values()), [*net.deleted, *net.rows])
+
+    def _check(self, change: Change) -> None:
+        if problem := obstacle(change, partition_count=len(self._topic.offsets)):
+            raise PossibleLoss(
+                f"{self._topic.name}-{change.partition} at offset {change.offset}: {problem}"
+            )
+        if change.error is not None:  # As in the ordinary query, it becomes a row of nulls.
+            change.op = PLAIN
+            change.row = {}
+            change.misfits = (ERROR,)
+        elif change.form.kinds and change.form.kinds.keys() != self._defined:
+            self.undescribed[change.partition] = change.offset
+
+    def _upsert(self, changes: list[Change], removed: Iterable[RowId]) -> None:
+        layout = self._layout_for(changes)
+        names = {column.field: column.name for column in layout.columns}
+        for change in changes:
+            change.row = {field: change.row.get(field) for field in names}
+        for change, reason in convert_rows(changes, layout):
+            change.error = reason
+        changes = self._completed(changes, names)
+        errors = pa.array([change.error for change in changes], pa.string())
+        rows = table_of(changes, layout).append_column(ERROR, errors)
+        self._replace(_ids(removed), rows, _ids((each.partition, each.key) for each in changes))
+
+    def _layout_for(self, changes: list[Change]) -> ChangeLayout:
+        """Widen the columns for these changes, and return those that the query may use."""
+        is_needed = {*self._wanted.uses.texts, *self._wanted.json_names}.__contains__
+        clear_null_words(changes, self._layout, self._on_null_word, is_needed=is_needed)
+        layout = self._layout.grown(changes, Naming())
+        narrow = too_narrow(layout, changes)
+        self._layout = layout.replacing({each: widened(each, narrow[each]) for each in narrow})
+        used = tuple(
+            each
+            for each in self._layout.columns
+            if self._may_use(each.name)
+            if each.field in self._defined or each.is_declared or not self._defined
+        )
+        self.usual_types = {
+            (each.name,): UsualType("double") for each in used if each.arrow_kind == NUMERIC_TEXT
+        }
+        return layout._replace(columns=used)
+
+    def _completed(self, changes: list[Change], names: Mapping[str, str]) -> list[Change]:
+        """Take the large values that updates have left out from the rows that they replace."""
+        lacking = [
+            n for n, each in enumerate(changes) if not names.keys().isdisjoint(each.unavailable)
+        ]
+        if not lacking:
+            return changes
+        ids = _ids((changes[n].partition, changes[n].key) for n in lacking)
+        earlier = self.table.filter(pc.is_in(self.table[ROW_ID], ids))
+        rows = earlier.take(pc.index_in(ids, earlier[ROW_ID].combine_chunks())).to_pylist()
+        for n, row in zip(lacking, rows, strict=True):
+            changes[n] = completed(changes[n], {field: row.get(names[field]) for field in names})
+            if fields := names.keys() & changes[n].unavailable:
+                changes[n].error = f"an update has left out {min(fields)}; a snapshot fills it"
+        return changes
+
+
+def _ids(rows: Iterable[tuple[int, str | None]]) -> pa.Array:
+    return pa.array([f"{partition} {key}" for partition, key in rows], pa.string())

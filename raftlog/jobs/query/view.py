@@ -1,0 +1,139 @@
+"""A query of tables alone. Each change computes its whole result again.
+
+A start reads the tables and the target, and writes the difference. So the offsets only show how far
+the view has come, and whether records were deleted before it has read them.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.ids import TopicPartition
+from raftlog.jobs.runtime.work import PossibleLoss, stop_at
+from raftlog.pipeline import positions
+from raftlog.records.reading.reader import Events
+from raftlog.tables.changes.captured import has_whole_snapshot
+from raftlog.text.display import counted, size_text
+
+from .lookups import Lookups
+from .losses import ADVICE
+from .options import BEYOND_MEMORY, Options
+from .output import ALL_TIME, Output
+from .position import Position
+from .query import RECORD_ERRORS, Query
+from .window_rows import KEY_BYTES
+
+
+class View:
+    """All methods raise ClientError."""
+
+    def __init__(
+        self, query: Query, lookups: Lookups, output: Output, options: Options, events: Events
+    ) -> None:
+        self.problem: str | None = None  # Why the target is not the present result.
+        self._query = query
+        self._lookups = lookups
+        self._output = output
+        self._options = options
+        self._events = events
+        self._source = lookups.tables[0]
+        self._position: Position | None = None
+        self._committed: object = None
+        self._commit_s = 0.0
+        output.is_view = True
+        self._stored = output.start(self._source.topic, query.fingerprint)
+        self._gaps = [self._accepted(loss) for loss in self._unread_losses()]
+
+    def step(self, *, idle_commit_s: float) -> None:
+        """Read the tables to their ends, and commit the rows that have changed."""
+        is_changed = self._lookups.refresh()
+        if is_changed and self.bind():
+            if self._position is None:
+                self._prepare()
+            self._compute()
+        offsets = [table.position.offsets for table in self._lookups.tables]
+        is_due = offsets != self._committed or time.monotonic() >= self._commit_s + idle_commit_s
+        if self._position and not self.problem and (is_changed or is_due):
+            others = {each.topic.name: each.position.offsets for each in self._lookups.tables[1:]}
+            position = self._source.position._replace(facts=self._position.facts, others=others)
+            self._output.commit(position.with_facts(source_id=str(self._source.topic.id)), ())
+            self._committed = offsets
+            self._commit_s = time.monotonic()
+
+    def _unread_losses(self) -> list[positions.Loss]:
+        """Return the records that were deleted before they were read. No other loss lasts."""
+        stored = self._stored
+        by_topic = {self._source.topic.name: stored.offsets, **stored.others} if stored else {}
+        verdicts = (
+            positions.check(
+                positions.Position(by_topic[table.topic.name].get(number, 0)),
+                positions.Source(TopicPartition(table.topic.name, number), kept),
+            )
+            for table in self._lookups.tables
+            if table.topic.name in by_topic
+            if not (table.definition and has_whole_snapshot(table.definition, table.topic))
+            for number, kept in table.topic.offsets.items()
+        )
+        losses = (each for each in verdicts if isinstance(each, positions.Loss))
+        return [loss for loss in losses if loss.reason is positions.Reason.DELETED]
+
+    def _accepted(self, loss: positions.Loss) -> str:
+        if not self._options.accepts_loss:
+            raise stop_at(loss, ADVICE)
+        self._events.warn(f"{loss.problem}; continuing after this loss")
+        return loss.problem
+
+    def bind(self) -> bool:
+        """Return False while a table has no records that tell its columns."""
+        try:
+            if not self._query.is_bound:
+                self._query.bind(self._source.rows.schema)
+        except InvalidArgument as error:
+            empty = [
+                each for each in self._lookups.tables if not (len(each.rows) or each.definition)
+            ]
+            if not empty:
+                raise
+            problem = f"{empty[0].topic.name} has no records that tell its columns yet: {error}"
+            self._events.warn(problem)
+            self.problem = problem if self._stored or self._position else None
+        return self._query.is_bound
+
+    def _prepare(self) -> None:
+        first = self._source.position.with_facts(
+            fingerprint=self._query.fingerprint, run=secrets.token_hex(4), caught_up_ms=None
+        )
+        position = self._stored or first
+        # A changed query may read fewer tables.
+        others = {
+            name: each for name, each in position.others.items() if name in self._query.tables
+        }
+        self._position = self._output.prepare(
+            self._source.topic, position._replace(others=others), is_text=False, untyped=()
+        )._replace(others={})
+        for problem in self._gaps:
+            self._output.note_gap(problem)
+        # This tells a fenced instance that it was replaced, before it fences this one.
+        if self._stored:
+            self._output.commit(self._position, ())
+        self._output.recall([ALL_TIME])
+
+    def _compute(self) -> None:
+        try:
+            rows = self._query.run(self._source.rows).rows
+        except RECORD_ERRORS as error:
+            reason = str(error).partition("\n")[0]
+            self.problem = f"the view keeps its last rows, because the query fails: {reason}"
+            if self._options.until_end:
+                raise PossibleLoss(self.problem) from None
+            self._events.warn(self.problem)
+            return
+        if rows.nbytes + KEY_BYTES * len(rows) > self._options.memory_bytes:
+            raise PossibleLoss(
+                f"the result has {counted(len(rows), 'row')}, and needs more than "
+                f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"
+            )
+        self.problem = None
+        self._output.replace(ALL_TIME, rows, {})

@@ -1,0 +1,171 @@
+"""Tables as sources and as lookups. tests/postgres/test_views.py has the captured ones."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftlog import Record
+from raftlog.jobs.query.query import Query
+from raftlog.jobs.runtime.work import WorkReport
+from tests.tables.continuous.runs import BY_PAGE, Pipeline, at
+from tests.waiting import eventually
+
+TOTALS = "select who, sum(n) n from {topic} group by who"
+
+
+def row(key: object, **fields: Any) -> Record:
+    """Without fields, it is a tombstone."""
+    return Record(fields or None, key=str(key))
+
+
+def table_of(pipeline: Pipeline) -> set[tuple[Any, ...]]:
+    latest = {each.key() or object(): each.value() for each in pipeline.read()}
+    return {tuple(json.loads(value).values()) for value in latest.values() if value}
+
+
+class Running:
+    def __init__(self, pipeline: Pipeline) -> None:
+        self.pipeline = pipeline
+        self.reports = [WorkReport()]
+        self.future: Any = None
+
+    def wait_for(self, condition: Any) -> None:
+        eventually(lambda: self.future.done() or condition(), "the query", ignoring=KeyError)
+        assert not self.future.done(), self.future.result()
+
+    def expect(self, *rows: tuple[Any, ...]) -> None:
+        self.wait_for(lambda: self.reports[-1].lag_s and table_of(self.pipeline) == set(rows))
+
+    def expect_problem(self, text: str) -> None:
+        self.wait_for(lambda: text in str(self.reports[-1].differences))
+
+
+@contextmanager
+def running(pipeline: Pipeline, query: str, **options: Any) -> Iterator[Running]:
+    stop = threading.Event()
+    run = Running(pipeline)
+    with ThreadPoolExecutor() as pool:
+        run.future = pool.submit(pipeline.follow, query, stop.is_set, run.reports.append, **options)
+        try:
+            yield run
+        finally:
+            stop.set()
+
+
+@pytest.fixture
+def names(pipeline: Pipeline) -> Pipeline:
+    table = Pipeline(pipeline.servers, pipeline.admin, f"{pipeline.source}_names")
+    table.create(1, **{"cleanup.policy": "compact"}).send(row("a", who="a", name="Ann"))
+    return table
+
+
+@pytest.mark.parametrize("option", ["latest", "latest_rows"])
+def test_a_view_follows_updates_deletes_and_types(pipeline: Pipeline, option: str) -> None:
+    with running(pipeline, TOTALS, key=("who",), **{option: (pipeline.source,)}) as view:
+        view.wait_for(lambda: "no records" in str(pipeline.warnings))
+        pipeline.send(row(1, who="a", n=1, x=1), row(2, who="a", n=2), row(3, who=None, n=4))
+        view.expect(("a", 3), (None, 4))
+        pipeline.send(row(1, who="b", n=1.5, x={"unused": 1}), row(3))
+        view.expect(("a", 2), ("b", 1.5))
+        pipeline.send(row(4, who="a", n="many"), row(5, who="a", n=1))
+        view.expect(("a", 3), ("b", 1.5))
+        pipeline.send(*map(row, range(6)))
+        view.expect()
+
+
+def test_a_start_writes_only_the_difference(pipeline: Pipeline) -> None:
+    pipeline.send(row(1, n=1), row(2, n=2), row(3, n=3))
+    command = "select * from {topic} where n > 0", "--latest", pipeline.source
+    pipeline.run(*command)
+    pipeline.send(row(1, n=0))
+    pipeline.run(*command)
+    assert table_of(pipeline) == {(2,), (3,)}
+    assert sorted(each.key() for each in pipeline.read()) == [b"1", b"1", b"2", b"3"]
+
+
+def test_an_idle_view_computes_nothing(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
+    pipeline.send(row(1, n=1))
+    with running(pipeline, "select count(*) n from {topic}", latest=(pipeline.source,)) as view:
+        view.expect((1,))
+        pipeline.admin.delete_records(pipeline.source, before_offset="latest")
+        view.expect((0,))
+        monkeypatch.delattr(Query, "run")
+        count = len(view.reports)
+        view.wait_for(lambda: len(view.reports) > count + 1)
+
+
+def test_a_view_adds_up_the_windows_of_another_query(pipeline: Pipeline) -> None:
+    totals = Pipeline(pipeline.servers, pipeline.admin, pipeline.target)
+    query = "select month(window_start) m, sum(n) n from {topic} group by m"
+    for count in (2, 4):
+        pipeline.send(at(0, page="/"), at(1, page="/"))
+        pipeline.run("select page, count(*) n from {topic} group by page", *BY_PAGE)
+        totals.run(query, "--latest", totals.source, "--key", "m")
+        assert table_of(totals) == {(1, count)}
+
+
+def test_a_join_fails_only_as_long_as_its_cause(pipeline: Pipeline, names: Pipeline) -> None:
+    pipeline.send(row(1, who="a", n="1"))
+    query = f"select name, n::int n from {{topic}} join {names.source} using (who)"
+    with running(pipeline, query, key=("name",), latest=(pipeline.source, names.source)) as view:
+        view.expect(("Ann", 1))
+        names.send(row("a", who="a", name="Anna"))
+        view.expect(("Anna", 1))
+        pipeline.send(row(1, who="a", n="one"))
+        view.expect_problem("keeps its last rows")
+        pipeline.send(row(1, who="a", n="2"))
+        view.expect(("Anna", 2))
+        view.wait_for(lambda: not view.reports[-1].differences)
+
+
+def test_a_record_sees_the_lookup_of_its_step(pipeline: Pipeline, names: Pipeline) -> None:
+    pipeline.send(at(0, id=1, who="a"))
+    query = f"select id, name from {{topic}} left join {names.source} using (who)"
+    with running(pipeline, query, latest=(names.source,)) as stream:
+        stream.expect((1, "Ann"))
+        names.send(row("a", who="a", name="Anna"))
+        pipeline.send(at(0, id=2, who="a"), at(0, id=3, who="b"))
+        stream.expect((1, "Ann"), (2, "Anna"), (3, None))
+    assert {each.timestamp()[1] for each in pipeline.read()} == {at(0).timestamp_ms}
+
+
+def test_a_changed_file_is_read_again(pipeline: Pipeline, tmp_path: Path) -> None:
+    file = tmp_path / "names.csv"
+    file.write_bytes(b"who,name\na,Ann\n")
+    pipeline.send(at(0, id=1, who="a"))
+    with running(pipeline, f"select id, name from {{topic}} join '{file}' using (who)") as stream:
+        stream.expect((1, "Ann"))
+        file.write_bytes(b"who,other\na,b\n")
+        stream.expect_problem("a file has changed")
+        pipeline.send(at(0, id=2, who="a"))
+        stream.expect((1, "Ann"), (2, "Ann"))
+        file.write_bytes(b"who,name\na,Anna\n")
+        pipeline.send(at(0, id=3, who="a"))
+        stream.expect((1, "Ann"), (2, "Ann"), (3, "Anna"))
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ((), "with --key"),
+        (("--memory", "10"), "Flink"),
+        (("--window", "1m"), "leave them out"),
+        (("--latest", "other"), "no such topic"),
+    ],
+)
+def test_a_refused_view_runs_after_the_advice(
+    pipeline: Pipeline, options: tuple[str, ...], advice: str
+) -> None:
+    pipeline.send(row(1, who="a", n=1), row(2, who="b", n=2))
+    status = 2 if {"--window", "--latest"} & {*options} else 1
+    assert advice in pipeline.run(TOTALS, "--latest", pipeline.source, *options, status=status)
+    pipeline.run(TOTALS, "--latest", pipeline.source, "--key", "who")
+    assert table_of(pipeline) == {("a", 1), ("b", 2)}
