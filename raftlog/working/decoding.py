@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from datetime import date
 from typing import Any
 
 import msgspec
@@ -91,11 +92,18 @@ def _is_model(kind: object) -> bool:
     return hasattr(kind, "model_validate_json")
 
 
+def _is_date(kind: object) -> bool:
+    """True for dates and datetimes, which msgspec does not recognize under freezegun."""
+    return isinstance(kind, type) and issubclass(kind, date)
+
+
 def _require_model(kind: object) -> dict[str, str]:
-    if kind is not object and not _is_model(kind):
+    if kind is not object and not _is_model(kind) and not _is_date(kind):
         raise TypeError(f"JSON can't be decoded as {kind!r}")
     return {"type": "object"}
 
 
 def _nested_model(kind: Any, value: object) -> object:
+    if _is_date(kind):
+        return kind.fromisoformat(value)
     return value if kind is object else kind.model_validate_json(msgspec.json.encode(value))

@@ -42,7 +42,7 @@ WAITING: Final = 1_000
 WAIT_S: Final = 60  # Longer than a sample, so that the failed jobs wait throughout.
 WARM_UP_JOBS: Final = 2 * WAITING + 200
 JOBS: Final = WARM_UP_JOBS + 16_000
-SLOW_JOBS: Final = WARM_UP_JOBS + 3_000  # For workers that take one job at a time.
+SLOW_JOBS: Final = 2_500  # For workers that take one job at a time.
 
 
 class Load(NamedTuple):
@@ -67,6 +67,7 @@ class Meter:
 
     def __init__(self, server_pid: int, jobs: int) -> None:
         self._jobs = jobs
+        self._warm_up = min(WARM_UP_JOBS, jobs // 5)
         self.done = threading.Event()
         self._server_pid = server_pid
         self._numbers = itertools.count(1)
@@ -74,7 +75,7 @@ class Meter:
 
     def count(self) -> None:
         number = next(self._numbers)
-        if number in (WARM_UP_JOBS, self._jobs):
+        if number in (self._warm_up, self._jobs):
             self._times_s.append((cpu_s(self._server_pid), time.process_time()))
         if number == self._jobs:
             self.done.set()
@@ -82,7 +83,7 @@ class Meter:
     def costs_us(self) -> list[float]:
         """Return the CPU time of a job in the server and in the worker."""
         times_s = zip(*self._times_s, strict=True)
-        return [1e6 * (after - before) / (self._jobs - WARM_UP_JOBS) for before, after in times_s]
+        return [1e6 * (after - before) / (self._jobs - self._warm_up) for before, after in times_s]
 
 
 def fill(cluster: LocalCluster, name: str, load: Load) -> None:

@@ -47,7 +47,6 @@ with Cluster(1) as cluster:
 OTHER_TIME = """
 import asyncio, datetime, sys, time
 import freezegun, pytest, time_machine
-from kafka import KafkaProducer
 sys.modules["uvloop"] = None
 
 def use(cluster, topic, year):
@@ -55,17 +54,17 @@ def use(cluster, topic, year):
 
     async def handle(job):
         await asyncio.sleep(0.001)
-        years.append(datetime.date.today().year)
+        years.append(job.data.get("at", datetime.date.today()).year)
 
     servers = cluster.bootstrap_servers
     with raftlog.Admin(servers, timeout_s=60) as admin:
         admin.create_topic(topic, partitions=1)
-        admin.produce(topic, [{"at": datetime.datetime.now(), "day": datetime.date.today()}])
-        producer = KafkaProducer(bootstrap_servers=servers)
-        producer.send(topic, b"with the test's time", timestamp_ms=1000 * int(time.time())).get(60)
-        producer.close()
+        admin.produce(topic, [{"at": datetime.datetime.now()}])
+        # Clients in pure Python stamp their records like this.
+        admin.produce(topic, [raftlog.Record("{}", timestamp_ms=1000 * int(time.time()))])
         assert len(list(admin.consume(topic))) == 2
     options = {"until_empty": True, "bootstrap_servers": servers, "timeout_s": 60}
+    options["value_type"] = dict[str, datetime.datetime]
     raftlog.work(topic, handle, group=topic, **options)
     raftlog.work(topic, handle, group=f"{topic}-ordered", ordered=True, **options)
     assert years == 4 * [year]
