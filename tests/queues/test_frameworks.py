@@ -71,7 +71,7 @@ while any(thread.name == "raftlog-fetch" for thread in threading.enumerate()):
 
 @pytest.mark.parametrize("program", [DJANGO, FLASK, FASTAPI], ids=["django", "flask", "fastapi"])
 def test_a_request_reaches_its_reader(program: str, tmp_path: Path) -> None:
-    for language, text in blocks(read_page("services")):
+    for language, text in blocks(read_page("web-frameworks")):
         if language == "python":
             path = tmp_path / text.splitlines()[0].removeprefix("# ")
             path.parent.mkdir(parents=True, exist_ok=True)
