@@ -267,3 +267,18 @@ def test_a_queues_group_is_refused(service: Service) -> None:
     run_here("groups", "delete", service.name, "--yes", "-b", service.servers)
     service.drain(service.note)
     service.wait_for("aa")
+
+
+def test_a_consumers_rights_are_enough_until_a_rejection(caplog: pytest.LogCaptureFixture) -> None:
+    authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    settings = {"authorizer.class.name": authorizer, "allow.everyone.if.no.acl.found": True}
+    with Cluster(1, settings) as own, Admin(own.bootstrap_servers, timeout_s=30) as admin:
+        service = Service(admin, own.bootstrap_servers)
+        group = "--group", service.name, "-b", service.servers
+        run_here("acls", "allow", "*", "read", *group)
+        service.send("1!2")
+        with service.running(service.note, value_type=int):
+            eventually(lambda: "its dead letter can't be written" in caplog.text)
+            assert service.seen == ["1"]
+            run_here("acls", "allow", "*", "describe-configs", "alter-configs", *group)
+            service.wait_for("12")
