@@ -32,6 +32,10 @@ class Answer(NamedTuple):
     columns: list[str]
     rows: Rows
 
+    def without_last_column_in(self, windows_ms: set[int]) -> Answer:
+        rows = ((*row[:-1], None) if row[0] in windows_ms else row for row in self.rows.elements())
+        return self._replace(rows=Counter(rows))
+
     def difference(self, found: Iterable[Mapping[str, Any]]) -> str | None:
         """Describe how these rows differ from the answer."""
         rows = Counter(tuple(_value(row, name) for name in self.columns) for row in found)

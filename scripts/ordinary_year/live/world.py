@@ -43,6 +43,7 @@ sql = "{pages.query}"
 into = "{pages.target}"
 window = "1m"
 key = "page"
+accept-change = {accepts_change}
 
 [lake]
 sink = "{pages.target}"
@@ -59,6 +60,8 @@ class Figure:
     query: str
     target: str
     lacks: list[Click] = field(default_factory=list)
+    # The windows that were cut when the query got its column `fastest`.
+    kept_windows_ms: set[int] = field(default_factory=set)
 
     def clicks_in(self, sent: Sequence[Click]) -> list[Click]:
         ids = {click.fields["id"] for click in self.lacks}
@@ -97,11 +100,21 @@ class LiveWorld:
         self.programs.commands[ROLE] = arguments
         self.health = stack.enter_context(Health(self.admin, cluster, directory))
 
-    def start_jobs(self) -> None:
+    def start_jobs(self, *, accepts_change: bool = False) -> None:
         """Start the jobs with the current queries on one machine, and then their standby."""
-        self._file.write_text(JOBS.format(slow=self.slow, pages=self.pages))
+        self._file.write_text(
+            JOBS.format(
+                slow=self.slow, pages=self.pages, accepts_change=str(accepts_change).lower()
+            )
+        )
         self._start_machine(saying="active")
         self.start_standby()
+
+    def change_pages_query(self) -> None:
+        pages = self.pages
+        pages.query = pages.query.replace(" from ", ", min(ms) fastest from ")
+        cut = pages.clicks_in(self.clicks.deleted())
+        pages.kept_windows_ms = {each.time_ms - each.time_ms % checker.WINDOW_MS for each in cut}
 
     def start_standby(self) -> None:
         self._start_machine(saying="standby")
@@ -148,6 +161,7 @@ class LiveWorld:
         slow = checker.answer(self.slow.query, [click.fields for click in slow_clicks])
         timed = [(each.time_ms, each.fields) for each in self.pages.clicks_in(self.clicks.sent)]
         pages = checker.answer_by_window(self.pages.query, timed)
+        pages = pages.without_last_column_in(self.pages.kept_windows_ms)
         table = self.directory / LAKE / self.pages.target
 
         def differences() -> Iterator[str]:

@@ -176,6 +176,26 @@ def query_changes(world: LiveWorld) -> None:
         _give_up_set_aside(world, PAGES, world.pages, explaining="lacks")
 
 
+def query_changes_in_place(world: LiveWorld) -> None:
+    """The figures get one more column. Cut windows keep their rows, also in the sink's table."""
+    clicks = world.clicks
+    clicks.send(300)
+    world.wait_for_results()
+    world.stop_jobs()
+    world.health.set_causes(_differs(PAGES), _differs(LAKE))
+    world.change_pages_query()
+    with clicks.flowing():
+        world.start_jobs(accepts_change=True)
+        active, standby = world.programs.running()
+        world.programs.kill([active])
+        world.wait_for_log(standby, "active")
+        world.start_standby()
+    world.wait_for_results()
+    # The bad clicks of an earlier event are set aside again, if their windows are whole.
+    if world.topics.records(f"{world.pages.target}_errors"):
+        _give_up_set_aside(world, PAGES, world.pages, explaining="lacks")
+
+
 def _are_all_running(world: LiveWorld) -> bool:
     return [job.state for job in world.admin.list_jobs()] == ["running"] * len(JOB_NAMES)
 
@@ -232,4 +252,5 @@ EVENTS: Final = (
     bad_clicks,
     retention_cuts_windows,
     query_changes,
+    query_changes_in_place,
 )

@@ -60,6 +60,8 @@ def test_a_start_names_utc_where_it_matters(
         f"select /* é */ {OWN}, c.* exclude _headers, f.* from {{topic}} c, (select 1 one) f",
         f"select * from (from {{topic}} select {OWN}, *)",
         f"select *, {OWN} from {{topic}} union all select *, {OWN} from {{topic}} where ms < 0",
+        f"select columns(*), {OWN} from {{topic}}",
+        "select * rename t as _timestamp from (select page _key, ms, epoch_ms(ms) t from {topic})",
         "select * replace (epoch_ms(ms) as _timestamp), page as _key from {topic}",
     ],
 )
