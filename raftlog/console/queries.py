@@ -70,6 +70,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     login: tuple[str, str] | None
     registry: str | None
     local_registry_url: str  # The console's own registry, if `registry` is `local`.
+    all_versions: bool = False
 
     def session(self) -> Session:
         config = None if self.config is None else Path(self.config)
@@ -116,6 +117,7 @@ def job_of(
     *,
     registry: str | None,
     local_registry_url: str = "",
+    all_versions: bool = False,
 ) -> Job:
     """Return the job for a query in this session. Raises InvalidArgument if it is too long."""
     if len(text) > QUERY_CHARS_MAX:
@@ -130,6 +132,7 @@ def job_of(
         login=(session.user, session.password) if isinstance(session, UserSession) else None,
         registry=registry,
         local_registry_url=local_registry_url,
+        all_versions=all_versions,
     )
 
 

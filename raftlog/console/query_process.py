@@ -67,6 +67,7 @@ def result_of(job: Job) -> Result:
             job.text,
             warn=warnings.append,
             registry=job.registry,
+            all_versions=job.all_versions,
             confined_bytes=job.limits.memory_bytes // 2,
         ) as rows:
             result = first_rows(rows, job.limits.rows)

@@ -5,6 +5,7 @@ Start with positions.py and owners.py.
 positions.py    decides whether a reader's position still holds, and how near retention is
 sources.py      asks the cluster for the facts that this decision needs
 owners.py       what each topic and group is, and which job owns it
+results.py      whether a topic has the versions of a query's rows
 assessment.py   completes the reports of jobs with positions, gaps and the state of sources
 links.py        what a job reads and writes
 status.py       writes and reads the last report of a job

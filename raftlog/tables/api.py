@@ -43,7 +43,7 @@ def read(
     partitions: int | Iterable[int] | None = None,
     since: datetime | timedelta | str | int | None = None,
     until: datetime | timedelta | str | int | None = None,
-    latest: bool | Literal["rows"] = False,
+    latest: bool | Literal["rows"] | None = None,
     sample: int = SAMPLE_DEFAULT,
     types: Any = None,
     registry: str | None = None,
@@ -69,7 +69,8 @@ def read(
         latest: Of the selected records, keep only the last one of each key in its partition,
             unless that is a tombstone. This holds all keys in memory. With `"rows"`, the result is
             the table that the changes of `raftlog capture` or Debezium leave, with its own columns
-            and types. This holds all rows in memory.
+            and types. This holds all rows in memory. The default is `True` for the target of a
+            query with windows or of a view, where `False` gives all versions of the rows.
         sample: About this many records decide the format, and the usual types of plain JSON. The
             call then checks all other records and widens the types, unless all are declared.
         types: Declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a
@@ -91,7 +92,7 @@ def read(
     until_ms = None if until is None else timestamp_of(until, "until")
     sample_size = whole_number(plain_integer(sample), "sample", minimum=1)
     events = Events()
-    if not isinstance(latest, bool) and not (isinstance(latest, str) and latest == "rows"):
+    if not isinstance(latest, bool | None) and not (isinstance(latest, str) and latest == "rows"):
         raise InvalidArgument(
             f'latest must be True or False, not {type(latest).__name__}; "rows" applies changes'
         )
@@ -103,6 +104,8 @@ def read(
         # Import these only after `_connect` has checked that the extra is installed.
         import pyarrow
 
+        from raftlog.pipeline.results import has_versions
+
         from .changes.captured import checked_definition
         from .changes.latest import LatestRows
         from .declared import wanted_in_python
@@ -113,6 +116,8 @@ def read(
 
         found = client.find(one_name(topic, "topic"), partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
+        if latest is None:
+            latest = has_versions(client.brokers, found.name, found.offsets, events)
         cut = Cut(offsets, since_ms, until_ms, bool(latest))
         wanted = wanted_in_python(types)
         table: TopicTable

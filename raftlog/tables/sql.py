@@ -27,6 +27,7 @@ import pyarrow.dataset as ds
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress
+from raftlog.pipeline.results import has_versions
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.declared_types import text_of_place
 
@@ -109,6 +110,7 @@ class Request(NamedTuple):
     latest_rows: Sequence[str]
     late: LateValues
     is_saved: bool
+    all_versions: bool
 
 
 @contextmanager
@@ -123,6 +125,7 @@ def query(
     sample: int = SAMPLE_DEFAULT,
     latest: Sequence[str] = (),
     latest_rows: Sequence[str] = (),
+    all_versions: bool = False,
     types: Sequence[str] = (),
     is_one_of_several: bool = False,
     confined_bytes: int | None = None,
@@ -138,6 +141,7 @@ def query(
             raise to end the query.
         latest: The topics that have only the last record of each key.
         latest_rows: The topics of changes to show as the resulting tables.
+        all_versions: Do not add the targets of windows and views to `latest`.
         is_one_of_several: The options are for several queries, so this one need not read the
             topics in `latest`.
         confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.
@@ -158,6 +162,7 @@ def query(
         latest_rows,
         late or LateValues(),
         is_saved=late is not None,
+        all_versions=all_versions,
     )
     if _reads_pipe(request):
         request.late.forbid_restarts()
@@ -328,6 +333,9 @@ def _prepare(
             )
         else:
             checked_definition(client, topic, scans.warn)
+            is_chosen = request.all_versions or topic.name in latest
+            if not is_chosen and has_versions(client.brokers, topic.name, topic.offsets, scans):
+                latest.append(topic.name)
             table = client.open(
                 topic,
                 scans,

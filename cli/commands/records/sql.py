@@ -43,6 +43,9 @@ REGISTRY_HELP: Final = (
     "The schema registry: a URL, `local`, `config` or `none`. Default: "
     "that of the client properties, or else `local`."
 )
+VERSIONS_HELP: Final = (
+    "Read every record in the target of a window or a view. Default: only its latest rows."
+)
 INTO_HELP: Final = "Keep running, and write the rows into this topic, each exactly once."
 FOLLOW_HELP: Final = "Keep running, and show the rows. Nothing is stored."
 FROM_HELP: Final = (
@@ -132,6 +135,7 @@ def sql(
             ),
         ),
     ] = None,
+    all_versions: Annotated[bool, typer.Option("--all-versions", help=VERSIONS_HELP)] = False,
     sample: Annotated[
         int,
         typer.Option(
@@ -191,12 +195,15 @@ def sql(
             output=output,
             latest=latest,
             latest_rows=latest_rows,
+            all_versions=all_versions,
             sample=sample,
             types=types,
             registry=registry,
         )
 
-    refuse_given("is only for a query that runs once", {"--output": output})
+    refuse_given(
+        "is only for a query that runs once", {"--output": output, "--all-versions": all_versions}
+    )
     if into is not None:
         refuse_given("and --into exclude each other", {"--format": form, "--follow": follow})
     if query is None and file is None and is_typed():
@@ -239,6 +246,7 @@ def run_once(
     output: Path | None,
     latest: list[str] | None,
     latest_rows: list[str] | None,
+    all_versions: bool,
     sample: int,
     types: list[str] | None,
     registry: str | None,
@@ -273,6 +281,7 @@ def run_once(
                 sample=sample,
                 latest=latest or (),
                 latest_rows=latest_rows or (),
+                all_versions=all_versions,
                 types=types or (),
                 is_one_of_several=len(statements) != 1,
                 late=late,

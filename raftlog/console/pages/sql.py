@@ -64,7 +64,14 @@ async def run(request: Request, text: str) -> Result:
     cluster = cluster_of(request)
     registry = await registry_of(request)
     url = await cluster.run(start_registry) if registry == LOCAL else ""
-    job = job_of(cluster.session, text, queries.limits, registry=registry, local_registry_url=url)
+    job = job_of(
+        cluster.session,
+        text,
+        queries.limits,
+        registry=registry,
+        local_registry_url=url,
+        all_versions="all_versions" in request.query_params,
+    )
     return await queries.run(job, is_gone=request.is_disconnected)
 
 

@@ -30,6 +30,7 @@ from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import last_records_of
 from raftlog.tables.scan import Chunk, Offsets, Scanner, Topic, count_of
+from raftlog.tables.versions import VersionsWarning
 from raftlog.text.display import counted, iso_time
 
 from .grid import Grid
@@ -102,6 +103,10 @@ class ContinuousQuery:
         self._retries = Retries(until_end=options.until_end)
         self._report_s = 0.0
         self._warning_s = 0.0
+        self._versions = VersionsWarning(
+            "This query reads them all. For only the latest rows, give --latest {topic}",
+            signals.warn,
+        )
 
     def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
         """Return True at the end of the source, or False if it was stopped.
@@ -438,6 +443,7 @@ class ContinuousQuery:
 
     def _take(self, raw: pa.RecordBatch, reasons: Reasons) -> int:
         """Decode records and pass them on. Add to the reasons, and return the count of rows."""
+        self._versions.check(self._query.topic, raw)
         records, times_ms, misfits = self._decode(raw)
         reasons |= misfits
         if self._windows is not None:

@@ -23,6 +23,7 @@ from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import Difference, OnReport, Stopped
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import count_of
+from raftlog.tables.versions import VersionsWarning
 
 from .appends.builder import AppendBuilder
 from .bad_records.errors_table import move_bad_records
@@ -79,6 +80,10 @@ class Sink:
         self._guard = LossGuard(output, self._copy)
         self._retries = Retries(until_end=options.until_end)
         self._turn = Turn()
+        self._versions = VersionsWarning(
+            "The sink appends them all. For only the latest rows, fill a new table with --upsert",
+            warn,
+        )
 
     def run(
         self,
@@ -262,6 +267,8 @@ class Sink:
                 )
                 if not is_next or not self._intake.add(raw):
                     return False
+                if not self.output.options.upserts:
+                    self._versions.check(self._cursor.topic.name, raw)
                 self._cursor.advance(raw, covered)
                 self.output.commit_if_full()
                 # An early commit would make smaller files.

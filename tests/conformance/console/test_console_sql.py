@@ -19,7 +19,7 @@ import pytest
 from command_line import Served, unique
 from starlette.testclient import TestClient
 
-from raftlog import Admin
+from raftlog import Admin, Record
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
@@ -89,6 +89,20 @@ def test_a_result_keeps_digits_and_text(browser: TestClient, session: Session) -
     assert "The first 2 rows" in page
     assert "<script>x" not in page
     assert "<b>" not in page
+
+
+def test_a_box_shows_all_versions_of_a_result(browser: TestClient, session: Session) -> None:
+    topic = unique("sql")
+    with Admin(session.bootstrap_servers, timeout_s=60) as admin:
+        admin.create_topic(topic, partitions=1, configs={"cleanup.policy": "compact"})
+        admin.produce(
+            topic, [Record({"n": n}, key="a", headers={"raftlog.window": ""}) for n in (1, 2)]
+        )
+    text = f"""select 'total=' || sum(n) from "{topic}" """
+    assert "total=2" in run(browser, text)
+    page = browser.get("/kafka/sql", params={"query": text, "all_versions": "on"}).text
+    assert "total=3" in page
+    assert 'name="all_versions" checked' in page
 
 
 def test_the_page_reads_no_file(browser: TestClient, tmp_path: Path) -> None:
