@@ -30,6 +30,7 @@ from benchmarks.cluster import print_measures
 from benchmarks.measures import Measure
 from benchmarks.postgres_copies import whole_database
 from benchmarks.postgres_setup import DATABASE, Program, Shop
+from benchmarks.postgres_view import beside_refresh
 from benchmarks.shared import ONE_NODE, SETTINGS
 from raftlog.client.errors import ClientError
 from raftlog.local.processes import raftlog_command
@@ -152,6 +153,10 @@ def copies(plan: Plan, *, form: str) -> Iterator[Measure]:
     return whole_database(plan.shop, form, runs=plan.runs, row_count=plan.row_count)
 
 
+def view(plan: Plan) -> Iterator[Measure]:
+    return beside_refresh(plan.shop, runs=plan.runs, row_count=10 * plan.row_count)
+
+
 def beside_debezium(plan: Plan) -> Iterator[Measure]:
     shop = plan.shop
     try:
@@ -185,6 +190,7 @@ PARTS: Final[Mapping[str, Callable[[Plan], Iterator[Measure]]]] = {
     "copy-postgres": partial(copies, form="postgres"),
     "copy-delta": partial(copies, form="delta"),
     "copy-iceberg": partial(copies, form="iceberg"),
+    "view": view,
     "debezium": beside_debezium,
     "large": large,
 }
