@@ -130,7 +130,8 @@ def on_faststream(cluster: LocalCluster, name: str, load: Load) -> list[float]:
     meter = Meter(*pids_of(cluster), load.jobs)
     broker = KafkaBroker(cluster.bootstrap_servers, logger=None)
 
-    @broker.subscriber(name, group_id=name, auto_offset_reset="earliest")
+    # On a busy machine, its heartbeats come too late for the default session of 10 s.
+    @broker.subscriber(name, group_id=name, auto_offset_reset="earliest", session_timeout_ms=120000)
     async def handle(value: bytes) -> None:
         meter.count()
 
