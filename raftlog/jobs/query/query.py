@@ -540,15 +540,16 @@ class Query:
             ) from None
 
     def _failing(self, records: pa.Table) -> Iterator[tuple[tuple[int, int], str]]:
-        """Yield each record at which the query fails alone. It bisects: an error names no row."""
+        """Yield each record at which the query fails alone. An error names no row."""
         self._on_wait()
         try:
             self._rows_of(records)
         except RECORD_ERRORS as error:
-            half = len(records) // 2
-            if half:
-                yield from self._failing(records[:half])
-                yield from self._failing(records[half:])
+            if len(records) > 1:
+                # Quarters take as many runs as halves for one failing record, and fewer for many.
+                size = -(-len(records) // 4)
+                for start in range(0, len(records), size):
+                    yield from self._failing(records[start : start + size])
             else:
                 place = records[PARTITION][0].as_py(), records[OFFSET][0].as_py()
                 yield place, f"the query fails: {_reason_of(error)}"
