@@ -37,7 +37,7 @@ def position_to_continue(
             )
         # If all records are computed again, those that were set aside get another chance.
         is_redone = options.window_ms and not any(each.start for each in source.offsets.values())
-        return stored.with_facts(
+        return _with_source(stored, source).with_facts(
             fingerprint=fingerprint,
             types="",
             redo_ms=0 if options.window_ms else None,
@@ -55,6 +55,16 @@ def position_to_continue(
             "mirror is bringing the source back, restart the query after the promotion instead"
         )
     return stored
+
+
+def _with_source(stored: Position, source: Topic) -> Position:
+    """The source of a view is its first table, which may be another one after a change."""
+    old = stored.facts.layout
+    if old is None or old.source == source.name:
+        return stored
+    others = {old.source: stored.offsets, **stored.others}
+    offsets = others.pop(source.name, {n: each.start for n, each in source.offsets.items()})
+    return Position(stored.facts, offsets, others=others)
 
 
 def change_text(options: Options, position: Position, source: str) -> str:
@@ -80,7 +90,7 @@ def _obstacle_to_change(options: Options, old: Layout | None, source: str) -> st
         )
     new = layout_of(options, source)
     zone = old.time_zone or UTC
-    if (old.source, old.is_view) != (new.source, new.is_view):
+    if old.is_view != new.is_view or (old.source != new.source and not new.is_view):
         kind = "table" if old.is_view else "stream"
         return f", which reads {old.source} as a {kind}. That can't be changed in place"
     if _grid_of(old) != _grid_of(new):

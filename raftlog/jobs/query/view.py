@@ -117,7 +117,7 @@ class View:
             self._output.note_gap(problem)
         # This tells a fenced instance that it was replaced, before it fences this one.
         if self._stored:
-            self._output.commit(self._position, ())
+            self._output.commit(self._position._replace(others=others), ())
         self._output.recall([ALL_TIME])
 
     def _compute(self) -> None:

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-import pytest
+from pathlib import Path
 
+import pytest
+from deltalake import DeltaTable
+
+from raftlog import Record
 from raftlog.jobs.query.target import Target
 from raftlog.jobs.runtime.work import Stopped
+from tests.in_process import run_here
 from tests.tables.continuous import judge
 from tests.tables.continuous.runs import BY_MINUTE, BY_PAGE, COUNT, MINUTE_MS, Pipeline, at
 
@@ -106,3 +111,40 @@ def test_a_query_of_an_earlier_release_is_started_once_first(pipeline: Pipeline)
     pipeline.run(COUNT, *BY_MINUTE)
     pipeline.run(TOTAL, *BY_MINUTE, CHANGE)
     assert pipeline.counts() == {"10:00": 5}
+
+
+def test_a_view_is_computed_again(pipeline: Pipeline) -> None:
+    pipeline.send(*(Record({"page": page, "ms": 5}, key=page) for page in "aab"))
+    table = ("--latest", pipeline.source)
+    pipeline.run(COUNT, *table)
+    query = "select page, sum(ms) n from {topic} group by page"
+    assert CHANGE in pipeline.run(query, *table, "--key", "page", status=1)
+    pipeline.run(query, *table, "--key", "page", CHANGE)
+    assert "change" not in pipeline.run(query, *table, "--key", "page")
+    rows = judge.latest_rows_in(pipeline.read())
+    judge.assert_same_rows(rows, [{"page": "a", "n": 5}, {"page": "b", "n": 5}])
+    assert "as a table" in pipeline.run("select ms from {topic}", CHANGE, status=1)
+
+
+def test_a_sink_follows_new_columns_and_keys(pipeline: Pipeline, tmp_path: Path) -> None:
+    sink = ("sink", pipeline.target, "--delta", str(tmp_path / "t"), "--upsert", "--until-end")
+    pipeline.send(at(0, page="a"), at(1, page="a"), at(1, page="b"))
+    pipeline.run(COUNT, *BY_MINUTE)
+    run_here(*sink, "-b", pipeline.servers)
+    pipeline.admin.delete_records({(pipeline.source, 0): 1})
+    pipeline.run("select page, count(*) n from {topic} group by page", *BY_PAGE, CHANGE)
+    run_here(*sink, "-b", pipeline.servers)
+    rows = DeltaTable(tmp_path / "t").to_pyarrow_table(engine="datafusion").to_pylist()
+    assert sorted((row["page"] or "", row["n"]) for row in rows) == [("", 1), ("a", 1), ("b", 1)]
+
+
+def test_a_view_gains_and_loses_a_table(pipeline: Pipeline) -> None:
+    """The offsets of the table that sorts first have the facts."""
+    other = Pipeline(pipeline.servers, pipeline.admin, f"a_{pipeline.source}").create(1)
+    other.send(Record({"factor": 3}, key="a"))
+    pipeline.send(Record({"ms": 5}, key="a"))
+    joined = (f"select sum(ms * factor) n from {{topic}}, {other.source}", "--latest", other.source)
+    for arguments, total in (((TOTAL,), 5), (joined, 15), ((TOTAL,), 5)):
+        pipeline.run(*arguments, "--latest", pipeline.source, CHANGE)
+        pipeline.run(*arguments, "--latest", pipeline.source)
+        assert judge.latest_rows_in(pipeline.read()) == [{"n": total}]
