@@ -35,9 +35,18 @@ class Reject(Exception):
 
 def failure_of(error: BaseException) -> Failure:
     """Return what a dead letter says about the error of a handler."""
+    while isinstance(error, BaseExceptionGroup):  # Its own text only counts the errors in it.
+        error = error.exceptions[0]
     text = "".join(traceback.format_exception_only(error)).strip().removeprefix(f"{__name__}.")
     # A file name in the message may have surrogates, which are not valid in UTF-8.
     return Failure(text.encode(errors="replace").decode(), socket.gethostname()).shortened()
+
+
+def _unwrapped(error: BaseException) -> BaseException:
+    """Return the `Reject` that a task group has wrapped, unless the group has other errors too."""
+    while isinstance(error, BaseExceptionGroup) and error.split(Reject)[1] is None:
+        error = error.exceptions[0]
+    return error
 
 
 class Handlers:
@@ -105,7 +114,7 @@ class Handlers:
             job, error = self._ended.popleft()
             self._call_count -= 1
             if job in self.running:
-                yield self._end(job), error
+                yield self._end(job), None if error is None else _unwrapped(error)
             elif error is None:
                 logger.warning("job %s has succeeded long after time_limit_s; raise that", job)
                 self.succeeded_late.append(job.record)
@@ -154,12 +163,17 @@ class Handlers:
             while (result := self._call(job)) is None:
                 if not self._advance(job):
                     return None
-            awaited = self._run_async(job, result)
-            return asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
+            # As the task's result, an error would keep the handler's variables in a cycle.
+            errors: list[BaseException] = []
+            awaited = self._run_async(job, result, errors)
+            asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
+            return errors.pop() if errors else None
         except BaseException as error:
             return error
 
-    async def _run_async(self, job: Job, result: Awaitable[object] | None) -> BaseException | None:
+    async def _run_async(
+        self, job: Job, result: Awaitable[object] | None, errors: list[BaseException]
+    ) -> None:
         """Continue `_run` in the event loop, without a change of threads for each record."""
         try:
             while True:
@@ -167,13 +181,13 @@ class Handlers:
                     async with own_orm_thread() if uses_django() else nullcontext():
                         await self._await(job, result)
                 if not self._advance(job):
-                    return None
+                    return
                 if self._is_async:
                     result = self._call(job)
                 else:
                     result = await asyncio.to_thread(self._call, job)
         except BaseException as error:
-            return error
+            errors.append(error)
 
     def _advance(self, job: Job) -> bool:
         job.deadline_s = monotonic_s() + self._time_limit_s

@@ -65,6 +65,18 @@ def test_a_late_topic_and_added_partitions_are_read(admin: Admin, kind: str) -> 
         assert next(records).value == b"added"
 
 
+def test_cancelled_waits_do_not_pile_up(admin: Admin) -> None:
+    async def poll() -> None:
+        for _ in range(20):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(records), 0.001)
+
+    admin.create_topic("t", partitions=1)
+    with closing(follow(admin, "alone")) as records:
+        asyncio.run(poll())
+        assert len(vars(records._awaited)["_done_callbacks"]) == 1
+
+
 def test_only_chosen_partitions_are_followed(admin: Admin) -> None:
     with pytest.warns(RuntimeWarning):
         records = follow(admin, "alone", partitions=iter([1]))

@@ -12,13 +12,16 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from contextlib import suppress
 from inspect import GEN_RUNNING, getgeneratorstate
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakKeyDictionary
 
 from raftlog.client.errors import ClientError
 from raftlog.records.record import ConsumedRecord
 
 from .reader import Events
+
+if TYPE_CHECKING:
+    import asyncio
 
 
 class _Closed(Exception):
@@ -68,7 +71,7 @@ class RecordIterator(Generator[ConsumedRecord, None, None]):
 
     def __init__(self, read: Callable[[Events], Generator[ConsumedRecord]]) -> None:
         self._reading = _Reading(read)
-        self._awaited: Future[ConsumedRecord | None] | None = None
+        self._awaited: _Call | None = None
 
     def __del__(self) -> None:
         self._reading.events.is_closed = True
@@ -101,39 +104,44 @@ class RecordIterator(Generator[ConsumedRecord, None, None]):
     async def __anext__(self) -> ConsumedRecord:
         # Loop, because another task may have taken the record that this one has waited for.
         while self._awaited is None or not self._awaited.done():
-            self._awaited = self._awaited or _start(self._reading.next)
-            await _wait_for(self._awaited)
+            self._awaited = self._awaited or _Call(self._reading.next)
+            await self._awaited.wait()
         if (record := next(self, None)) is None:
             raise StopAsyncIteration
         return record
 
     async def aclose(self) -> None:
         """Close the iterator without blocking the event loop."""
-        await _wait_for(_start(self.close))
+        await _Call(self.close).wait()
 
 
-def _start(function: Callable[[], ConsumedRecord | None]) -> Future[ConsumedRecord | None]:
-    """Call a function in a daemon thread.
+class _Call(Future[ConsumedRecord | None]):
+    """A call of a function in a daemon thread.
 
     In asyncio's own pool, a few quiet topics would occupy all threads, and prevent the exit.
     """
-    future: Future[ConsumedRecord | None] = Future()
-    future.set_running_or_notify_cancel()  # From now on, cancelling a task does not cancel it.
 
-    def run() -> None:
-        try:
-            future.set_result(function())
-        except BaseException as error:
-            future.set_exception(error)
+    def __init__(self, function: Callable[[], ConsumedRecord | None]) -> None:
+        super().__init__()
+        self._wrapper: asyncio.Future[ConsumedRecord | None] | None = None
 
-    threading.Thread(target=run, name="raftlog-consume", daemon=True).start()
-    return future
+        def run() -> None:
+            try:
+                self.set_result(function())
+            except BaseException as error:
+                self.set_exception(error)
 
+        threading.Thread(target=run, name="raftlog-consume", daemon=True).start()
 
-async def _wait_for(future: Future[ConsumedRecord | None]) -> None:
-    import asyncio  # The commands start faster without it.
+    async def wait(self) -> None:
+        """Wait for the call, and raise its error. Cancelling the wait does not cancel the call."""
+        import asyncio  # The commands start faster without it.
 
-    await asyncio.wrap_future(future)
+        # A wrapper lives as long as the call. One for each wait would pile up on a quiet topic.
+        if self._wrapper is None or self._wrapper.get_loop() is not asyncio.get_running_loop():
+            self._wrapper = asyncio.wrap_future(self)
+        (ended,), _ = await asyncio.wait([self._wrapper])
+        ended.result()
 
 
 # The open iterators, each with the id of the process that created it. A forked child must not

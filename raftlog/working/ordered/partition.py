@@ -92,12 +92,14 @@ class Partition(Job):
             self._unpacked_end = batches.offset, batches.leader_epoch
 
     def begin_turn(self) -> None:
-        self.delayed_until_s = monotonic_s()  # The partition that has waited longest is next.
+        # Turns are given in the order of this time, so the partition goes to the back of the line.
+        self.delayed_until_s = monotonic_s()
         self._load()
 
     def advance(self) -> bool:
         self.finish_record()
-        if not self.records or monotonic_s() > self.delayed_until_s + TURN_S or self._should_stop():
+        is_turn_over = monotonic_s() > self.delayed_until_s + TURN_S
+        if not self.records or is_turn_over or self._should_stop():
             return False
         self._load()
         return True

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import pickle
 import subprocess
 import sys
+import threading
+import weakref
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -19,7 +23,9 @@ from raftlog import InvalidArgument, Reject
 from raftlog.records.record import record_of
 from raftlog.records.text.lines import Consumed
 from raftlog.working.decoding import Decoding
-from tests.waiting import WAIT_S
+from raftlog.working.handlers import Handlers, failure_of
+from raftlog.working.locks import Job
+from tests.waiting import WAIT_S, eventually
 
 DJANGO = """
 import django, sys, threading
@@ -112,6 +118,41 @@ def test_a_value_that_does_not_fit_is_rejected(value_type: Any, value: bytes, pr
 def test_a_type_that_no_value_could_fit_is_refused(value_type: Any) -> None:
     with pytest.raises(InvalidArgument, match="value_type must be"):
         Decoding(value_type)
+
+
+def error_of(handler: Any) -> Any:
+    ended = threading.Event()
+    with closing(Handlers(handler, Decoding().record, threads=1, time_limit_s=600)) as handlers:
+        handlers.on_end = ended.set
+        handlers.start(Job(consumed(b""), 1))
+        assert ended.wait(WAIT_S)
+        ((_, error),) = handlers.take_ended()
+    return error
+
+
+@pytest.mark.parametrize(("other", "kind"), [(Reject(), Reject), (OSError(), ExceptionGroup)])
+def test_a_task_group_rejects_unless_it_has_other_errors(other: Exception, kind: type) -> None:
+    async def handle(_: object) -> None:
+        raise ExceptionGroup("outer", [ExceptionGroup("inner", [Reject("no address")]), other])
+
+    error = error_of(handle)
+    assert type(error) is kind
+    assert failure_of(error).exception == "Reject: no address"
+
+
+def test_a_failed_coroutine_frees_its_variables_without_the_garbage_collector() -> None:
+    references = []
+
+    async def handle(job: object) -> None:
+        references.append(weakref.ref(job))
+        raise OSError
+
+    gc.disable()
+    try:
+        error_of(handle)
+        eventually(lambda: references[0]() is None)
+    finally:
+        gc.enable()
 
 
 def test_a_broken_connection_of_django_harms_no_later_job(tmp_path: Path) -> None:
