@@ -98,7 +98,8 @@ class Brokers:
 
     def close(self) -> None:
         for node_id in list(self._clients):
-            self._forget(node_id)
+            if client := self._clients.pop(node_id, None):
+                client.close()
 
     @property
     def timeout_ms(self) -> int:
@@ -492,11 +493,6 @@ class Brokers:
                 f"available are {', '.join(map(str, sorted(known)))}"
             )
         return known[node_id]
-
-    def _forget(self, node_id: int | None) -> None:
-        client = self._clients.pop(node_id, None)
-        if client is not None:
-            client.close()
 
 
 def is_retriable(outcome: object, codes: Collection[int] = RETRIABLE_CODES) -> bool:

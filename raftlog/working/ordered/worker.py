@@ -202,8 +202,9 @@ class OrderedWorker:
             self._is_synced = True
         except ClientError as error:
             # A broker that starts or stops may refuse a login for a moment.
-            is_new = not isinstance(error, Refused) and monotonic_s() < self._member.lease_end_s
-            if isinstance(error, MustRejoin) or not (is_new or is_retriable(error, PASSING_CODES)):
+            is_brief = not isinstance(error, Refused) and monotonic_s() < self._member.lease_end_s
+            may_pass = is_brief or is_retriable(error, PASSING_CODES)
+            if isinstance(error, MustRejoin) or not may_pass:
                 raise
             if self._is_synced and self._partitions:
                 logger.warning("waiting for the cluster: %s", error)
