@@ -46,6 +46,7 @@ class Partition(Job):
         self.key = key
         self.place = topic_id, key.partition
         self.stored = stored  # The group's last commit.
+        self.refresh_due_s = 0.0  # When to commit even an unchanged position.
         holdup = Holdup.parse(stored.metadata)
         self.holdup = holdup or Holdup()
         # The next offset, and the leader epoch before it. Some other clients commit wrong epochs.

@@ -42,6 +42,9 @@ from .member import Member, MustRejoin
 from .partition import Partition
 
 SYNC_S: Final = 0.5  # Between commits and heartbeats. A crash repeats the records of this time.
+# An offset's retention counts from its commit. Without a refresh, that of a quiet partition would
+# expire as soon as the group is empty, and all its records would run again.
+REFRESH_S: Final = 3600.0
 BUFFER_BYTES: Final = 32 * 1024 * 1024  # A partition is not fetched while it has its share of this.
 OVERDUE: Final = "the handler is over time_limit_s, and has not returned"
 
@@ -217,6 +220,7 @@ class OrderedWorker:
             self._member.commit({each.place: commit for each, commit in commits.items()})
             for partition, commit in commits.items():
                 partition.stored = commit
+                partition.refresh_due_s = monotonic_s() + REFRESH_S
 
     def _uncommitted(self) -> dict[Partition, Commit]:
         commits = {}
@@ -225,7 +229,9 @@ class OrderedWorker:
             holdup = partition.holdup
             if partition in self._handlers.overdue:
                 holdup = holdup._replace(problem=OVERDUE)
-            if offset >= 0 and (commit := Commit(offset, str(holdup), epoch)) != partition.stored:
+            commit = Commit(offset, str(holdup), epoch)
+            is_due = commit != partition.stored or monotonic_s() >= partition.refresh_due_s
+            if offset >= 0 and is_due:
                 commits[partition] = commit
         return commits
 
