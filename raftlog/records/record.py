@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final, Protocol, TypeAlias, TypeGuard
 from uuid import UUID
 
@@ -156,6 +156,7 @@ def is_structured(value: object) -> TypeGuard[Structured]:
 
 def _plain(value: Any) -> object:
     """Convert a value that the module json does not know. Raises TypeError, ValueError."""
+    import msgspec
     from pydantic_core import to_jsonable_python
 
     if isinstance(value, Mapping):
@@ -167,6 +168,8 @@ def _plain(value: Any) -> object:
         raise TypeError(f"convert the {type(value).__name__} in it to a string or a list")
     if isinstance(value, datetime) and value != value:  # The missing time of pandas.
         return None
+    if type(value) is timedelta:  # pydantic would count in years, which many readers refuse.
+        return msgspec.to_builtins(value)
     return to_jsonable_python(value, by_alias=True)
 
 

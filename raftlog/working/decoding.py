@@ -81,7 +81,8 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
     try:
         # This finds unsupported types at any depth, for which each job would be rejected.
         msgspec.json.schema(value_type, schema_hook=_require_model)
-        return msgspec.json.Decoder(value_type, dec_hook=_nested_model).decode
+        # The JSON of a schema has some numbers as strings, such as the int64 of Protobuf.
+        return msgspec.json.Decoder(value_type, strict=not is_json, dec_hook=_nested_model).decode
     except (TypeError, NameError) as error:
         raise InvalidArgument(
             f"value_type must be a type such as dict, str, a dataclass or a pydantic model: {error}"

@@ -135,6 +135,15 @@ def test_values_are_decoded_by_their_schema(cluster, admin, tmp_path: Path) -> N
     assert "256" in failure_in(letter.headers).exception
 
 
+def test_an_int64_of_protobuf_fits_an_int(cluster, admin, tmp_path) -> None:
+    schema = tmp_path / "job.proto"
+    schema.write_text('syntax = "proto3"; message Job { int64 number = 1; }')
+    admin.produce("jobs", [{"number": 2**60 + 1}], registry="local", schema=schema)
+    jobs: list[Any] = []
+    drain(cluster, jobs.append, registry="local", value_type=dict[str, int])
+    assert [job.data for job in jobs] == [{"number": 2**60 + 1}]
+
+
 def test_an_overdue_job_frees_its_place_but_goes_to_no_other_worker(
     cluster, admin, monkeypatch
 ) -> None:

@@ -11,7 +11,7 @@ import threading
 import weakref
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from typing import Any
 import pydantic
 import pytest
 
-from raftlog import InvalidArgument, Reject
+from raftlog import InvalidArgument, Record, Reject
 from raftlog.records.record import record_of
 from raftlog.records.text.lines import Consumed
 from raftlog.working.decoding import Decoding
@@ -91,6 +91,7 @@ def consumed(value: bytes | None) -> Consumed:
         (Order, None, None),
         (Item, b'{"count": 2}', Item(count=2)),
         (list[Item], b'[{"count": 2}]', [Item(count=2)]),
+        (dict[str, timedelta], Record({"for": timedelta(400)}).value, {"for": timedelta(400)}),
     ],
 )
 def test_data_is_decoded_and_the_record_stays_as_it_was(value_type: Any, value, data) -> None:
