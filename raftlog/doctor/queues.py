@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -10,7 +10,7 @@ from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.admin.queries.configs import visible_configs
-from raftlog.admin.queries.groups import SHARE, describe_groups, list_groups
+from raftlog.admin.queries.groups import SHARE, WITHOUT_MEMBERS, describe_groups, list_groups
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.retry_topics import retry_prefix
@@ -42,8 +42,7 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
     queues = []
     for name, group in sorted(describe_groups(brokers, names).items()):
         queue = Queue(group=name, now_ms=now_ms, topics={key.topic for key in offsets[name]})
-        sources = [facts.topic_setting(topic, MIRROR_SOURCE_CONFIG) for topic in queue.topics]
-        if sources and all(sources) and not group.members:
+        if _are_mirrors(facts, queue.topics) and not group.members:
             continue  # A standby's copy. Its workers and its operator are at the source.
         queues.append(queue)
         with _if_possible(facts, name):
@@ -74,6 +73,9 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
     """
     names = sorted(name for name, group in pipeline.listed.items() if group.type == "consumer")
     for name, configs in visible_configs(pipeline.brokers, "group", names, [TOPIC_NAME]).items():
+        is_stopped = pipeline.listed[name].state in WITHOUT_MEMBERS
+        if is_stopped and _are_mirrors(facts, pipeline.groups[name].reads):
+            continue
         holdups = {
             key: (commit.offset, holdup.problem)
             for key, commit in pipeline.commits.get(name, {}).items()
@@ -84,6 +86,10 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
             with _if_possible(facts, name):
                 _count_letters(pipeline.brokers, queue, topic)
         yield queue
+
+
+def _are_mirrors(facts: Facts, topics: Collection[str]) -> bool:
+    return bool(topics) and all(facts.topic_setting(each, MIRROR_SOURCE_CONFIG) for each in topics)
 
 
 @contextmanager

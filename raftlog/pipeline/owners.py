@@ -46,6 +46,7 @@ from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.identity import Origin
 
 from .gaps import Gap, read_gaps
+from .holdups import Holdup
 from .links import Link
 from .status import JobStatus, read_statuses
 
@@ -86,6 +87,11 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
     return "copy" if marks == {MIRROR_MARK} else "consumer"
 
 
+def has_ordered_workers(commits: Iterable[Commit]) -> bool:
+    """True for the commits of `work(..., ordered=True)`, whose group has dead letters."""
+    return any(Holdup.parse(commit.metadata) for commit in commits)
+
+
 class Pipeline:
     """One look at a cluster. `topics` and `groups` have the roles, and the rest is their evidence.
 
@@ -112,6 +118,9 @@ class Pipeline:
     def groups(self) -> dict[str, Role]:
         roles = {name: self._role_by_commits(group) for name, group in self.listed.items()}
         roles |= self._queues([name for name, role in roles.items() if role.kind == "queue"])
+        ordered = [name for name, at in self.commits.items() if has_ordered_workers(at.values())]
+        for name, configs in visible_configs(self.brokers, "group", ordered, [TOPIC_NAME]).items():
+            roles[name] = roles[name]._replace(writes=self._visible(configs.get(TOPIC_NAME, "")))
         for job in self.reports:
             for link in job.links:
                 # A sink may be given a group of another program, which it then leaves alone.
@@ -207,7 +216,7 @@ class Pipeline:
             if group.kind == "sql" and targets:
                 yield targets[0], Role("sql", group.job, group.reads)
                 yield targets[0] + SQL_ERRORS_SUFFIX, Role("errors", group.job, group.reads)
-            elif group.kind == "queue":
+            elif group.kind == "queue" or (group.kind == "consumer" and targets):
                 yield from ((topic, Role("dead-letters", reads=(name,))) for topic in targets)
                 retries = self._named(retry_prefix(name))
                 yield from ((topic, Role("retries", reads=(name,))) for topic in retries)

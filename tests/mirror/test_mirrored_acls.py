@@ -244,7 +244,7 @@ def test_groups_and_queues_follow_without_the_optional_rights(source: Side, targ
     target.allow("mirror", "read", groups=["billing", "queue"])
     copy_at(1)
     assert not reports[-1].warnings
-    assert "settings of the share group queue are not copied" in str(said)
+    assert "settings of the group queue are not copied" in str(said)
     assert "the share group secret is not copied" in str(said)
 
     source.admin.delete_topic("figures")

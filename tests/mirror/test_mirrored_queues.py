@@ -61,7 +61,7 @@ def settings(servers: str, queue: str) -> dict[str, str]:
     return {name: each.value for name, each in configs.items() if each.source == "group"}
 
 
-def work(servers: str, queue: str, count: int, *, rejected=()) -> list[int]:
+def work(servers: str, queue: str, count: int, *, rejected=(), **options) -> list[int]:
     seen = []
     stop = threading.Event()
 
@@ -72,7 +72,7 @@ def work(servers: str, queue: str, count: int, *, rejected=()) -> list[int]:
         if job.offset in rejected:
             raise raftlog.Reject("no")
 
-    raftlog.work(queue, handle, group=queue, bootstrap_servers=servers, threads=1, stop=stop)
+    raftlog.work(queue, handle, group=queue, bootstrap_servers=servers, stop=stop, **options)
     return sorted(seen)
 
 
@@ -110,6 +110,25 @@ def test_closed_letters_stay_closed(pair: Pair, topic: str, verb: str, monkeypat
     pair.copy(f"*{topic}", "--groups")
     fail_over(pair, f"*{topic}")
     assert letter_count(pair.target, topic) == 0
+
+
+def test_an_ordered_group_keeps_its_letters_and_its_position(pair: Pair, topic: str) -> None:
+    setting = f"errors.deadletterqueue.topic.name=dlq.own.{topic}"
+    run_here("configs", "set", "group", topic, setting, "-b", pair.source)
+    # The group has run on the target before, as on the way back after a failover.
+    raftlog.work(
+        topic, print, group=topic, ordered=True, until_empty=True, bootstrap_servers=pair.target
+    )
+    send(pair.source, topic, 4)
+    work(pair.source, topic, 3, rejected=[1], ordered=True)
+    pair.copy(f"*{topic}", "--groups")
+    assert f"group {topic}" not in outcome_of("doctor", "-b", pair.target)[1]
+    with raftlog.Admin(pair.source) as admin:
+        admin.reset_offsets(topic, to=2)
+    pair.copy(f"*{topic}", "--groups")
+    fail_over(pair, f"*{topic}")
+    assert letter_count(pair.target, topic) == 1
+    assert work(pair.target, topic, 1, ordered=True) == [2]
 
 
 @pytest.mark.usefixtures("impatient")

@@ -18,6 +18,7 @@ import pytest
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
 from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.owners import Pipeline
 from raftlog.testing import Cluster
 from raftlog.types import Finding
 from raftlog.working.handlers import Handlers
@@ -114,6 +115,19 @@ def test_a_failing_record_holds_up_only_its_partition_and_visibly(
     assert not service.findings()
 
 
+def test_the_offset_of_a_quiet_partition_does_not_expire_between_runs() -> None:
+    with (
+        Cluster(1, {"offsets.retention.minutes": 60}) as own,
+        Admin(own.bootstrap_servers) as admin,
+    ):
+        service = Service(admin, own.bootstrap_servers)
+        service.send("a")
+        for _ in range(4):
+            service.drain(service.note)
+            own.clock.advance(minutes=40)
+        assert service.seen == ["a"]
+
+
 def test_the_stored_form_of_a_holdup() -> None:
     assert Holdup.parse("raftlog work 1 3 it failed") == Holdup(3, "it failed")
     assert Holdup.parse("raftlog work 1 0 ") == Holdup()
@@ -132,6 +146,7 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     (letter,) = cluster.records(f"dlq.{name}")
     assert dict(letter.headers).keys() >= {"trace", "__dlq.errors.exception", "__dlq.errors.host"}
     assert "1 dead letter" in service.findings()[0].text
+    assert Pipeline(service.admin._brokers).topics[f"dlq.{name}"].kind == "dead-letters"
     listing = run_here("groups", "dismiss-dead-letters", name, "--dry-run", "-b", service.servers)
     assert "Reject" in listing[0]
 

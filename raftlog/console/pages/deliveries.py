@@ -17,7 +17,7 @@ from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.groups import SHARE
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError
 from raftlog.doctor.health import health_reports
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import HEADER
@@ -40,8 +40,8 @@ HEADER_CHARS_MAX: Final = 300
 class Letter(NamedTuple):
     """A dead letter.
 
-    `about` has its headers without their prefix: `topic`, `partition`, `offset`, `delivery.count`
-    and `message`.
+    `about` has its headers without their prefix: `topic`, `partition`, `offset`, `delivery.count`,
+    `message`, `exception` and `host`.
     """
 
     record: Consumed
@@ -53,8 +53,6 @@ async def deliveries(request: Request) -> Response:
     cluster = cluster_of(request)
     # This also checks that the user may see the group.
     group = (await progress_of(request, name)).group
-    if group.type != SHARE:
-        raise InvalidArgument(f"{name} is not a share group")
     configs = await if_possible(
         cluster.known(
             ("group settings", name), config_values, Resource("group", name), fresh_s=FRESH_S
@@ -65,10 +63,11 @@ async def deliveries(request: Request) -> Response:
     problem = ""
     topic_problem = None
     open_letters = None
-    if topic:
+    if topic and group.type == SHARE:  # An ordered worker can write its letters to any topic.
         topic_problem = await if_possible(
             cluster.known(("letter topic", topic), dead_letter_problem, topic, fresh_s=FRESH_S)
         )
+    if topic:
         open_letters = await if_possible(
             cluster.known(("open letters", name, topic), count_open, name, topic, fresh_s=FRESH_S)
         )

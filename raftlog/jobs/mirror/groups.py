@@ -34,6 +34,7 @@ from raftlog.admin.queries.offsets import EARLIEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
+from raftlog.pipeline.holdups import Holdup
 
 from .queues import Queues, copy_queues, read_queues
 from .source import Bounds, asking
@@ -166,7 +167,12 @@ class GroupCopier:
         warnings += self._commit_all(moment.groups.within(kept), groups.within(ends), ends)
         queues = moment.groups.queues.within(kept)
         failures = copy_queues(
-            self._source, self._target, ends, at_moment=queues, newest=groups.queues
+            self._source,
+            self._target,
+            ends,
+            at_moment=queues,
+            newest=groups.queues,
+            consumers=groups.within(ends),
         )
         for text, error in failures.items():
             # An operator may withhold these rights on purpose, so this is no lasting warning.
@@ -231,6 +237,8 @@ class GroupCopier:
             target_key, end_offset = ends[key]
             safe = commit or Commit(starts.get(target_key, 0), "")
             offset, metadata, _ = min(safe, newest[key], key=lambda each: each.offset)
+            if Holdup.parse(metadata):
+                metadata = ""  # Where the group has once run, only the mark shows a copy.
             wanted[key] = Commit(min(offset, end_offset), metadata or MIRROR_MARK)
         return wanted
 

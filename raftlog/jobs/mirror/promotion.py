@@ -168,7 +168,16 @@ def promote(
         for name, commits in before.groups.items():
             copy_group(source, target, name, commits, ends, present)
         queues = before.queues.within(ends)
-        doubts = list(copy_queues(source, target, ends, at_moment=queues, newest=before.queues))
+        doubts = list(
+            copy_queues(
+                source,
+                target,
+                ends,
+                at_moment=queues,
+                newest=before.queues,
+                consumers=before.groups,
+            )
+        )
         doubts += queue_differences(target, before.queues, ends)
     for text in doubts:
         say(text)

@@ -8,6 +8,7 @@ unfinished job, so later jobs may run again there. No unfinished job is ever ski
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.queries.configs import (
@@ -19,13 +20,14 @@ from raftlog.admin.queries.configs import (
     alter_configs,
     describe_several,
 )
-from raftlog.admin.queries.groups import SHARE, describe_group, list_groups
+from raftlog.admin.queries.groups import SHARE, Commit, commits_of, describe_group, list_groups
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.admin.queries.shares import ShareOffset, set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.core.coordinators.share.batches import StateBatch, below, combined
 from raftlog.ids import GroupId, Offset, TopicPartition
+from raftlog.pipeline.owners import has_ordered_workers
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.text.display import counted
 
@@ -110,9 +112,11 @@ def copy_queues(
     *,
     at_moment: Mapping[GroupId, Positions],
     newest: Queues,
+    consumers: Mapping[GroupId, Mapping[TopicPartition, Commit]],
 ) -> dict[str, ClientError]:
     """Give the target's queues the positions of the moment, and the source's settings.
 
+    Those `consumers` that have ordered workers get their settings too, for their dead letters.
     Return a sentence about each failure, with its error. Raises ClientError.
     """
     wanted = newest.within(ends)
@@ -129,6 +133,10 @@ def copy_queues(
             errors[name] = error
         if name not in errors and not name.endswith(POSITION_GROUP_SUFFIX):
             is_shared[name] = not copies.keys() <= mirrored.keys()
+    for name, commits in consumers.items():
+        if has_ordered_workers(commits.values()):
+            with suppress(NotAuthorized):  # The copy of its offsets reports that.
+                is_shared[name] = not commits_of(target, name).keys() <= mirrored.keys()
     failed = {f"the share group {name} is not copied: {why}": why for name, why in errors.items()}
     return failed | dict(_copy_settings(source, target, is_shared))
 
@@ -213,7 +221,7 @@ def _copy_settings(
                 or_raise(next(filter(None, errors), None))
         except ClientError as error:
             why = SETTINGS_RIGHTS if isinstance(error, NotAuthorized) else error
-            yield f"settings of the share group {name} are not copied: {why}", error
+            yield f"settings of the group {name} are not copied: {why}", error
 
 
 def _settings(

@@ -17,7 +17,7 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from matrix.outcome import wait_for
 from starlette.testclient import TestClient
 
-from raftlog import Admin, Record
+from raftlog import Admin, Record, work
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
 from raftlog.console.differences import Line, differences
@@ -253,3 +253,15 @@ def test_the_dead_letters_of_a_share_group(
         lambda: "group.enable is false" in browser.get(f"/groups/{group}/deliveries").text,
         "the problem of the topic",
     )
+
+
+def test_the_dead_letters_of_an_ordered_worker(
+    browser: TestClient, admin: Admin, admin_cluster: Served, topic: str
+) -> None:
+    admin.produce(topic, ["no number"])
+    options = {"ordered": True, "until_empty": True, "value_type": int}
+    work(topic, print, group=topic, bootstrap_servers=admin_cluster.bootstrap_servers, **options)
+    assert f"/groups/{topic}/deliveries" in browser.get(f"/groups/{topic}").text
+    page = browser.get(f"/groups/{topic}/deliveries").text
+    assert "Reject: the value" in page
+    assert f"retry-dead-letters {topic}" in page
