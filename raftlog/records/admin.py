@@ -124,8 +124,8 @@ class RecordAdmin(Connected):
             registry: The URL of a schema registry, `local` for the schemas in the cluster itself,
                 or `config` for schema.registry.url of the client properties. With it, values are
                 JSON, and are encoded with the newest schema of the topic. So are keys if they have
-                a schema. A new version is used within a second, and at once by a record that does
-                not fit the previous one.
+                a schema. A record that does not fit the previous version gets a new one at once.
+                Others get it after ten calls and a second, or at the latest after a minute.
             schema: A .avsc, .json or .proto file, which is registered for the values first.
             delivery_timeout_s: How long the call may wait in all: for the cluster, the registry and
                 the acknowledgements. It keeps trying for that long. The time that `records` takes
@@ -306,7 +306,7 @@ class RecordAdmin(Connected):
         if registry is None:
             return _without_schema if options.where else None
         with as_client_errors():
-            decode = self._open_registry(registry).decoder(topics)
+            decode = self._open_registry(registry).decoder(topics, follows=options.follow)
         return _strict(decode) if options.has_filter else decode
 
     def _open_registry(self, url: str) -> SchemaRegistry:

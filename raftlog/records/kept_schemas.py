@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -27,7 +28,10 @@ if TYPE_CHECKING:
     from .schemas.codec import Schema
     from .schemas.registry import Encode, SchemaRegistry
 
-FRESH_S_MAX: Final = 1.0  # A new version of a schema is used after at most this time.
+# A lookup costs as much CPU as five calls. It is repeated after both minimums, or at the maximum.
+KEPT_CALLS_MIN: Final = 10
+KEPT_S_MIN: Final = 1.0
+KEPT_S_MAX: Final = 60.0
 TOPICS_MAX: Final = 1000
 ARGUMENT: Final = "schema="
 
@@ -41,17 +45,20 @@ class _Need(NamedTuple):
     layout: object  # A topic that was created again may have other schemas.
 
 
-class _Lookup(NamedTuple):
+@dataclass
+class _Lookup:
     need: _Need
     started_s: float
     outcome: Future[Encode]
+    call_count: int = 0
 
     def serves(self, need: _Need, since_s: float) -> bool:
         """True if this lookup is still running, or has succeeded and is recent enough."""
         if need != self.need:
             return False
+        is_due = self.call_count >= KEPT_CALLS_MIN and monotonic_s() - self.started_s >= KEPT_S_MIN
         return not self.outcome.done() or (
-            self.started_s >= since_s and self.outcome.exception() is None
+            self.started_s >= since_s and not is_due and self.outcome.exception() is None
         )
 
 
@@ -101,7 +108,7 @@ class KeptSchemas:
             return limit.run(partial(self._encoder, session, need, since_s))
 
         called_s = monotonic_s()
-        return _encoded(records, find(called_s - FRESH_S_MAX), partial(find, called_s))
+        return _encoded(records, find(called_s - KEPT_S_MAX), partial(find, called_s))
 
     def _encoder(self, session: Session, need: _Need, since_s: float) -> Encode:
         with self._lock:
@@ -112,6 +119,7 @@ class KeptSchemas:
                 lookup = _Lookup(need, monotonic_s(), Future())
                 threading.Thread(target=self._look_up, args=(session, lookup), daemon=True).start()
                 self._lookups[need.topic] = lookup
+            lookup.call_count += 1
         try:
             return lookup.outcome.result(limited(threading.TIMEOUT_MAX))
         except TimeoutError:

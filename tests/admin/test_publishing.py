@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -24,12 +25,12 @@ import pytest
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record, Unreachable
 from raftlog.client.deadlines import TimeLimit
+from raftlog.records import kept_schemas
 from raftlog.records.schemas.registry import SchemaRegistry
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S
 
 NEVER_S = 3 * WAIT_S
-FRESH_S_MAX = "raftlog.records.kept_schemas.FRESH_S_MAX"
 PAYMENT = {"id": UUID(int=1), "at": datetime(2026, 3, 1, tzinfo=UTC), "sum": Decimal("1.50")}
 PAYMENT_JSON = {"id": str(UUID(int=1)), "at": "2026-03-01T00:00:00Z", "sum": "1.50"}
 OUTLIVING = """
@@ -165,7 +166,8 @@ def test_schemas_are_kept_and_new_versions_are_noticed(
         [last] = admin.consume(topic, offset=-1, registry="local")
         return "".join(json.loads(last.value or b""))
 
-    monkeypatch.setattr(FRESH_S_MAX, NEVER_S)
+    monkeypatch.setattr(kept_schemas, "KEPT_S_MIN", 0)
+    monkeypatch.setattr(kept_schemas, "KEPT_S_MAX", NEVER_S)
     admin.produce(topic, [], registry="local", schema=schema_file(tmp_path, "a"))
     assert send({"a": 1}) == "a"
     with mock.patch.object(SchemaRegistry, "_ask", side_effect=AssertionError):
@@ -174,10 +176,27 @@ def test_schemas_are_kept_and_new_versions_are_noticed(
         other.produce(topic, [], registry="local", schema=schema_file(tmp_path, "ab"))
         assert send({"a": 1, "b": 2}) == "ab"
         other.produce(topic, [], registry="local", schema=schema_file(tmp_path, "abc"))
-    monkeypatch.setattr(FRESH_S_MAX, 0)
-    assert send({"a": 1}) == "abc"
+        for _ in range(kept_schemas.KEPT_CALLS_MIN):
+            admin.produce(topic, [{"a": 1}], registry="local")
+        assert send({"a": 1}) == "abc"
+        other.produce(topic, [], registry="local", schema=schema_file(tmp_path, "abcd"))
+    monkeypatch.setattr(kept_schemas, "KEPT_S_MAX", 0)
+    assert send({"a": 1}) == "abcd"
     with pytest.raises(ClientError, match="record 2 does not fit"):
         admin.produce(topic, [{"a": 1}, {"a": "x"}], registry="local")
+
+
+@pytest.mark.filterwarnings("ignore:.*topic")
+def test_a_follower_uses_the_schemas_of_a_new_cluster(
+    cluster: Cluster, admin: Admin, tmp_path: Path
+) -> None:
+    value = {"a": 1, "b": 2}
+    with closing(admin.consume("feed", follow=True, registry="local")) as feed:
+        for names in ("ab", "ba"):
+            cluster.reset()
+            cluster.create_topic("feed")
+            admin.produce("feed", [value], registry="local", schema=schema_file(tmp_path, names))
+            assert json.loads(next(feed).value or b"") == value
 
 
 @pytest.mark.long

@@ -281,7 +281,7 @@ def print_records(
         consumption = Consumption(brokers, topics, options, warn=print_error, note=print_error)
     # The printer and the reader need each other. The lambda runs only after `reader` is set.
     printer = Printer(write, lambda: waiting_for(reader, options))
-    decode = decoder(session, registry, consumption.topics)
+    decode = decoder(session, registry, consumption.topics, follows=options.follow)
     reader: Reader | ShareReader = consumption.open_reader(printer, decode)
     try:
         has_ended = printer.print_all(consumption.records(reader))
@@ -297,12 +297,14 @@ def print_records(
 
 
 def decoder(
-    session: CommandSession, registry: str | None, topics: Sequence[str]
+    session: CommandSession, registry: str | None, topics: Sequence[str], *, follows: bool
 ) -> Callable[[Consumed], Consumed] | None:
     if registry is None:
         return None
     return open_registry(session, registry).decoder(
-        topics, warn=lambda problem: print_error(f"{problem}; such records are printed as they are")
+        topics,
+        warn=lambda problem: print_error(f"{problem}; such records are printed as they are"),
+        follows=follows,
     )
 
 

@@ -201,6 +201,12 @@ class Codec:
         """Use a schema that is parsed already."""
         self._keep(schema_id, found, _size_of(schema))
 
+    def clear(self) -> None:
+        """Forget all schemas, and which ones were missing."""
+        with self._lock:
+            self._formats.clear()
+            self._size = 0
+
     def _converted(
         self, schema_id: SchemaId, noun: str, convert: Callable[[Format], bytes]
     ) -> bytes:

@@ -38,10 +38,11 @@ class Decoder:
         subjects_of: Callable[[str], set[str]],
         *,
         warn: Callable[[str], None] | None,
+        forget: Callable[[], None] | None = None,
     ) -> None:
         """`subjects_of` returns the subjects that the registry has for a topic.
 
-        `warn` gets one problem for each schema.
+        `warn` gets one problem for each schema. `forget` empties the registry's caches.
         """
         self._codec = codec
         self._subjects_of = subjects_of
@@ -49,10 +50,17 @@ class Decoder:
         self._subjects = {subject for subjects in found.values() for subject in subjects}
         # A reader may start before the first producer. It asks again at the topic's first record.
         self._without_subjects = {topic for topic in found if not found[topic]}
+        self._forget = forget
+        self._last_offsets: dict[tuple[str, int], int] = {}
         self._warn = warn
         self._reported: set[object] = set()
 
     def __call__(self, record: Consumed) -> Consumed:
+        if self._forget is not None and self._starts_again(record):
+            # In a cluster that was created again, the same ids mean other schemas.
+            self._forget()
+            self._subjects -= {subject_of(record.topic, part) for part in PARTS}
+            self._without_subjects.add(record.topic)
         if record.topic in self._without_subjects:
             self._subjects |= self._subjects_of(record.topic)
             self._without_subjects.discard(record.topic)
@@ -65,6 +73,13 @@ class Decoder:
         respelled = Respelled(*record)
         respelled.conversions = earlier
         return respelled
+
+    def _starts_again(self, record: Consumed) -> bool:
+        """Note a record's offset, and return True if it is 0 or has gone back."""
+        place = record.topic, record.partition
+        last_offset = self._last_offsets.get(place, 0)
+        self._last_offsets[place] = record.offset
+        return record.offset <= last_offset
 
     def has_key_schema(self, record: Consumed) -> bool:
         """True if the registry or a header names a schema for the record's key.

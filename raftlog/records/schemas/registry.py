@@ -98,10 +98,23 @@ class SchemaRegistry:
         return _DryRun(self)
 
     def decoder(
-        self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None
+        self,
+        topics: Iterable[str],
+        *,
+        warn: Callable[[str], None] | None = None,
+        follows: bool = False,
     ) -> Decoder:
-        """Return a decoder for the records of these topics. Raises ClientError."""
-        return Decoder(self.codec, topics, self._subjects_of, warn=warn)
+        """Return a decoder for the records of these topics. Raises ClientError.
+
+        If its reader `follows` them, it may outlast the cluster and its schemas.
+        """
+        forget = self.forget if follows else None
+        return Decoder(self.codec, topics, self._subjects_of, warn=warn, forget=forget)
+
+    def forget(self) -> None:
+        """Empty the caches, so that each schema is fetched again."""
+        self._client.clear_caches()  # type: ignore[no-untyped-call]
+        self.codec.clear()
 
     def _subjects_of(self, topic: str) -> set[str]:
         return {subject_of(topic, part) for part in PARTS if self._latest(topic, part) is not None}
