@@ -32,7 +32,7 @@ from .formats.evolution import Renaming, evolved_type, renamings_between, with_p
 from .formats.inference import Guess
 from .formats.json_values import surely_fit
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
-from .formats.places import covers, simple_types, type_at, with_fallback, with_type_at
+from .formats.places import covers, new_places, simple_types, type_at, with_fallback, with_type_at
 from .formats.times import TIME, Times
 from .formats.types import (
     JSON,
@@ -702,6 +702,11 @@ class Survey:
                 if self._origin.is_spread(own):
                     found += renamings_between(own, self._origin.shape(schema_id).type)
         return list(dict.fromkeys(found))
+
+    def removed(self) -> set[Place]:
+        """Return the fields that only earlier versions have. Call `fields` first."""
+        kinds = [reduce(common_type, self._types_of(each), UNKNOWN) for each in self.versions]
+        return {place for kind in kinds[1:] for place in new_places(kinds[0], kind)}
 
     def _evolved(self) -> Type:
         """Return the combined fields of all Avro and Protobuf schemas."""

@@ -59,7 +59,7 @@ def _nameable(kind: Type) -> Type:
 def types_header(schema: pa.Schema, untyped: Collection[str] = ()) -> tuple[str, bytes]:
     """Return the header for rows of `with_header_types`. Raises InvalidArgument.
 
-    It leaves out the JSON fields whose names, in lower case, are in `untyped`.
+    It leaves out the fields of JSON or text whose names, in lower case, are in `untyped`.
     """
     fields = [field for field in schema if field.name not in OF_RECORD]
     text = ",".join(
@@ -80,7 +80,9 @@ def _declarations(place: Place, kind: Type, untyped: Collection[str]) -> Iterato
         yield f"{text_of_place(place)}=decimal({kind.precision},{kind.scale})"
     elif types.is_map(kind):  # Without this, its items would be those of a list.
         yield f"{text_of_place(place)}=map<json>"
-    elif not parts_of(kind) and not (kind == JSON and name_in_query(place) in untyped):
+    elif not parts_of(kind) and not (
+        kind in (JSON, pa.string()) and name_in_query(place) in untyped
+    ):
         yield declaration_of(place, kind)
     for step, part in parts_of(kind).items():
         yield from _declarations((*place, step), part, untyped)

@@ -30,7 +30,7 @@ class Screen(Output):
         self._form = form
         self._position: Position | None = None
         self._parts: list[pa.Table] = []
-        self._has_printed = False
+        self._names: list[str] = []  # The columns that were printed last.
         self._heading = ""  # The last one that was printed.
         self._redraws = form == "table" and sys.stdout.isatty()
         self._windows: dict[int, pa.Table] = {}  # Those that are shown, by their starts.
@@ -38,6 +38,7 @@ class Screen(Output):
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:
         self._parts = []
+        self._windows = {}  # The next rows may have other types.
         return self._position
 
     def add(self, rows: pa.Table) -> None:
@@ -57,10 +58,10 @@ class Screen(Output):
             if self._form == "table":
                 self._print_table(rows)
             else:
-                has_header = not self._has_printed
+                has_header = rows.schema.names != self._names
                 print_batches(rows.to_reader(), self._form, Status(), has_header=has_header)
             sys.stdout.flush()
-            self._has_printed = True
+            self._names = rows.schema.names
         self._parts = []
         if self._windows:
             self._display.draw()

@@ -18,7 +18,10 @@ query.py         runs the query over some records
 syntax.py        PURE: finds the clocks, file functions and unnamed columns of a query
 own_columns.py   lets a named `_timestamp` or `_key` win over that of a `*`
 plans.py         PURE: refuses a query whose answer would depend on the size of a step
-source.py        chooses the types of the source once, and decodes its records
+source.py        decodes the records of the source, and notices when they need other types
+source_types.py  chooses the first types, and stores them
+widening.py      finds the types that also hold new records
+uses.py          asks DuckDB what the query does with a field
 windows.py       keeps the records of recent windows, and reads those of the others again
 grid.py          PURE: where windows begin, in a time zone
 redo.py          divides the windows of a changed query into steps

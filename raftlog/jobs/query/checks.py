@@ -14,7 +14,8 @@ from raftlog.tables.scan import Scanner
 from .lookups import Lookups
 from .options import Options, errors_topic_of, group_of, rights_text
 from .query import Query
-from .source import Source, choose_types
+from .source import Source
+from .source_types import choose_types
 from .steps import Signals
 from .target import Target
 from .view import View

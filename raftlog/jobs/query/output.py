@@ -57,7 +57,7 @@ class Output:
         """Get ready for rows, and return the position to work with. Nothing was changed before.
 
         With `is_text`, the records of the source have a column `value` instead of fields.
-        `untyped` names the fields that are JSON only because their type is not known.
+        `untyped` names the fields that are JSON or text only because their type is not known.
         """
         return position
 

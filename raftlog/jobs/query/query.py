@@ -8,7 +8,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -18,14 +17,12 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.records.schemas.declared_types import ITEM, Place
+from raftlog.records.schemas.declared_types import Place
 from raftlog.tables import sql_text
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
 from raftlog.tables.declared import Wanted, wanted_by_topic
 from raftlog.tables.duckdb_types import check_exportable, with_json
-from raftlog.tables.formats.places import parts_of, simple_types, with_type_at
-from raftlog.tables.formats.shapes import Skips
-from raftlog.tables.formats.types import Type
+from raftlog.tables.formats.places import simple_types
 from raftlog.tables.sql import NO_COLUMN, OFFLINE
 from raftlog.tables.sql_csv import FileView, with_bignums_as_text
 from raftlog.tables.sql_files import file_calls
@@ -55,7 +52,8 @@ from .plans import check_per_record, may_reorder, refuse_null_words
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
 # text that is cast to a number. The others are those of the machine.
 RECORD_ERRORS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
-NEW_FIELD: Final = pa.field("raftlog_new", pa.string())  # It tests what a later field would change.
+# With these, a scan would not list the columns of a filter, or of a join with an empty file.
+HIDING_OPTIMIZERS: Final = "filter_pushdown,statistics_propagation,empty_result_pullup"
 # A query works with these types as with the usual ones. They test where a column comes from.
 OTHER_TYPES: Final = pa.schema({OFFSET: pa.int32(), TIMESTAMP: pa.timestamp("us")})
 # These words make a time whose hour and day depend on the time zone.
@@ -68,6 +66,15 @@ FILE_MARKS: Final = frozenset("./")  # A table that is no topic and has one of t
 class Result(NamedTuple):
     rows: pa.Table
     failures: Reasons  # The records that were left out, because the query fails at them.
+
+
+class Plan(NamedTuple):
+    text: str  # DuckDB's JSON.
+    names: list[str]  # The columns of the result, in lower case.
+
+    @property
+    def repeated_count(self) -> int:
+        return len(self.names) - len(set(self.names))
 
 
 class Earlier(NamedTuple):
@@ -161,38 +168,22 @@ class Query:
         given = [(name, value) for name, value in later.items() if value]
         return hashlib.sha256(json.dumps([*parts, options.types, *given]).encode()).hexdigest()[:16]
 
+    def has_word(self, name: str) -> bool:
+        """False if the query surely does not ask for a field by this name."""
+        return name.lower() in self._names or name in self._options.key
+
+    @property
+    def picks_unnamed_columns(self) -> bool:
+        """True if the query may compute with a column without naming it."""
+        nodes = self._tables.nodes
+        has_pattern = any(node.get("class") == "STAR" and node.get("columns") for node in nodes)
+        return has_pattern or syntax.uses_unnamed_columns(nodes)
+
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes
         is_named = column.lower() in self._names or (column == TIMESTAMP and self._keeps_times)
         return is_named or syntax.has_star(nodes) or syntax.uses_unnamed_columns(nodes)
-
-    def may_mean(self, field: Place) -> bool:
-        """True if a word of the query may stand for this field.
-
-        A string never stands for a column. A bare `id` stands for `user.id` only after `unnest`.
-        """
-        if field[0].lower() not in self._identifiers:
-            return False
-        name = name_in_query(field)
-        if self._may_be_column(field) and name in self._identifiers:
-            return True
-        # These are `user.id` and `user['id']`.
-        return any(
-            token.name.lower() == name and before.text == ("[" if token.is_string else ".")
-            for before, token in pairwise(self._tokens)
-        )
-
-    def may_clash(self, field: Place) -> bool:
-        """True if a new field could take the place of an alias, or of a column of a file."""
-        is_in_result = name_in_query(field) in map(str.lower, self.schema.names)
-        return self.may_mean(field) or (is_in_result and self._may_be_column(field))
-
-    def _may_be_column(self, field: Place) -> bool:
-        if set(field[1:]) <= {ITEM}:
-            return True
-        is_named = field[0].lower() in self._identifiers
-        return is_named and syntax.may_expand(self._tables.nodes, field)
 
     @property
     def _keeps_times(self) -> bool:
@@ -296,11 +287,8 @@ class Query:
             database.execute(f"create or replace table {view.schema}_rows as {view.query}")
         return [view._replace(query=f"from {view.schema}_rows") for view in views]
 
-    def bind(self, columns: pa.Schema) -> Skips:
-        """Check the query with these columns of the topic, and set `schema` to those of its rows.
-
-        Return which later fields of the records the ordinary query would leave out, too.
-        """
+    def bind(self, columns: pa.Schema) -> None:
+        """Check the query with these columns of the topic, and set the `schema` of its rows."""
 
         def register() -> dict[str, list[Column]]:
             self._database.register(self.topic, empty_table(columns))
@@ -343,12 +331,26 @@ class Query:
             for view in self._views:
                 check_doubts(self._database, self._text, view, self._warn)
                 view.report(self._warn, is_saved=False)
-            skips = self._skips(columns)
             if self._keeps_times and TIMESTAMP not in self.schema.names:
                 self._select_timestamp(columns)
         self._columns = columns
         self.is_bound = True
-        return skips
+
+    def plan_with(self, columns: pa.Schema) -> Plan | None:
+        """Return the plan for other columns of the topic, or None if the query fails with them."""
+        database = self._database
+        database.execute(f"set disabled_optimizers = '{HIDING_OPTIMIZERS}'")
+        try:
+            database.register(self.topic, empty_table(columns))
+            names = [sql_text.as_written(name).lower() for name in database.sql(self._text).columns]
+            plans = dict(database.sql(f"explain (format json) {self._text}").fetchall())
+            refuse_null_words(plans["logical_opt"])
+        except (duckdb.Error, InvalidArgument):
+            return None
+        finally:
+            database.execute("reset disabled_optimizers")
+        has_key = all(name.lower() in distinct(names) for name in self._options.key)
+        return Plan(plans["physical_plan"], names) if has_key else None
 
     def _keep_order(self, columns: pa.Schema) -> None:
         """Sort the rows like their records, so that the last row of a key is its newest."""
@@ -401,25 +403,6 @@ class Query:
         if file := self._file_with(column):
             return f"{file} has a column {column} too, so join it with the topic itself"
         return f"select {column} in {places}"
-
-    def _skips(self, columns: pa.Schema) -> Skips:
-        nodes = self._tables.nodes
-        if syntax.uses_unnamed_columns(nodes) or self._differs(columns, columns.append(NEW_FIELD)):
-            return Skips(outer=False, inner=False)
-        deeper = pa.schema(
-            each if each.name in OF_RECORD else each.with_type(_with_new_field(each.type))
-            for each in columns
-        )
-        uses_objects = not syntax.whole_operands(nodes).isdisjoint(_names_of_objects(columns))
-        return Skips(outer=True, inner=not (uses_objects or self._differs(columns, deeper)))
-
-    def _differs(self, columns: pa.Schema, wider: pa.Schema) -> bool:
-        """True if the result would have other types if the topic had the wider columns."""
-        text = self._text
-        try:
-            return columns != wider and self._types_of(text, columns) != self._types_of(text, wider)
-        except duckdb.Error:
-            return True
 
     def _select_timestamp(self, columns: pa.Schema) -> None:
         """Add the records' timestamps to the result.
@@ -583,24 +566,6 @@ def _without(records: pa.Table, failures: Reasons) -> pa.Table:
 def empty_table(schema: pa.Schema) -> pa.Table:
     """`Schema.empty_table` fails if a struct or a list has JSON."""
     return pa.Table.from_batches([], schema)
-
-
-def _names_of_objects(columns: pa.Schema) -> set[str]:
-    """Return the fields at any depth that are objects or have some, in lower case."""
-    return {
-        name.lower()
-        for place, _ in simple_types(pa.struct(columns))
-        for index, name in enumerate(place)
-        if place[0] not in OF_RECORD and any(step != ITEM for step in place[index + 1 :])
-    }
-
-
-def _with_new_field(kind: Type) -> Type:
-    """Return the type with a further field in each of its objects."""
-    parts = {step: _with_new_field(part) for step, part in parts_of(kind).items()}
-    if pa.types.is_struct(kind):
-        return pa.struct([*parts.items(), NEW_FIELD])
-    return with_type_at(kind, (ITEM,), parts[ITEM]) if parts else kind
 
 
 @contextmanager

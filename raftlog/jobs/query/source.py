@@ -1,137 +1,48 @@
-"""Chooses the types of the source at the first start, and decodes its records with them.
-
-A new sample at each start could change the answer for the same records. So the types are stored
-with the offsets: as an Arrow schema in the IPC format, compressed with zlib, in base64. It has
-`_key`, and the fields that the query uses. Its metadata has the `Form` of keys and of values.
-No type ever changes, but a later field is added if the result shows it.
-"""
+"""Decodes the records of the source, and notices when they need other types."""
 
 from __future__ import annotations
 
-import base64
-import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cache, partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING
 
-import msgspec
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError
+from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
 from raftlog.records.schemas.declared_types import Place, text_of_place
-from raftlog.tables.client import NO_REGISTRY, TableClient
-from raftlog.tables.columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION, distinct
+from raftlog.records.schemas.registry_access import HiddenRegistry
+from raftlog.tables.client import TableClient
+from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION
 from raftlog.tables.decoding import Decoder, null_word_warner
-from raftlog.tables.formats.misfits import declaration_of
-from raftlog.tables.formats.places import parts_of, simple_types, type_at, with_type_at
-from raftlog.tables.formats.shapes import NO_SKIPS, Skips
-from raftlog.tables.formats.types import JSON, UNKNOWN, VALUE, Type, finished
+from raftlog.tables.formats.places import simple_types, type_at, values_at
+from raftlog.tables.formats.shapes import NO_SKIPS
+from raftlog.tables.formats.types import JSON, UNKNOWN, VALUE
 from raftlog.tables.origin import Origin, binary_format
-from raftlog.tables.sampling import sample_of
-from raftlog.tables.scan import Scanner, Topic, count_of
+from raftlog.tables.scan import Topic
 from raftlog.tables.sql_uses import name_in_query
-from raftlog.tables.table import Cut, TopicTable
+from raftlog.tables.table import TopicTable
 
 from .options import Options
 from .output import Reasons
 from .query import Query
+from .source_types import SourceTypes, dropped_columns
+from .uses import Uses
+from .widening import Widening
 
-# Later fields join the types up to this size. Kafka takes 4,096 bytes of metadata with an offset.
-TYPES_BYTES_MAX: Final = 3600
-
-
-class Form(NamedTuple):
-    """How keys or values are encoded."""
-
-    is_whole: bool  # They are text or bytes.
-    has_schemas: bool
+if TYPE_CHECKING:
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 
-def choose_types(
-    client: TableClient,
-    scanner: Scanner,
-    topic: Topic,
-    query: Query,
-    options: Options,
-    warn: Callable[[str], None],
-) -> str | None:
-    """Return the types as they are stored, or None while nothing tells them. Raises ClientError."""
-    find_registry = cache(partial(client.registry, options.registry))
-    keys, values = client.surveys(topic, find_registry, is_named=options.registry is not None)
-    declared = query.wanted.resolve(find_registry)
-    keys.declare(declared.of_keys())
-    values.declare(declared.of_values())
-    for raw in sample_of(scanner, topic.offsets, options.sample):
-        values.add(raw)
-        keys.add(raw)
-    values.end_sample()
-    if values.lacks_schemas and options.registry != NO_REGISTRY:
-        raise InvalidArgument(
-            f"{topic.name}: the values seem to have a schema that no registry has; name their "
-            f"registry with --registry, or keep them as bytes with --registry {NO_REGISTRY}"
-        )
-    if values.is_empty and not (values.fields().num_fields or query.wanted.declaration):
-        return None
-    guessed = {name for name in values.inferred().names if (name,) not in declared.columns}
-    if values.record_count < count_of(topic.offsets) and any(map(query.may_use, guessed)):
-        # A single 1.5 among the integers of the backlog needs another type.
-        values.cover(scanner, Cut(topic.offsets), partial(client.retained, topic), is_for_sql=True)
+class Widened(Exception):
+    """Records need other types, so the query starts again with these."""
 
-    kind = values.decoder(option=query.wanted.option, is_for_sql=True, warn=warn).usual_kind
-    forms = {"value": Form(values.whole() is not None, values.has_schemas)}
-    if not forms["value"].is_whole:
-        seen = declared.of_values().over(values.fields())
-        for place in values.undecided(seen):
-            seen = with_type_at(seen, place, UNKNOWN)
-        kind = _with_unknown_resolved(kind, seen, query, warn)
-    names = distinct(kind.names, reserved=OF_RECORD)
-    fields = [
-        field
-        for field, name in zip(kind, names, strict=True)
-        if query.may_use(name) or forms["value"].is_whole
-    ]
-    # Without keys in the sample, later ones are most likely text.
-    key = pa.string() if keys.is_empty and not keys.fields() else keys.decoder().usual_kind[0].type
-    forms["key"] = Form(not keys.has_schemas, keys.has_schemas)
-    return _stored(pa.field(KEY, key), fields, forms)
-
-
-def _stored(key: pa.Field, fields: Iterable[pa.Field], forms: Mapping[str, Form]) -> str:
-    schema = pa.schema([key, *fields], {"forms": msgspec.json.encode(forms)})
-    return base64.b64encode(zlib.compress(schema.serialize(), 9)).decode()
-
-
-def _with_unknown_resolved(
-    kind: Type, seen: Type, query: Query, warn: Callable[[str], None]
-) -> Type:
-    """Choose the types of the fields that have had only nulls, which `kind` has as strings.
-
-    The query needs a type for those that it names. The others become JSON, which holds any value.
-    """
-    for place, each in simple_types(seen):
-        if each != UNKNOWN or type_at(kind, place) != pa.string():
-            continue
-        if query.may_mean(place):
-            warn(
-                f"{text_of_place(place)} has had no value yet, so it is taken as a string; "
-                "declare any other type with --types"
-            )
-        else:
-            kind = with_type_at(kind, place, JSON)
-    return kind
-
-
-def _new_places(known: Type, found: Type, place: Place = ()) -> Iterator[Place]:
-    """Yield the outermost places of the fields that the known objects lack."""
-    own = parts_of(known)
-    for step, part in parts_of(found).items():
-        if step in own:
-            yield from _new_places(own[step], part, (*place, step))
-        elif pa.types.is_struct(known) and pa.types.is_struct(found):
-            yield (*place, step)
+    def __init__(self, types: SourceTypes) -> None:
+        self.types = types.text
 
 
 class Source:
@@ -149,102 +60,95 @@ class Source:
         warn: Callable[[str], None],
         types: str,
     ) -> None:
-        stored = pa.ipc.read_schema(pa.py_buffer(zlib.decompress(base64.b64decode(types))))
-        key, *fields = stored
         self._client = client
         self._topic = topic
         self._query = query
+        self._options = options
+        self._warn = warn
         self._on_null_word = null_word_warner(topic.name, warn)
-        self._key = key
-        self._kind = pa.struct(fields)
-        self._forms = msgspec.json.decode(stored.metadata[b"forms"], type=dict[str, Form])
+        self.types = SourceTypes.of(types)
         self._find_registry = cache(partial(client.registry, options.registry))
         self._declared = query.wanted.resolve(self._find_registry).of_values()
-        self._option = query.wanted.option
-        self.is_text = self._forms["value"].is_whole
-        as_json = (place for place, each in simple_types(self._kind) if each == JSON)
-        # The query only passes these fields on, so the target's readers must guess their types.
-        self.untyped = frozenset(name_in_query(at) for at in as_json if not query.may_mean(at))
-        self.new_field: str | None = None  # A field that the result lacks, because it came later.
-
+        self._origin = cache(self._origin_of)
+        self._schema_count = 0
+        self.is_text = self.types.forms["value"].is_whole
         # A bad key does not matter to a query that never looks at keys.
         self._uses_keys = query.may_use(KEY)
-        self._keys = self._decoder("key", pa.struct({VALUE: key.type}), NO_SKIPS)
-        self._lenient = self._table(Skips(outer=True, inner=True))
-        self._names = [
-            name
-            for name in self._lenient.schema.names
-            if query.may_use(name) or name in (PARTITION, OFFSET)
-        ]
-        self.schema = pa.schema(map(self._lenient.schema.field, self._names))
-        skips = self._skips = query.bind(self.schema)
-        self._strict = self._lenient if all(skips) else self._table(skips)
-        self.chunk_limits = self._strict.rows_max, self._strict.part_bytes
 
-    @property
-    def declaration(self) -> str:
-        """The types as a value of --types."""
-        return ",".join(declaration_of(*each) for each in simple_types(self._kind))
+        self._skips = NO_SKIPS
+        self._open_table()
+        self.schema = pa.schema(
+            each
+            for each in self._table.schema
+            if query.may_use(each.name) or each.name in (PARTITION, OFFSET)
+        )
+        query.bind(self.schema)
+        fields = self.types.fields
+        self._uses = Uses(query, self.schema)
+        self._skips = self._uses.skips(fields)
+        self._open_table()
+        self.chunk_limits = self._table.rows_max, self._table.part_bytes
 
-    def wider_types(self, raw: pa.RecordBatch) -> str | None:
-        """Return the types with the new fields of these records, or None if none can join them.
+        as_json = (place for place, each in simple_types(fields) if each == JSON)
+        passed_on = {place for place in as_json if not self._uses.names(fields, place)}
+        # The target's readers must guess the types of these fields.
+        self.untyped = frozenset(map(name_in_query, passed_on | self.types.undecided))
 
-        A field without a schema joins as JSON, because a few values do not tell its type. One whose
-        name has meant something else so far does not join.
-        """
-        _, values = self._client.surveys(self._topic, self._find_registry, is_named=False)
-        values.declare(self._declared)
-        values.is_structured = True
-        values.add(raw.filter(self._lenient.decoded(raw)[ERROR].is_null()))
-        kind = self._kind
-        for place in _new_places(self._kind, values.fields()):
-            is_shown = len(place) > 1 or not self._skips.outer
-            if is_shown and not self._query.may_clash(place):
-                of_schema = finished(type_at(values.declared(), place), unknown=JSON)
-                kind = with_type_at(kind, place, of_schema)
-        types = _stored(self._key, kind, self._forms)
-        return types if kind != self._kind and len(types) <= TYPES_BYTES_MAX else None
+    def _open_table(self) -> None:
+        self._keys = self._decoder("key", self.types)
+        self._values = self._decoder("value", self.types)
+        self._table = TopicTable(
+            self._client.session(), self._topic, keys=self._keys, values=self._values
+        )
 
-    def _table(self, skips: Skips) -> TopicTable:
-        values = self._decoder("value", self._kind, skips)
-        return TopicTable(self._client.session(), self._topic, keys=self._keys, values=values)
-
-    def _decoder(self, part: Part, kind: Type, skips: Skips) -> Decoder:
-        form = self._forms[part]
+    def _origin_of(self, part: Part) -> Origin:
         origin = Origin(part, subject_of(self._topic.name, part), None)
-        if form.has_schemas:
-            registry = self._find_registry()
-            if registry is None:
-                raise ClientError(
-                    f"the records of {self._topic.name} have schemas; "
-                    "name their registry with --registry"
-                )
-            versions = tuple(registry.versions(self._topic.name, part))
-            origin = origin._replace(codec=registry.codec, versions=versions)
+        if not self.types.forms[part].has_schemas:
+            return origin
+        registry = self._find_registry()
+        if registry is None:
+            raise ClientError(
+                f"the records of {self._topic.name} have schemas; "
+                "name their registry with --registry"
+            )
+        versions = tuple(registry.versions(self._topic.name, part))
+        return origin._replace(codec=registry.codec, versions=versions)
+
+    def _advice(self, declaration: str) -> str:
+        option = self._query.wanted.option(declaration)
+        return f"{option} --accept-change" if self._options.target else option
+
+    def _decoder(self, part: Part, types: SourceTypes) -> Decoder:
+        form = types.forms[part]
+        origin = self._origin(part)
         if part == "key":
+            kind = pa.struct({VALUE: types.key})
             return Decoder(origin, kind, is_whole=form.is_whole, is_for_sql=True)
         return Decoder(
             origin._replace(declared=binary_format(self._declared.schema)),
-            kind,
+            types.fields,
             is_whole=form.is_whole,
             declared=self._declared.places,
-            option=self._option,
+            option=self._advice,
             is_for_sql=True,
-            skips=skips,
+            skips=self._skips,
             on_null_word=self._on_null_word,
         )
 
     def decode(self, raw: pa.RecordBatch) -> tuple[pa.Table, np.ndarray, Reasons]:
-        """Return the rows of the records that fit, their timestamps, and why the others do not."""
+        """Return the rows of the records that fit, their timestamps, and why the others do not.
+
+        Raises Widened, and PossibleLoss if the source has lost a field that the query names.
+        """
         if not self._uses_keys:
             index = raw.schema.get_field_index("key")
             raw = raw.set_column(index, "key", pa.nulls(len(raw), pa.binary()))
-        rows = self._strict.decoded(raw)
-        if rows[ERROR].null_count < len(rows) and self._strict is not self._lenient:
-            errors = rows[ERROR]
-            rows = self._lenient.decoded(raw)
-            for reason in errors.filter(rows[ERROR].is_null()).drop_null()[:1].to_pylist():
-                self.new_field = reason
+        rows = self._table.decoded(raw)
+        self._check_gone(dropped_columns(self._client, self._topic.name, raw, self.types.fields))
+        if len(surprising := self._surprising(raw, rows)):
+            self._learn(surprising)
+        if self.types.gone is None and len(raw):
+            raise Widened(self.types._replace(gone=frozenset()))  # Any further loss is new.
 
         times_ms = raw["timestamp_ms"].to_numpy()
         reasons: Reasons = {}
@@ -254,4 +158,71 @@ class Source:
                 reasons[row[PARTITION], row[OFFSET]] = row[ERROR]
             rows = rows.filter(fits)
             times_ms = times_ms[fits]
-        return pa.Table.from_batches([rows.select(self._names)]), times_ms, reasons
+        return pa.Table.from_batches([rows.select(self.schema.names)]), times_ms, reasons
+
+    def _surprising(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """Return the records that may need other types."""
+        known_count = self._schema_count
+        self._schema_count = self._keys.schema_count + self._values.schema_count
+        index_of = self.types.fields.get_field_index
+        undecided = (values_at(rows[index_of(at[0])], at[1:]) for at in self.types.undecided)
+        has_first_value = any(each.null_count < len(each) for each in undecided)
+        if has_first_value or self._schema_count != known_count:
+            return raw
+        return raw.filter(rows[ERROR].is_valid()) if rows[ERROR].null_count < len(raw) else raw[:0]
+
+    def _learn(self, raw: pa.RecordBatch) -> None:
+        """Raise Widened if other types hold more of these records."""
+        has_key_schemas = self.types.forms["key"].has_schemas
+        keys, values = self._client.surveys(
+            self._topic, self._readable_registry, is_named=has_key_schemas
+        )
+        values.declare(self._declared)
+        values.is_structured = True
+        widening = Widening(self.types, self._uses, self._declared.places, self._options)
+        if not self.is_text:
+            values.add(raw)
+            widening.add_survey(values, self._skips)
+            self._check_gone(values.removed())
+        if self._uses_keys and not any(
+            at[0] == KEY for at in self._query.wanted.declaration.columns
+        ):
+            keys.add(raw)
+            widening.add_keys(keys, is_named=self._query.has_word(KEY))
+        # A new version also gives names and defaults to the records that are in memory.
+        if not set(values.versions) <= set(self._origin("value").versions):
+            raise Widened(widening.types)
+
+        # A record reports only its first misfit, so each round may find more.
+        tried = None
+        while not self.is_text and widening.types != tried:
+            tried = widening.types
+            _, reasons = self._decoder("value", tried).decode(raw)
+            widening.add_misfits(reasons.values())
+        if widening.types != self.types:
+            raise Widened(widening.types)
+
+    def _readable_registry(self) -> SchemaRegistry | None:
+        """A stray record that seems to have a schema must not stop a query of plain JSON."""
+        with suppress(HiddenRegistry):
+            return self._find_registry()
+        return None
+
+    def _check_gone(self, places: Iterable[Place]) -> None:
+        """Stop if the query names one of these fields, which new records lack."""
+        types = self.types
+        accepted = types.gone or frozenset()
+        known = (at for at in set(places) - accepted if type_at(types.fields, at) != UNKNOWN)
+        gone = sorted(place for place in known if self._uses.names(types.fields, place))
+        if not gone:
+            return
+        names = ", ".join(map(text_of_place, gone))
+        problem = f"the query uses {names}, which the new records of {self._topic.name} lack"
+        # A query of an earlier release may have been written after the loss.
+        if types.gone is not None and self._options.target and not self._options.accepts_change:
+            raise PossibleLoss(
+                f"{problem}. If it has another name now, write coalesce(NEW, OLD) in the query, "
+                "and add --accept-change. That option alone continues with nulls"
+            )
+        self._warn(f"{problem}; it is null in them")
+        raise Widened(types._replace(gone=accepted.union(gone)))

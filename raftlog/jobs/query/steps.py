@@ -9,14 +9,13 @@ import math
 import secrets
 import time
 from collections.abc import Callable, Generator, Iterable
-from contextlib import ExitStack, closing, suppress
-from functools import partial
+from contextlib import ExitStack, closing
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import InvalidArgument, NotAuthorized
+from raftlog.client.errors import NotAuthorized
 from raftlog.jobs.runtime.retries import Retries, pause
 from raftlog.jobs.runtime.work import (
     Difference,
@@ -41,7 +40,8 @@ from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
 from .redo import redo_steps
-from .source import Source, choose_types
+from .source import Source, Widened
+from .source_types import TYPES_BYTES_MAX, choose_types
 from .view import View
 from .windows import Windows
 
@@ -53,10 +53,6 @@ PAUSE_S: Final = 0.4  # Between two steps of a query that has caught up.
 IDLE_COMMIT_S: Final = 60.0  # The offsets of a group without members expire without commits.
 REPORT_S: Final = 0.25
 WARNING_S: Final = 60.0  # Bad records are printed at most this often.
-
-
-class Widened(Exception):
-    """Records have new fields, so the query starts again with them."""
 
 
 class Signals(Events):
@@ -89,11 +85,9 @@ class ContinuousQuery:
         self._options = options
         self._output = output
         self._signals = signals
-        self._source: Source | None = None
         self._lookups: Lookups | None = None
         self._view: View | None = None
-        self._wider_types: str | None = None  # They have new fields, and are not committed yet.
-        self._may_widen = self._options.target is not None
+        self._wider_types: str | None = None  # They may not be committed yet.
         self._losses = Losses(client, options, output, signals.warn)
         self._goal: Offsets = {}  # It reads to the end of these. `until_end` keeps the first.
         self._goal_ms = 0  # The source had these offsets at this time, or a little later.
@@ -140,27 +134,24 @@ class ContinuousQuery:
 
     def _attempt(self) -> bool | None:
         """Return True at the end of the source, or None to start again with wider types."""
-        with suppress(Widened), ExitStack() as stack:
+        with ExitStack() as stack:
             self._view = None
             self._lookups = Lookups(self._client, self._query, self._options, self._signals, stack)
             if self._query.is_view:
                 self._follow_view(self._lookups)
                 return True
             self._lookups.refresh()
-            if self._start(stack):
-                self._follow()
-            return True
-        return None
+            try:
+                if self._start(stack):
+                    self._follow()
+            except Widened as widened:
+                self._wider_types = widened.types
+                return None
+        return True
 
     def _report(self) -> WorkReport:
         target = self._options.target
         differences = list(self._output.differences)
-        if self._source is not None and self._source.new_field and target:
-            reason = (
-                "it lacks a later field that can't be added to its types "
-                f"({self._source.new_field}). Select the columns by name, for a new target"
-            )
-            differences.append(Difference(target, reason))
         problems = list(self._lookups.problems) if self._lookups else []
         if self._view and self._view.problem:
             problems.append(self._view.problem)
@@ -203,13 +194,13 @@ class ContinuousQuery:
         topic = client.find(query.topic)
         if stored is None:
             self._losses.first_ends = {n: kept.stop for n, kept in topic.offsets.items()}
-        source = self._source = self._open_source(topic, position.facts.types)
-        if stored is None and options.target and not (options.types or source.is_text):
-            signals.warn(f"the types of {topic.name} are now fixed: {source.declaration or 'none'}")
+        types = self._wider_types or position.facts.types
+        source = self._source = Source(client, topic, query, options, signals.warn, types)
         position = self._output.prepare(
             topic, position, is_text=source.is_text, untyped=source.untyped
         )
-        position = position.with_facts(types=self._wider_types or position.facts.types)
+        if len(types) <= TYPES_BYTES_MAX:  # Otherwise the next start learns them again.
+            position = position.with_facts(types=types)
         self._position = self._losses.at_start(position, client.find(query.topic), self._scanner)
         self._passes_deletes = query.passes_deletes(source.schema)
         self._windows = None
@@ -225,18 +216,6 @@ class ContinuousQuery:
                 on_wait=signals.polling,
             )
         return True
-
-    def _open_source(self, topic: Topic, types: str) -> Source:
-        source_with = partial(
-            Source, self._client, topic, self._query, self._options, self._signals.warn
-        )
-        if self._wider_types is not None:
-            try:
-                return source_with(self._wider_types)
-            except InvalidArgument:  # The query does not work with the new fields.
-                self._wider_types = None
-                self._may_widen = False
-        return source_with(types)
 
     def _first_position(self, topic: Topic) -> Position | None:
         """Choose the types. Wait for the first record, unless the query ends at the end."""
@@ -298,7 +277,7 @@ class ContinuousQuery:
             self._lag = count_of(unread)
             # This is after `_find`, so a record sees all changes that were committed before it.
             if self._lookups and self._lookups.refresh() and not self._query.is_bound:
-                raise Widened
+                raise Widened(self._source.types)
             if self._lag or began_s >= commit_s:
                 self._step(topic, _next_step(unread))
                 commit_s = began_s + IDLE_COMMIT_S
@@ -373,11 +352,10 @@ class ContinuousQuery:
     def _rows_in(self, offsets: Offsets) -> Generator[pa.Table]:
         with closing(self._chunks(offsets)) as chunks:
             for raw, _ in chunks:
-                records, _, _ = self._decode(raw)
+                records, _, _ = self._source.decode(raw)
                 yield self._query.run(records).rows
 
     def _chunks(self, offsets: Offsets) -> Generator[Chunk]:
-        assert self._source is not None
         rows_max, part_bytes = self._source.chunk_limits
         return self._scanner.chunks(offsets, rows_max=rows_max, part_bytes=part_bytes)
 
@@ -424,27 +402,16 @@ class ContinuousQuery:
             bad += _bad_records(topic.name, self._windows.redone_records(), reasons)
         self._output.commit(position, bad)
         self._position = position
-        self._wider_types = None
         self._read_count += sum(map(len, batches))
         if bad and time.monotonic() >= self._warning_s:
             self._warning_s = time.monotonic() + WARNING_S
             count = counted(len(bad), "record")
             self._signals.warn(f"the result lacks {count}, such as {bad[0].reason}")
 
-    def _decode(self, raw: pa.RecordBatch) -> tuple[pa.Table, np.ndarray, Reasons]:
-        assert self._source is not None
-        decoded = self._source.decode(raw)
-        if self._source.new_field and self._may_widen:
-            self._wider_types = self._source.wider_types(raw)
-            if self._wider_types is not None:
-                raise Widened
-            self._may_widen = False
-        return decoded
-
     def _take(self, raw: pa.RecordBatch, reasons: Reasons) -> int:
         """Decode records and pass them on. Add to the reasons, and return the count of rows."""
         self._versions.check(self._query.topic, raw)
-        records, times_ms, misfits = self._decode(raw)
+        records, times_ms, misfits = self._source.decode(raw)
         reasons |= misfits
         if self._windows is not None:
             reasons |= self._windows.add(records, times_ms)

@@ -6,13 +6,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.schemas.declared_types import Place
-from raftlog.tables.sql_uses import Node, function_of, names_within, operands_of, select_lists
+from raftlog.tables.sql_uses import Node, select_lists
 
 Nodes: TypeAlias = Sequence[Node]
 
-# These functions do not look at all fields of an object.
-IGNORING_FIELDS: Final = frozenset({"unnest", "struct_extract", "len", "length", "array_length"})
 CLOCK_FUNCTIONS: Final = frozenset(
     {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
     | {"current_localtime", "current_localtimestamp"}
@@ -25,19 +22,6 @@ CLOCK_KEYWORDS: Final = frozenset(
 
 def has_star(nodes: Nodes) -> bool:
     return any(node.get("class") == "STAR" for node in nodes)
-
-
-def may_expand(nodes: Nodes, field: Place) -> bool:
-    """True if a nested field may become a column, as with `unnest(user)` and `user.*`."""
-    expanded = set()
-    for node in nodes:
-        if function_of(node) in ("unnest", "unlist"):
-            expanded |= {*names_within(operands_of(node)), _receiver_of(node)}
-        elif node.get("class") == "STAR":
-            expanded.add(node.get("relation_name", "").lower())
-    # An alias may stand for any object.
-    aliases = {node["alias"].lower() for node in nodes if "class" in node and node.get("alias")}
-    return not expanded.isdisjoint([*aliases, *map(str.lower, field[:-1])])
 
 
 def selected_names(nodes: Nodes) -> set[str]:
@@ -121,21 +105,3 @@ def _receiver_of(node: Mapping[str, Any]) -> str | None:
     """Return `user` for `user.to_json()`. The parser takes such a first argument for a schema."""
     name = str(node.get("schema", "")).lower() if "function_name" in node else ""
     return None if name in ("", "main") else name
-
-
-def whole_operands(nodes: Nodes) -> set[str]:
-    """Return the columns and fields whose whole value the query computes with, in lower case.
-
-    `to_json(user)` does so, and `user.id` does so only with `id`.
-    """
-    operands = []
-    receivers = set()
-    for node in nodes:
-        if node.get("class") in ("CAST", "COMPARISON"):
-            operands += [node.get(side) or {} for side in ("child", "left", "right")]
-        elif node.get("function_name", "").lower() not in IGNORING_FIELDS:
-            operands += [each["expression"] for each in node.get("arguments") or ()]
-            if receiver := _receiver_of(node):
-                receivers.add(receiver)
-    columns = {each["column_names"][-1].lower() for each in operands if "column_names" in each}
-    return columns | receivers

@@ -13,11 +13,11 @@ from raftlog.jobs.capture.options import truncation_topic
 from raftlog.jobs.runtime.rights import may_use_topic
 from raftlog.records.captured.definitions import places_text
 from raftlog.records.reading.reader import Events
+from raftlog.tables.changes.newer_records import has_captured_records
 from raftlog.tables.client import TableClient
 from raftlog.tables.sampling import sample_of
 from raftlog.tables.scan import Scanner, Topic
 
-from .changes.newer_records import has_captured_records
 from .destinations import ANY_TABLE, Tables
 from .options import Options
 from .stores.store import Store

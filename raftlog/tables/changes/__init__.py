@@ -13,6 +13,7 @@ open_decimals.py  chooses the Arrow type of a `numeric` without a fixed scale
 null_word_rows.py  makes words such as `n/a` null among numbers
 latest.py      the table that results from a topic's changes, for `read` and SQL
 captured.py    what the definition of a captured table means for them
+newer_records.py  finds the records that need a later definition
 
 Terms
 envelope     A value in Debezium's form, with `op`, `before`, `after` and `source`.

@@ -86,6 +86,29 @@ def explained(
     return Misfit.of(reason, place, problem.value, needed, is_evolved=is_evolved)
 
 
+def wider_type(current: Type, misfit: Misfit) -> Type | None:
+    """Return the type that holds a column's values and the misfit, or None for no change.
+
+    A value of plain JSON can only widen a number, or turn text into MIXED. A later schema may
+    change more. A column of numbers never becomes text.
+    """
+    needed = misfit.needed
+    is_number_in_json = type(misfit.value) in (int, Raw)
+    if current == pa.string() and not misfit.is_evolved:
+        return MIXED if is_number_in_json or type(misfit.value) is bool else None
+    if is_number(needed) and (types.is_integer(current) or types.is_decimal(current)):
+        return needed if misfit.is_evolved or is_number_in_json else None
+    if not misfit.is_evolved or current == UNKNOWN:
+        return None
+    is_same_kind = (
+        (current == pa.string() and needed in (pa.binary(), MIXED))
+        or (current == pa.bool_() and is_number(needed))
+        or (types.is_timestamp(current) and types.is_timestamp(needed))
+        or (types.is_list(needed) and not types.is_list(current))
+    )
+    return needed if is_same_kind else None
+
+
 def null_word_reason(word: str, place: Place) -> str:
     return f"has {quoted(word)} in {text_of_place(place)}, which is null among numbers"
 

@@ -62,6 +62,23 @@ def with_type_at(kind: Type, place: Place, inner: Type) -> Type:
     return pa.struct(fields | {step: part})
 
 
+def with_name_at(kind: Type, place: Place, name: str) -> Type:
+    """Return a type in which the field at this place has another name."""
+    struct = type_at(kind, place[:-1])
+    fields = [each.with_name(name) if each.name == place[-1] else each for each in struct]
+    return with_type_at(kind, place[:-1], pa.struct(fields))
+
+
+def new_places(known: Type, found: Type, place: Place = ()) -> Iterator[Place]:
+    """Yield the outermost places of the fields that the known objects lack."""
+    own = parts_of(known)
+    for step, part in parts_of(found).items():
+        if step in own:
+            yield from new_places(own[step], part, (*place, step))
+        elif pa.types.is_struct(known) and pa.types.is_struct(found):
+            yield (*place, step)
+
+
 def simple_types(kind: Type, place: Place = ()) -> Iterator[tuple[Place, Type]]:
     """Yield the place and the type of each leaf within a type."""
     if not types.is_nested(kind):

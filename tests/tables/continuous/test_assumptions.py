@@ -16,7 +16,9 @@ from raftlog.client.errors import InvalidArgument, Unreachable
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Earlier, Query
 from raftlog.jobs.query.target import Target
+from raftlog.jobs.query.uses import Uses
 from raftlog.tables.client import TableClient
+from raftlog.tables.formats.places import with_type_at
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.test_read import read
@@ -34,6 +36,7 @@ CLICKS = pa.table(
         "_offset": IDS,
     }
 )
+FIELDS = pa.struct(each for each in CLICKS.schema if not each.name.startswith("_"))
 RATIO = "select page, count(*) // count(*) filter (ms > 0) r from clicks group by page"
 
 
@@ -146,6 +149,9 @@ def test_a_lost_column_of_a_subquery_gives_a_warning(bind: Bind, warnings: list[
         ("select *, unnest([id]) n from clicks where person.name != 'bot'", "person.id", False),
         ("select * from clicks where person.name != 'coupon'", "person.coupon", False),
         ("select id, p.* from (select id, person p from clicks)", "person.id", True),
+        ("select * from clicks where person.name != 'bot'", "name", False),
+        ("select * from clicks", "from", False),
+        ("select * from (select *, 2 * id twice from clicks)", "twice", True),
         ("select id, unnest(person) from clicks", "person.id", True),
         ("select clicks.id, person.* from clicks", "person.id", True),
     ],
@@ -153,8 +159,11 @@ def test_a_lost_column_of_a_subquery_gives_a_warning(bind: Bind, warnings: list[
 def test_a_later_field_must_not_take_the_place_of_a_column(
     bind: Bind, text: str, field: str, may_clash: bool
 ) -> None:
-    query, _ = bind(text)
-    assert query.may_clash(tuple(field.split("."))) == may_clash
+    query, clicks = bind(text)
+    uses = Uses(query, clicks.schema)
+    place = tuple(field.split("."))
+    wider = with_type_at(FIELDS, place, pa.int64())
+    assert (uses.names(wider, place) or not uses.accepts(FIELDS, wider)) == may_clash
 
 
 def test_columns_that_are_renamed_by_position_are_the_right_ones(bind: Bind) -> None:
@@ -184,7 +193,22 @@ def test_a_function_of_the_whole_row_gets_all_columns(bind: Bind, call: str) -> 
 @pytest.mark.parametrize("call", ["to_json(person)", "person.to_json()", "c.person.to_json()"])
 def test_a_function_of_a_whole_object_gets_its_later_fields(bind: Bind, call: str) -> None:
     query, clicks = bind(f"select {call} j from clicks c")
-    assert not query.bind(clicks.schema).inner
+    assert not Uses(query, clicks.schema).skips(FIELDS).inner
+
+
+@pytest.mark.parametrize(
+    ("text", "skips"),
+    [
+        ("select count(*) n from (from clicks) where person.name = 'ann'", (True, True)),
+        ("select count(*) n from clicks group by person", (True, False)),
+        ("select count(*) n from (select distinct * from clicks)", (False, False)),
+    ],
+)
+def test_the_plan_tells_which_later_fields_count(
+    bind: Bind, text: str, skips: tuple[bool, bool]
+) -> None:
+    query, clicks = bind(text, window_ms=1000)
+    assert Uses(query, clicks.schema).skips(FIELDS) == skips
 
 
 def test_a_total_may_divide_by_the_count(bind: Bind) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import secrets
 import time
 from collections.abc import Callable
 from typing import Any
@@ -116,7 +115,7 @@ def test_a_new_target_does_not_lack_the_bad_records_of_the_old_one(
     query = f"select price from {source}"
     target = f"{source}_out"
     catch_up(query, target)
-    admin.produce(source, [event(price=9.5)])
+    admin.produce(source, [event(price="9.5")])
     catch_up(query, target, status=1)
     assert "it lacks 1 record" in catch_up(query, target, status=1)
 
@@ -170,15 +169,12 @@ def test_a_later_field_may_resemble_a_word_of_the_query(
     assert rows_of(f"select coupon + user.id from {source}_out where id = 2") == [(12,)]
 
 
-@pytest.mark.parametrize(
-    "later", [{"twice": "x"}, {secrets.token_hex(16): 1 for _ in range(200)}], ids=["name", "many"]
-)
-def test_fields_that_cannot_be_added_are_reported(
-    cluster: Cluster, admin: Admin, topic_with: TopicWith, later: dict[str, object]
+def test_a_field_that_cannot_be_added_sets_its_record_aside(
+    cluster: Cluster, admin: Admin, topic_with: TopicWith
 ):
     source = topic_with(event(id=1))
     query = f"select *, 2 * id as twice from {source}"
     catch_up(query, f"{source}_out")
-    admin.produce(source, [event(0, id=2, **later)])
-    assert "lacks a later field" in catch_up(query, f"{source}_out", status=1)
-    assert values_in(cluster, f"{source}_out") == [{"id": 1, "twice": 2}, {"id": 2, "twice": 4}]
+    admin.produce(source, [event(0, id=2, twice="x")])
+    assert "lacks 1 record" in catch_up(query, f"{source}_out", status=1)
+    assert values_in(cluster, f"{source}_out") == [{"id": 1, "twice": 2}]

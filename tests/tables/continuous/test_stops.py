@@ -68,9 +68,9 @@ def test_the_topic_of_another_program_is_no_target(pipeline: Pipeline) -> None:
 
 def test_bad_records_are_set_aside_once(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=1))
-    assert "are now fixed: id=long" in pipeline.run(TOTAL, *BY_MINUTE)
+    pipeline.run(TOTAL, *BY_MINUTE)
     broken = Record("{", key="k", headers={"h": "1"}, partition=0)
-    pipeline.send(at(0, id=1.5), broken, at(0, id=2))
+    pipeline.send(at(0, id="one"), broken, at(0, id=2))
     printed = pipeline.run(TOTAL, *BY_MINUTE, status=1)
     assert f"it lacks 2 records, which {pipeline.errors} has" in printed
 

@@ -5,7 +5,6 @@ table.py           what it needs of a table
 lake_table.py      applies changes to the files of Delta or Iceberg
 following.py       keeps a table with upserts equal to its source, through migrations and snapshots
 migrations.py      the layout that a definition asks for, and the way from one to the next
-newer_records.py   finds the records that need a later definition
 rebuilding.py      fills a stage, which then replaces the table
 lake_stage.py      the stage of Delta and Iceberg
 lacking_values.py  finds the rows that lack a large value

@@ -33,6 +33,7 @@ from raftlog.tables.changes.captured import (
 )
 from raftlog.tables.changes.change import TRUNCATE
 from raftlog.tables.changes.layout import ChangeLayout, declared_kinds
+from raftlog.tables.changes.newer_records import has_captured_records, has_newer_records
 from raftlog.tables.changes.parsing import warn_of_deleted_start
 from raftlog.tables.scan import count_of
 
@@ -43,7 +44,6 @@ from ..stores.layout import Layout
 from ..turns import Turn
 from .builder import ChangeBuilder
 from .migrations import Migration, defined_layout, migration_between
-from .newer_records import has_captured_records, has_newer_records
 from .rebuilding import NewerRecord, Rebuild
 
 # The sinks of one process share a look at the definitions for this long.

@@ -8,6 +8,7 @@ from contextlib import closing
 import pyarrow as pa
 
 from raftlog.client.errors import Transient
+from raftlog.tables.changes.newer_records import has_newer_records
 from raftlog.tables.scan import Offsets
 
 from ..bad_records.replaced_records import RecordId
@@ -17,7 +18,6 @@ from ..output import Output
 from ..stores.layout import Layout
 from .builder import ChangeBuilder
 from .migrations import migration_between
-from .newer_records import has_newer_records
 from .table import Stage
 
 

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from raftlog.backoff import Backoff
 from raftlog.tables.changes.change import Change
+from raftlog.tables.changes.newer_records import has_newer_records
 from raftlog.tables.columns import OFFSET, PARTITION
 from raftlog.tables.last_records import last_records_of
 from raftlog.text.display import counted
@@ -17,7 +18,6 @@ from raftlog.text.display import counted
 from ..bad_records.repair import Repair
 from ..bad_records.replaced_records import RecordId
 from ..changes.following import Copy
-from ..changes.newer_records import has_newer_records
 from ..output import Output
 from .table import PostgresTable
 

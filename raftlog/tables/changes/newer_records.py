@@ -38,6 +38,13 @@ def has_captured_records(raw: pa.RecordBatch) -> bool:
     return any(_headers(raw, COLUMNS_HEADER))
 
 
+def records_by_columns(raw: pa.RecordBatch) -> Iterator[tuple[dict[str, str], pa.RecordBatch]]:
+    """Yield each set of columns that captured records have, with those records."""
+    for value, indexes in _headers(raw, COLUMNS_HEADER):
+        if columns := _types_in(value):
+            yield columns, raw.take(indexes)
+
+
 def _headers(raw: pa.RecordBatch, name: str) -> Iterator[tuple[bytes, pa.Array]]:
     """Yield each distinct value of a header, with the indexes of its records."""
     pairs = raw["headers"].flatten()
