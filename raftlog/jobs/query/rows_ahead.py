@@ -68,12 +68,18 @@ class RowsAhead:
         ]
 
     def _hash(self, key: bytes | None, value: bytes | None, time_ms: int) -> int:
-        """Null fields do not count, because a new field may now join the types in another step."""
+        """Nulls and trailing zeros do not count, because types may now widen in another step."""
         content: object = value
         with suppress(ValueError, RecursionError):
             if value and value.startswith(b"{"):
-                content = json.loads(value, object_pairs_hook=_without_nulls, parse_float=str)
+                content = json.loads(
+                    value, object_pairs_hook=_without_nulls, parse_int=str, parse_float=_digits
+                )
         return hash(repr((key, content, self._keeps_times and time_ms)))
+
+
+def _digits(number: str) -> str:
+    return number if "e" in number.lower() else number.rstrip("0").rstrip(".")
 
 
 def _without_nulls(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -163,6 +163,10 @@ class Widening:
                 yield outer, ANY_OBJECT
             return
 
+        is_key = place[-1] in self._options.key and not self._options.window_ms
+        if is_key and types.is_integer(current) and type(misfit.value) is Raw:
+            return  # One stray fraction must not turn the key 7 into 7.0 from then on.
+
         wider = wider_type(current, misfit)
         is_number_in_json = type(misfit.value) in (int, Raw)
         is_decimal = types.is_decimal(current)

@@ -196,3 +196,11 @@ def test_a_renamed_column_of_a_captured_table_stops_the_query(pipeline: Pipeline
     assert "the query uses after.amt" in printed
     pipeline.run("select coalesce(after.amount, after.amt) n from {topic}", "--accept-change")
     assert pipeline.rows() == [{"n": 1}] * 2
+
+
+def test_a_stray_fraction_changes_no_key(pipeline: Pipeline) -> None:
+    pipeline.send(at(0, id=7))
+    pipeline.run(ALL, "--key", "id")
+    pipeline.send(at(0, id=7.5), at(0, id=7))
+    pipeline.run(ALL, "--key", "id", status=1)
+    assert [each.key() for each in pipeline.read()] == [b"7", b"7"]

@@ -56,7 +56,7 @@ def gaps(pipeline: Pipeline) -> list[str]:
 def test_rows_ahead_are_skipped_also_after_a_crash(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    query = "select *, unnest([0, 0]) twin from {topic}"
+    query = "select *, unnest([0, 0]) twin from {topic} where id >= 0"
     pipeline.send(at(0, id=0))
     pipeline.run(query)
     set_back = saved_offsets(pipeline)
@@ -79,6 +79,19 @@ def test_rows_ahead_are_skipped_also_after_a_crash(
     assert ids_in(pipeline) == sorted([0, 1, 1, 1, 2, 3] * 2)
     assert not gaps(pipeline)
     eventually(pipeline.has_caught_up)
+
+
+def test_rows_ahead_are_skipped_although_a_type_has_widened(pipeline: Pipeline) -> None:
+    query = "select id from {topic}"
+    pipeline.send(at(0, id=0))
+    pipeline.run(query)
+    set_back = saved_offsets(pipeline)
+    pipeline.send(at(0, id=10))
+    pipeline.run(query)
+    set_back()
+    pipeline.send(at(0, id=10.5))
+    pipeline.run(query)
+    assert ids_in(pipeline) == [0, 10, 10.5]
 
 
 def test_rows_that_do_not_come_again_are_a_gap_until_a_rebuild(pipeline: Pipeline) -> None:
