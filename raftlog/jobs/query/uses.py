@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from raftlog.records.schemas.declared_types import ITEM, Place
 from raftlog.tables.columns import OF_RECORD, distinct
-from raftlog.tables.formats.places import simple_types, with_name_at, with_type_at
+from raftlog.tables.formats.places import parts_of, simple_types, with_name_at, with_type_at
 from raftlog.tables.formats.shapes import Skips
 from raftlog.tables.formats.types import Type
 
@@ -62,14 +62,14 @@ class Uses:
 
     def skips(self, kind: Type) -> Skips:
         """Return which later fields of the records can't change the result."""
-        wider = with_type_at(kind, (PROBE,), pa.string())
+        wider = _with_probes(kind)
         is_open = self._query.picks_unnamed_columns or self._plan(wider) is None
         if is_open or PROBE in self._scanned(wider):
             return Skips(outer=False, inner=False)
         simple = {".".join(filter(ITEM.__ne__, place)) for place, _ in simple_types(kind)}
         nested = [each.name for each in kind if pa.types.is_nested(each.type)]
         reads_objects = any(
-            name in path for path in self._scanned(kind) - simple for name in nested
+            name in path for path in self._scanned(wider) - simple for name in nested
         )
         return Skips(outer=True, inner=not reads_objects)
 
@@ -77,6 +77,14 @@ class Uses:
         """Return the columns and fields that the query reads, such as `user.id`."""
         plan = self._plan(kind)
         return set(_projections(json.loads(plan.text)[0])) if plan else set()
+
+
+def _with_probes(kind: Type) -> Type:
+    """Return the type with a further field in each of its objects."""
+    parts = {step: _with_probes(part) for step, part in parts_of(kind).items()}
+    if pa.types.is_struct(kind):
+        return pa.struct(parts | {PROBE: pa.string()})
+    return with_type_at(kind, (ITEM,), parts[ITEM]) if parts else kind
 
 
 def _projections(node: Mapping[str, Any]) -> Iterator[str]:

@@ -111,7 +111,7 @@ def test_a_fraction_keeps_an_earlier_long_exact(pipeline: Pipeline) -> None:
     pipeline.send(at(1, amt=1e300))
     advice = re.search(r"--types .* --accept-change", pipeline.run(TOTAL, *BY_MINUTE, status=1))
     assert advice
-    pipeline.run(TOTAL, *BY_MINUTE, *shlex.split(advice[0]))
+    assert "lacks 1 record" in pipeline.run(TOTAL, *BY_MINUTE, *shlex.split(advice[0]), status=1)
     assert pipeline.counts()["10:01"] == 1e300
 
 
