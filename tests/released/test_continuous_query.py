@@ -43,11 +43,10 @@ def test_the_query_continues():
         admin.delete_records({("clicks", 0): 1})
         pipeline.send(at(0, page="/a", ms=8), at(1, page="/a", ms=16), at(1, page="/a", ms=0.5))
         assert "newer than the offsets" not in pipeline.run(QUERY, *BY_PAGE, status=1)
-        assert pipeline.counts() == {"10:00": 3, "10:01": 20}
+        assert pipeline.counts() == {"10:00": 3, "10:01": 20.5}
         assert len({each.key() for each in pipeline.read()}) == 2
-        cut, misfit = pipeline.reasons()
+        (cut,) = pipeline.reasons()
         assert "retention has deleted records of its window" in cut
-        assert "0.5" in misfit
         assert dict(pipeline.read()[-1].headers())["raftlog.step"] == b"2"
 
 

@@ -16,7 +16,7 @@ import msgspec
 import pyarrow as pa
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.schemas.declared_types import Place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.tables.changes.newer_records import has_newer_records, records_by_columns
 from raftlog.tables.client import NO_REGISTRY, TableClient
 from raftlog.tables.columns import KEY, OF_RECORD, distinct
@@ -110,6 +110,12 @@ def choose_types(
     gone = {at for raw in captured for at in dropped_columns(client, topic.name, raw, kind)}
     gone |= values.removed() | {(*each.outer, each.old) for each in values.renamings()}
     undecided = undecided_in(declared.of_values().over(values.fields()), values)
+    for place, _ in simple_types(kind):
+        if place in undecided and query.has_word(place[0]) and query.has_word(place[-1]):
+            warn(
+                f"{text_of_place(place)} has had no value yet, so it is a string until it has one; "
+                "declare any other type with --types"
+            )
 
     def stored(is_kept: Callable[[str], bool]) -> str:
         columns = zip(kind, distinct(kind.names, reserved=OF_RECORD), strict=True)
