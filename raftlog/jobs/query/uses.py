@@ -62,7 +62,8 @@ class Uses:
 
     def skips(self, kind: Type) -> Skips:
         """Return which later fields of the records can't change the result."""
-        wider = _with_probes(kind)
+        # `count(*)` scans the first column, so that must not be the probe.
+        wider = _with_probes(kind if kind.num_fields else pa.struct({f"{PROBE}_0": pa.string()}))
         is_open = self._query.picks_unnamed_columns or self._plan(wider) is None
         if is_open or PROBE in self._scanned(wider):
             return Skips(outer=False, inner=False)
