@@ -175,7 +175,8 @@ def _plain(value: Any) -> object:
 
 def _json_of(value: Structured) -> str:
     try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_plain)
+        # json itself would keep only one value of each field of a form, such as a QueryDict.
+        return json.dumps(_plain(value), ensure_ascii=False, allow_nan=False, default=_plain)
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidArgument(f"the value of a record can't be encoded as JSON: {error}") from None
 

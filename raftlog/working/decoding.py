@@ -34,6 +34,7 @@ class Decoding:
             value_type = bytes if registry is None else Any
         self._parse = _parser(value_type, is_json=registry is not None)
         self._url = registry
+        self._forget_schemas: Callable[[], None] = lambda: None
         self._decoder_of: Callable[[str], Callable[[Consumed], Consumed]] | None = None
 
     @contextmanager
@@ -48,6 +49,7 @@ class Decoding:
                 with as_client_errors():
                     registry = open_registry(session, self._url, start=start)
                 stack.callback(registry.close)
+                self._forget_schemas = registry.forget
                 registry.decoder(topics)  # A wrong URL or login must not use up attempts.
                 # A topic may get its schemas only with its first record.
                 self._decoder_of = functools.cache(lambda topic: registry.decoder([topic]))
@@ -58,6 +60,7 @@ class Decoding:
         if self._decoder_of is not None:
             found = self._decoder_of(found.topic)(found)
             if problem := found.key_problem or found.value_problem:
+                self._forget_schemas()  # A missing schema may be there for the next job.
                 raise Reject(problem)
         record = JobRecord.__new__(JobRecord)
         vars(record).update(vars(record_of(found)))

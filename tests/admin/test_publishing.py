@@ -21,6 +21,7 @@ from uuid import UUID
 import pandas as pd
 import pydantic
 import pytest
+from django.utils.datastructures import MultiValueDict
 
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record, Unreachable
@@ -228,6 +229,10 @@ def test_objects_are_sent_as_json_or_with_a_schema(
 def test_a_field_without_a_json_form_is_refused(field: object) -> None:
     with pytest.raises(InvalidArgument, match="can't be encoded as JSON"):
         Record({"field": field})
+
+
+def test_a_form_keeps_all_values_of_a_field() -> None:
+    assert Record(MultiValueDict({"a": ["1", "2"]})).value == b'{"a": ["1", "2"]}'
 
 
 def test_a_data_frame_is_not_sent_as_its_column_names(admin: Admin, topic: str) -> None:

@@ -144,6 +144,19 @@ def test_an_int64_of_protobuf_fits_an_int(cluster, admin, tmp_path) -> None:
     assert [job.data for job in jobs] == [{"number": 2**60 + 1}]
 
 
+def test_a_schema_that_was_missing_is_used_once_it_exists(cluster, admin, tmp_path: Path) -> None:
+    schema = tmp_path / "number.avsc"
+    schema.write_text('"int"')
+    early = b"\0\0\0\0\1\2"
+    admin.produce("jobs", [early, "0"])
+    jobs: list[Any] = []
+    with working(cluster.bootstrap_servers, "jobs", jobs.append, registry="local"):
+        eventually(lambda: jobs)
+        admin.produce("jobs", ["1"], registry="local", schema=schema)
+        assert cluster.records("jobs")[-1].value == early
+        eventually(lambda: [job.data for job in jobs] == [0, 1])
+
+
 def test_an_overdue_job_frees_its_place_but_goes_to_no_other_worker(
     cluster, admin, monkeypatch
 ) -> None:
