@@ -232,6 +232,19 @@ class Chain(Window):
         }
 
 
+class View(Job):
+    passes_deletes = True
+
+    def keys(self) -> Keys:
+        option = "latest-rows" if self.world.is_captured else "latest"
+        query = f'select id from "{self.topic}"'
+        return {"sql": query, option: self.topic, "key": "id", "into": f"{self.name}_out"}
+
+    def answer(self) -> list[int]:
+        latest = {record.key: record.value for record in self._records()}
+        return _ids(map(json.loads, filter(None, latest.values())))
+
+
 class Sink(Job):
     def __init__(self, row: str, world: World, *, form: str, upserts: bool = False) -> None:
         super().__init__(row, world)
@@ -319,6 +332,7 @@ READERS: Final = {
     "filter": Filter,
     "window": Window,
     "chain": Chain,
+    "view": View,
     "delta_append": partial(Sink, form="delta"),
     "delta_upsert": partial(Sink, form="delta", upserts=True),
     "iceberg_append": partial(Sink, form="iceberg"),

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from raftlog.types import Finding, JobStatus
 from tests.waiting import eventually
 
-from .readers import Capture, Job, Reader, Sink
+from .readers import Capture, Job, Reader, Sink, View
 from .table import EXACT, GAP, SAYS, STOPS, WARNS
 from .world import Site, World
 
@@ -150,6 +150,8 @@ def check_only_the_loss(reader: Reader) -> None:
     ledger = reader.world.ledger
     errors = errors_of(reader)
     excused = {"missing": ledger.expired, "extra": ledger.withdrawn | ledger.deleted}
+    if isinstance(reader, View):  # It has only the rows that its topic still has.
+        excused["missing"] = ledger.expired | ledger.read
     if "repeat" in reader.advice:
         excused["repeated"] = ledger.written
     assert errors, "the answer is exact, so the table is out of date"

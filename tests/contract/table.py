@@ -20,6 +20,7 @@ ordered         exact  exact* exact* exact*     exact*   warns* warns*   (a)    
 filter          exact* exact* exact* exact*     exact*   warns* warns*   warns*   exact*
 window          exact* exact* exact* exact*     exact*   warns* warns*   (b)      exact
 chain           exact  exact  exact  exact      exact    warns  warns    warns    exact
+view            exact* exact  exact* exact*     exact*   warns* warns*   warns*   exact*
 delta_append    exact  exact* exact* exact      exact*   warns* warns*   warns*   exact
 delta_upsert    exact* exact  exact* exact*     exact    warns* warns*   warns*   exact*
 iceberg_append  exact* exact  exact* exact*     exact*   warns* warns*   warns*   exact*
@@ -38,6 +39,7 @@ ordered         says      (e)       exact*    exact      exact*      exact*  exa
 filter          gap*      gap       gap*      gap*       exact*      exact*  exact*  exact*   exact*
 window          gap       (b)       gap       stops      exact*      exact*  exact*  exact*   exact*
 chain           gap       exact     gap       gap        exact       exact   exact   exact    exact
+view            gap       exact     stops*    exact*     exact*      exact*  exact*  exact*   exact*
 delta_append    gap*      exact*    gap*      stops*     stops       stops*  stops   exact*   exact*
 delta_upsert    gap*      exact     stops*    stops      stops*      stops*  stops*  exact*   exact
 iceberg_append  gap       exact*    gap*      stops*     stops*      stops*  stops   exact*   exact*

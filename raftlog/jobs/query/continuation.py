@@ -77,7 +77,7 @@ def change_text(options: Options, position: Position, source: str) -> str:
 
 
 def layout_of(options: Options, source: str) -> Layout:
-    is_view = source in (*options.latest, *options.latest_rows)
+    is_view = source.lower() in map(str.lower, (*options.latest, *options.latest_rows))
     return Layout(source, is_view, options.window_ms, options.time_zone)
 
 

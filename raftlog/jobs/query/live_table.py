@@ -74,13 +74,17 @@ class LiveTable:
     def awaited(self) -> str | None:
         """What the capture must still send until the rows are those of its table."""
         definition = self.definition
-        if definition is None or definition.status != "followed":
+        if definition is None:
             return None
         if not definition.snapshot.is_read_at(self.position.offsets):
             return f"the snapshot of {definition.name}"
         checked = definition.checked_offsets
         is_newer = any(at >= checked.get(n, 0) for n, at in self.content.undescribed.items())
-        return f"the new columns of {definition.name}" if is_newer else None
+        return (
+            f"the new columns of {definition.name}"
+            if is_newer and definition.status == "followed"
+            else None
+        )
 
     @property
     def problem(self) -> str | None:
@@ -173,6 +177,8 @@ class LiveTable:
         old = self.definition
         new = self._client.definitions.of(self.topic.name)
         self.definition = None if new is None or has_other_producer(new, self.topic) else new
+        if old and new and old.status != new.status:
+            checked_definition(self._client, self.topic, self._events.warn)
         if _shape_of(self.definition) == _shape_of(old):
             return True
         self.topic = self._client.find(self.topic.name)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections.abc import Mapping
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import TopicPartition
@@ -40,10 +41,13 @@ class View:
         self._events = events
         self._source = lookups.tables[0]
         self._position: Position | None = None
-        self._committed: object = None
+        # The offsets of each table. Before a change of the query, another one may have been first.
+        self._committed: dict[str, Mapping[int, int]] = {}
         self._commit_s = 0.0
         output.is_view = True
         self._stored = output.start(self._source.topic, query.fingerprint)
+        if self._stored and (layout := self._stored.facts.layout):
+            self._committed = {layout.source: self._stored.offsets, **self._stored.others}
         self._gaps = [self._accepted(loss) for loss in self._unread_losses()]
 
     def step(self, *, idle_commit_s: float) -> None:
@@ -53,7 +57,7 @@ class View:
             if self._position is None:
                 self._prepare()
             self._compute()
-        offsets = [table.position.offsets for table in self._lookups.tables]
+        offsets = {table.topic.name: table.position.offsets for table in self._lookups.tables}
         is_due = offsets != self._committed or time.monotonic() >= self._commit_s + idle_commit_s
         if self._position and not self.problem and (is_changed or is_due):
             others = {each.topic.name: each.position.offsets for each in self._lookups.tables[1:]}
@@ -64,15 +68,13 @@ class View:
 
     def _unread_losses(self) -> list[positions.Loss]:
         """Return the records that were deleted before they were read. No other loss lasts."""
-        stored = self._stored
-        by_topic = {self._source.topic.name: stored.offsets, **stored.others} if stored else {}
         verdicts = (
             positions.check(
-                positions.Position(by_topic[table.topic.name].get(number, 0)),
+                positions.Position(self._committed[table.topic.name].get(number, 0)),
                 positions.Source(TopicPartition(table.topic.name, number), kept),
             )
             for table in self._lookups.tables
-            if table.topic.name in by_topic
+            if table.topic.name in self._committed
             if not (table.definition and has_whole_snapshot(table.definition, table.topic))
             for number, kept in table.topic.offsets.items()
         )
@@ -94,6 +96,12 @@ class View:
             empty = [
                 each for each in self._lookups.tables if not (len(each.rows) or each.definition)
             ]
+            if not empty and self._position:
+                reason = str(error).partition("\n")[0]
+                raise PossibleLoss(
+                    f"the columns of a table have changed, so the view keeps its last rows: "
+                    f"{reason} Adapt the query, and start it with --accept-change"
+                ) from None
             if not empty:
                 raise
             problem = f"{empty[0].topic.name} has no records that tell its columns yet: {error}"
@@ -105,14 +113,11 @@ class View:
         first = self._source.position.with_facts(
             fingerprint=self._query.fingerprint, run=secrets.token_hex(4), caught_up_ms=None
         )
-        position = self._stored or first
-        # A changed query may read fewer tables.
-        others = {
-            name: each for name, each in position.others.items() if name in self._query.tables
-        }
-        self._position = self._output.prepare(
-            self._source.topic, position._replace(others=others), is_text=False, untyped=()
-        )._replace(others={})
+        others = {name: self._committed.get(name, {}) for name in self._query.tables[1:]}
+        offsets = self._committed.get(self._query.topic, first.offsets)
+        position = Position((self._stored or first).facts, offsets, others=others)
+        facts = self._output.prepare(self._source.topic, position, is_text=False, untyped=()).facts
+        self._position = position._replace(facts=facts)
         for problem in self._gaps:
             self._output.note_gap(problem)
         # This tells a fenced instance that it was replaced, before it fences this one.

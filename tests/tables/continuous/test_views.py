@@ -15,6 +15,8 @@ import pytest
 from raftlog import Record
 from raftlog.jobs.query.query import Query
 from raftlog.jobs.runtime.work import WorkReport
+from raftlog.records.captured.values import PLACEHOLDER
+from tests.in_process import run_here
 from tests.tables.continuous.runs import BY_PAGE, Pipeline, at
 from tests.waiting import eventually
 
@@ -169,3 +171,41 @@ def test_a_refused_view_runs_after_the_advice(
     assert advice in pipeline.run(TOTALS, "--latest", pipeline.source, *options, status=status)
     pipeline.run(TOTALS, "--latest", pipeline.source, "--key", "who")
     assert table_of(pipeline) == {("a", 1), ("b", 2)}
+
+
+def test_a_changed_view_may_read_other_tables(pipeline: Pipeline, names: Pipeline) -> None:
+    pipeline.send(row(1, who="a", n=1))
+    options = "--latest", names.source, "--key", "name", "--accept-change"
+    alone = f"select name from {names.source}"
+    pipeline.run(alone, *options)
+    joined = f"select name, n from {{topic}} join {names.source} using (who)"
+    pipeline.run(joined, *options, "--latest", pipeline.source)
+    assert table_of(pipeline) == {("Ann", 1)}
+    pipeline.run(alone, *options)
+    assert table_of(pipeline) == {("Ann",)}
+
+
+def test_a_recomputed_window_sees_the_present_lookup(pipeline: Pipeline, names: Pipeline) -> None:
+    query = f"select name, count(*) n from {{topic}} join {names.source} using (who) group by all"
+    options = "--latest", names.source, "--key", "name", "--window", "1m"
+    pipeline.send(at(0, who="a"), at(1, who="a"))
+    pipeline.run(query, *options)
+    names.send(row("a", who="a", name="Anna"))
+    pipeline.send(at(1, who="a"))
+    pipeline.run(query, *options)
+    assert {each[1:] for each in table_of(pipeline)} == {("Ann", 1), ("Anna", 2)}
+
+
+def test_follow_prints_a_view(names: Pipeline) -> None:
+    options = "--latest", names.source, "--follow", "--until-end", "--json", "-b", names.servers
+    printed, _ = run_here("sql", f"select count(*) n from {names.source}", *options)
+    assert json.loads(printed) == {"n": 1}
+
+
+def test_a_large_value_outlasts_an_update_without_it(pipeline: Pipeline) -> None:
+    pipeline.send(row(1, n=1, body="long"))
+    with running(pipeline, "select * from {topic}", latest_rows=(pipeline.source,)) as view:
+        view.expect((1, "long"))
+        pipeline.send(row(1, n=2, body=PLACEHOLDER), row(2, n=3, body=PLACEHOLDER))
+        view.expect((2, "long"), (3, None))
+        view.expect_problem("left out body")
