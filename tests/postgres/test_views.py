@@ -50,7 +50,12 @@ EVENTS = (
     "kill",
     "compact",
 )
-EAGER = {"delete.retention.ms": 1, "segment.ms": 100, "min.cleanable.dirty.ratio": 0}
+EAGER = {
+    "delete.retention.ms": 1,
+    "min.cleanable.dirty.ratio": 0,
+    "min.compaction.lag.ms": 0,
+    "segment.ms": 100,
+}
 
 
 @pytest.fixture(scope="module")
