@@ -41,13 +41,13 @@ class View:
         self._events = events
         self._source = lookups.tables[0]
         self._position: Position | None = None
-        # The offsets of each table. Before a change of the query, another one may have been first.
+        # The offsets of each table.
         self._committed: dict[str, Mapping[int, int]] = {}
         self._commit_s = 0.0
         output.is_view = True
         self._stored = output.start(self._source.topic, query.fingerprint)
-        if self._stored and (layout := self._stored.facts.layout):
-            self._committed = {layout.source: self._stored.offsets, **self._stored.others}
+        if self._stored:
+            self._committed = {query.topic: self._stored.offsets, **self._stored.others}
         self._gaps = [self._accepted(loss) for loss in self._unread_losses()]
 
     def step(self, *, idle_commit_s: float) -> None:
@@ -122,7 +122,7 @@ class View:
             self._output.note_gap(problem)
         # This tells a fenced instance that it was replaced, before it fences this one.
         if self._stored:
-            self._output.commit(self._position._replace(others=others), ())
+            self._output.commit(self._position, ())
         self._output.recall([ALL_TIME])
 
     def _compute(self) -> None:
