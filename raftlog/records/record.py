@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import datetime, timedelta
@@ -28,6 +29,8 @@ Structured: TypeAlias = Mapping[str, Any] | _Dataclass | _Model
 
 PARTITION_MAX: Final = 2**31 - 1
 TIMESTAMP_MS_MAX: Final = 2**63 - 1
+SECRET_MASK: Final = "**********"  # What pydantic writes for a SecretStr.
+MASKED_SECRET: Final = re.compile(r"Secret\w*\(b?'\*{10}'\)")
 
 
 @dataclass(frozen=True, init=False)
@@ -170,7 +173,10 @@ def _plain(value: Any) -> object:
         return None
     if type(value) is timedelta:  # pydantic would count in years, which many readers refuse.
         return msgspec.to_builtins(value)
-    return to_jsonable_python(value, by_alias=True)
+    plain = to_jsonable_python(value, by_alias=True)
+    if SECRET_MASK in str(plain) and MASKED_SECRET.search(repr(value)):
+        raise ValueError("a secret would arrive as asterisks; send its get_secret_value() instead")
+    return plain
 
 
 def _json_of(value: Structured) -> str:

@@ -10,7 +10,7 @@ import functools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from datetime import date
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
@@ -80,8 +80,12 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
     if value_type is str and not is_json:
         return bytes.decode
     if _is_model(value_type):
-        return value_type.model_validate_json  # type: ignore[no-any-return]
+        return _model_parser(value_type)
     try:
+        if _needs_pydantic(value_type):
+            from pydantic import TypeAdapter
+
+            return TypeAdapter(value_type).validate_json
         # This finds unsupported types at any depth, for which each job would be rejected.
         msgspec.json.schema(value_type, schema_hook=_require_model)
         # The JSON of a schema has some numbers as strings, such as the int64 of Protobuf.
@@ -90,6 +94,31 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
         raise InvalidArgument(
             f"value_type must be a type such as dict, str, a dataclass or a pydantic model: {error}"
         ) from None
+
+
+def _model_parser(model: Any) -> Callable[[bytes], Any]:
+    """Also accept the names that a model writes but does not read, or fields would get defaults."""
+    names = {
+        field.serialization_alias or name: field.validation_alias or name
+        for name, field in model.model_fields.items()
+        if isinstance(field.validation_alias, str | None)
+    }
+    renames = {written: read for written, read in names.items() if written not in names.values()}
+
+    def parse(value: bytes) -> object:
+        if renames:
+            fields = msgspec.json.decode(value, type=dict[str, msgspec.Raw])
+            for written in renames.keys() & fields.keys():
+                fields.setdefault(renames[written], fields.pop(written))
+            value = msgspec.json.encode(fields)
+        return model.model_validate_json(value)
+
+    return parse
+
+
+def _needs_pydantic(kind: object) -> bool:
+    """True for pydantic's dataclasses, and for a union or a list of its types."""
+    return hasattr(kind, "__pydantic_validator__") or any(map(_needs_pydantic, get_args(kind)))
 
 
 def _is_model(kind: object) -> bool:

@@ -70,6 +70,16 @@ class Item(pydantic.BaseModel):
     count: int
 
 
+class Refund(pydantic.BaseModel):
+    user_id: int = pydantic.Field(0, serialization_alias="userId")
+    shop_id: int = pydantic.Field(0, validation_alias="shopId")
+
+
+@pydantic.dataclasses.dataclass
+class Stock:
+    count: int = pydantic.Field(ge=0)
+
+
 def consumed(value: bytes | None) -> Consumed:
     return Consumed(
         topic="jobs", partition=0, offset=7, timestamp_ms=1, key=None, value=value, headers=[]
@@ -91,6 +101,10 @@ def consumed(value: bytes | None) -> Consumed:
         (Order, None, None),
         (Item, b'{"count": 2}', Item(count=2)),
         (list[Item], b'[{"count": 2}]', [Item(count=2)]),
+        (Refund | Item, b'{"count": 2}', Item(count=2)),
+        (Refund, b'{"userId": 1, "shop_id": 2}', Refund.model_construct(user_id=1, shop_id=2)),
+        (Refund, b'{"user_id": 1, "shopId": 2}', Refund.model_construct(user_id=1, shop_id=2)),
+        (Stock, b'{"count": 2}', Stock(2)),
         (dict[str, timedelta], Record({"for": timedelta(400)}).value, {"for": timedelta(400)}),
     ],
 )
@@ -119,6 +133,16 @@ def test_a_value_that_does_not_fit_is_rejected(value_type: Any, value: bytes, pr
 def test_a_type_that_no_value_could_fit_is_refused(value_type: Any) -> None:
     with pytest.raises(InvalidArgument, match="value_type must be"):
         Decoding(value_type)
+
+
+def test_a_secret_is_not_sent_as_asterisks() -> None:
+    class Login(pydantic.BaseModel):
+        token: pydantic.SecretStr
+
+    login = Login(token=pydantic.SecretStr("a"))
+    with pytest.raises(InvalidArgument, match="get_secret_value"):
+        Record(login)
+    assert Record({"token": login.token.get_secret_value()}).value == b'{"token": "a"}'
 
 
 def error_of(handler: Any) -> Any:
