@@ -22,6 +22,7 @@ from raftlog.records.schemas.registry_access import open_registry
 from raftlog.records.text.lines import Consumed
 from raftlog.registry.embedded import EmbeddedRegistry
 
+from . import logger
 from .handlers import Reject
 
 
@@ -80,12 +81,15 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
     if value_type is str and not is_json:
         return bytes.decode
     if _is_model(value_type):
+        _warn_of_aliases(value_type.__pydantic_core_schema__, known=value_type)
         return _model_parser(value_type)
     try:
         if _needs_pydantic(value_type):
             from pydantic import TypeAdapter
 
-            return TypeAdapter(value_type).validate_json
+            adapter = TypeAdapter(value_type)
+            _warn_of_aliases(adapter.core_schema)
+            return adapter.validate_json
         # This finds unsupported types at any depth, for which each job would be rejected.
         msgspec.json.schema(value_type, schema_hook=_require_model)
         # The JSON of a schema has some numbers as strings, such as the int64 of Protobuf.
@@ -96,14 +100,36 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
         ) from None
 
 
-def _model_parser(model: Any) -> Callable[[bytes], Any]:
-    """Also accept the names that a model writes but does not read, or fields would get defaults."""
+def _one_way_aliases(model: Any) -> dict[str, str]:
+    """Map each name that a model writes but does not read to the name that it reads."""
     names = {
         field.serialization_alias or name: field.validation_alias or name
         for name, field in model.model_fields.items()
         if isinstance(field.validation_alias, str | None)
     }
-    renames = {written: read for written, read in names.items() if written not in names.values()}
+    return {written: read for written, read in names.items() if written not in names.values()}
+
+
+def _warn_of_aliases(schema: object, known: object = None) -> None:
+    """Name the one-way aliases in a pydantic schema. Only the outermost model gets both names."""
+    if isinstance(schema, dict):
+        schema = list(schema.values())
+    if isinstance(schema, list):
+        for part in schema:
+            _warn_of_aliases(part, known)
+    elif isinstance(schema, type) and _is_model(schema) and schema is not known:
+        for written, read in _one_way_aliases(schema).items():
+            logger.warning(
+                "%s writes %s but reads %s, so jobs may lose that field. Use alias for both ways",
+                schema.__name__,
+                written,
+                read,
+            )
+
+
+def _model_parser(model: Any) -> Callable[[bytes], Any]:
+    """Also accept the names that a model writes but does not read, or fields would get defaults."""
+    renames = _one_way_aliases(model)
 
     def parse(value: bytes) -> object:
         if renames:
@@ -133,6 +159,7 @@ def _is_date(kind: object) -> bool:
 def _require_model(kind: object) -> dict[str, str]:
     if kind is not object and not _is_model(kind) and not _is_date(kind):
         raise TypeError(f"JSON can't be decoded as {kind!r}")
+    _warn_of_aliases(getattr(kind, "__pydantic_core_schema__", None))
     return {"type": "object"}
 
 

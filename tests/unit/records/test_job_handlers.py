@@ -135,6 +135,16 @@ def test_a_type_that_no_value_could_fit_is_refused(value_type: Any) -> None:
         Decoding(value_type)
 
 
+def test_a_nested_alias_that_would_lose_its_field_is_named(caplog: Any) -> None:
+    Decoding(Refund)
+    Decoding(list[Item])
+    assert not caplog.text
+    for value_type in (list[Refund], pydantic.create_model("Outer", refund=(Refund, ...))):
+        caplog.clear()
+        Decoding(value_type)
+        assert "Refund writes userId but reads user_id" in caplog.text
+
+
 def test_a_secret_is_not_sent_as_asterisks() -> None:
     class Login(pydantic.BaseModel):
         token: pydantic.SecretStr
