@@ -85,7 +85,9 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             return self._set_up(group, topics, retry_topics, level)
         except NotAuthorized as error:
             if error.code == Code.GROUP_AUTHORIZATION_FAILED:
-                allow = _allow("read", "describe-configs", "alter-configs", "--group", group)
+                allow = advice_to_allow(
+                    "read", "describe-configs", "alter-configs", "--group", group
+                )
                 raise NotAuthorized(
                     error.code,
                     f"this user may not set up group {group}, so jobs could be skipped. {allow}",
@@ -99,9 +101,12 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         for key, (start, end) in bounds_of(self._brokers, partitions, is_committed=True).items():
             position = positions.get(key, ShareOffset(start, lag=None))
             # Kafka's position can be a finished job, so the lag counts too.
-            if max(start, position.start or 0) < end and position.lag != 0:
+            if not self._has_reached(max(start, position.start or 0), end) and position.lag != 0:
                 return False
         return True
+
+    def _has_reached(self, offset: int, end: int) -> bool:
+        return offset >= end
 
     def _positions(self, group: str) -> Mapping[TopicPartition, ShareOffset]:
         return share_offsets(self._brokers, [group])[group]
@@ -118,7 +123,8 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 Code.GROUP_ID_NOT_FOUND,
                 f"group {group} is a {found.type} group, but this worker needs a {types[0]} group "
                 "(see the argument `ordered`). "
-                f"Choose another name, or give up its offsets with `{delete}`",
+                f"Choose another name, or give up its offsets with `{delete}`. "
+                "Either way, the worker starts at the first record",
             )
 
     def _set_up(
@@ -172,7 +178,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             if found.name in retries:
                 if found.error_code == Code.TOPIC_AUTHORIZATION_FAILED:
                     retries.remove(found.name)
-                    allow = _allow("read", "--topic", found.name)
+                    allow = advice_to_allow("read", "--topic", found.name)
                     logger.warning("this worker gets no retried dead letters. %s", allow)
             elif found.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
                 logger.warning("topic %s does not exist yet", found.name)
@@ -222,7 +228,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             ):
                 logger.info("created the dead-letter topic %s", topic)
         except NotAuthorized as error:
-            allow = _allow("create", "describe", "--topic", topic)
+            allow = advice_to_allow("create", "describe", "--topic", topic)
             raise NotAuthorized(
                 error.code,
                 f"this user can't find or create topic {topic}, so failed jobs could be lost. "
@@ -261,6 +267,6 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         self._brokers.retry(ask_all)
 
 
-def _allow(*words: str) -> str:
+def advice_to_allow(*words: str) -> str:
     command = shell_command("raftlog", "acls", "allow", "USER", *words)
     return f"Run `{command}` with the login's name for USER, and start the worker again"

@@ -17,6 +17,11 @@ import pytest
 
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
+from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.admin.queries.groups import commit_offsets
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.owners import Pipeline
 from raftlog.testing import Cluster
@@ -178,6 +183,38 @@ def test_no_record_is_skipped_without_its_letter(service: Service, cluster: Clus
     assert len(cluster.records(letters)) == 1
 
 
+def test_letters_go_only_to_the_groups_current_and_suitable_topic(
+    service: Service, cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    def choose(topic: str) -> None:
+        service.admin.alter_configs("group", service.name, configs={TOPIC_NAME: topic})
+
+    other = f"dlq.other-{service.name}"
+    service.admin.create_topic(other, configs={ENABLE: True, "cleanup.policy": "compact"})
+    service.send("!1")
+    with service.running(service.note, value_type=int):
+        service.wait_for("1")
+        choose(service.name)
+        service.send("?2")
+        eventually(lambda: "this worker reads topic" in caplog.text)
+        choose(other)
+        eventually(lambda: "without cleanup.policy=delete" in caplog.text)
+        service.admin.alter_configs("topic", other, configs={"cleanup.policy": "delete"})
+        service.wait_for("12")
+    assert [letter.value for letter in cluster.records(other)] == [b"?"]
+
+
+def test_a_commit_beyond_the_end_is_not_taken_for_an_empty_topic(service: Service) -> None:
+    service.send("a")
+    service.drain(service.note)
+    with Brokers(Session(service.servers, timeout_s=WAIT_S)) as brokers:
+        commit_offsets(brokers, service.name, {TopicPartition(service.name, 0): 3})
+    service.drain(service.note)
+    service.send("bcd")
+    service.drain(service.note)
+    assert service.seen[-3:] == list("bcd")
+
+
 def test_slow_records_run_side_by_side_and_keep_their_partitions(service: Service) -> None:
     release = threading.Event()
 
@@ -291,9 +328,13 @@ def test_a_consumers_rights_are_enough_until_a_rejection(caplog: pytest.LogCaptu
         service = Service(admin, own.bootstrap_servers)
         group = "--group", service.name, "-b", service.servers
         run_here("acls", "allow", "*", "read", *group)
+        letters = "--topic", f"dlq.{service.name}", "-b", service.servers
+        run_here("acls", "allow", "*", "create", "describe", *letters)
         service.send("1!2")
         with service.running(service.note, value_type=int):
             eventually(lambda: "its dead letter can't be written" in caplog.text)
             assert service.seen == ["1"]
             run_here("acls", "allow", "*", "describe-configs", "alter-configs", *group)
+            eventually(lambda: f"acls allow USER write --topic dlq.{service.name}" in caplog.text)
+            run_here("acls", "allow", "*", "write", *letters)
             service.wait_for("12")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
-from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.admin.queries.groups import committed_offsets
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.shares import ShareOffset
@@ -19,27 +21,29 @@ from raftlog.records.text.lines import Consumed
 from raftlog.system.clocks import wall_ns
 
 from .. import logger
-from ..group_setup import NO_LETTERS, GroupSetup, Queue
+from ..group_setup import NO_LETTERS, GroupSetup, Queue, advice_to_allow
 from ..handlers import failure_of
 
 COMMITS_BY_ID_FROM: Final = 10  # A version of OffsetCommit.
 RETRY_S: Final = 1.0  # No turn begins during a request. The worker's loop repeats it later.
+LETTER_CONFIGS: Final = {ENABLE: "true", "cleanup.policy": "delete"}
 RIGHTS: Final = "`raftlog docs workers` lists the rights for dead letters"
 
 
 class OrderedGroup(GroupSetup):
     """All methods raise ClientError."""
 
-    _letters: PartitionClient | None = None
-
     def prepare(self, group: str, topics: Sequence[str]) -> Queue:
+        self._topics = topics
+        self._letters: PartitionClient | None = None
         self._brokers.retry_s = RETRY_S
         if not self._brokers.client().supports(ApiKey.OFFSET_COMMIT, COMMITS_BY_ID_FROM):
             raise ClientError("an ordered worker needs raftlog, or Apache Kafka 4.2 or later")
         retry_topics = self._check_topics(group, topics)
         self._refuse_other_type(group, "consumer", "classic")
         try:
-            self._letters = self._open_letters(group)
+            if topic := self._letter_topic(group):
+                self.prepare_letter_topic(topic)
         except NotAuthorized as error:
             # A consumer's rights are enough to start: no record is skipped without a letter.
             logger.warning("a rejected record will hold up its partition: %s. %s", error, RIGHTS)
@@ -56,22 +60,54 @@ class OrderedGroup(GroupSetup):
             failure=failure_of(error),
         )
         letter = Record(0, wall_ns() // 1_000_000, job.key, job.value, headers)
-        if letters := self._letters or self._open_letters(group):
-            # After a failed write, the same producer's next letter could pass for a duplicate.
-            self._letters = None
-            letters.write([letter], Compression.NONE)
-            self._letters = letters
+        try:
+            # Look it up each time: nothing reports the letters in a group's former topic.
+            if topic := self._letter_topic(group):
+                self._write(topic, letter)
+        except NotAuthorized as refusal:
+            raise NotAuthorized(refusal.code, f"{refusal}. {RIGHTS}") from None
 
-    def _open_letters(self, group: str) -> PartitionClient | None:
-        """Return None if the group has opted out of dead letters, or the cluster has none."""
+    def _write(self, topic: str, letter: Record) -> None:
+        letters = self._letters
+        if letters is None or letters.name.topic != topic:
+            self.prepare_letter_topic(topic)
+            self._refuse_unsuitable(topic)
+            letters = PartitionClient(self._brokers, TopicPartition(topic, 0))
+        # After a failed write, the same producer's next letter could pass for a duplicate.
+        self._letters = None
+        try:
+            letters.write([letter], Compression.NONE)
+        except NotAuthorized as error:
+            # The broker's own error may name the cluster instead of the topic.
+            allow = advice_to_allow("write", "--topic", topic)
+            raise ClientError(f"this user may not write to topic {topic}. {allow}") from error
+        self._letters = letters
+
+    def _letter_topic(self, group: str) -> str | None:
+        """Return no name if the group has opted out of dead letters, or the cluster has none."""
         configs = self.describe_configs("group", group)
         default = default_dead_letter_topic(group)
         self._set(group, configs, {TOPIC_NAME: default}, NO_LETTERS)
-        config = configs.get(TOPIC_NAME)
-        if config is None or not (topic := config.value if config.source == "group" else default):
+        if (config := configs.get(TOPIC_NAME)) is None:
             return None
-        self.prepare_letter_topic(topic)
-        return PartitionClient(self._brokers, TopicPartition(topic, 0))
+        return config.value if config.source == "group" else default
+
+    def _refuse_unsuitable(self, topic: str) -> None:
+        """Letters must not come back as records, mix with other data, or be compacted away."""
+        if topic in self._topics:
+            raise ClientError(f"this worker reads topic {topic}; change the group's {TOPIC_NAME}")
+        with suppress(NotAuthorized):
+            configs = config_values(self._brokers, Resource(TOPIC, topic), list(LETTER_CONFIGS))
+            for name, needed in LETTER_CONFIGS.items():
+                if configs.get(name, needed) != needed:
+                    raise ClientError(
+                        f"topic {topic} can't take dead letters without {name}={needed}; "
+                        f"set that, or change the group's {TOPIC_NAME}"
+                    )
+
+    def _has_reached(self, offset: int, end: int) -> bool:
+        # A commit beyond the end must be corrected first, or the next records would be skipped.
+        return offset == end
 
     def _positions(self, group: str) -> dict[TopicPartition, ShareOffset]:
         offsets = committed_offsets(self._brokers, group)
