@@ -124,7 +124,6 @@ def test_a_cluster_that_is_made_again_is_read_from_its_start(
     with closing(follow(admin, kind)) as records:
         assert next(records).value == b"old"
         cluster.reset()
-        admin.alter_configs("group", "g", configs={"share.auto.offset.reset": "earliest"})
         admin.create_topic("t", partitions=2)
         admin.produce("t", [Record("a", partition=0), Record("b", partition=1)])
         seen = set()
@@ -203,3 +202,18 @@ def test_that_time_must_be_a_number(cluster: Cluster) -> None:
         pytest.raises(InvalidArgument, match="must be a whole number"),
     ):
         next(admin.consume("t", group="g"))
+
+
+def test_a_lost_share_group_does_not_replay_a_topic_that_has_stayed(
+    cluster: Cluster, admin: Admin, recwarn: pytest.WarningsRecorder
+) -> None:
+    start = "share.auto.offset.reset"
+    admin.create_topic("t", partitions=1)
+    admin.produce("t", ["old"])
+    with closing(follow(admin, "share_group")) as records:
+        next(records)
+        admin.alter_configs("group", "g", unset=start)
+        with cluster.fail("ShareGroupHeartbeat", error="GROUP_ID_NOT_FOUND", times=1):
+            asyncio.run(wait_in_vain(records))
+            eventually(lambda: any("no longer exists" in str(each.message) for each in recwarn))
+    assert admin.describe_configs("group", "g")[start].value == "latest"

@@ -19,6 +19,7 @@ from raftlog.client.lookups import FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey
+from raftlog.ids import TopicId
 from raftlog.records.fetching.broker_threads import Address
 from raftlog.system.clocks import monotonic_s
 
@@ -51,6 +52,7 @@ class ShareFetcher:
         self._timeout_s = session.timeout_s
         self._sessions = ShareSessions(session, group, topics, on_outage=on_outage)
         self._plan: Plan = {}
+        self.topic_ids: set[TopicId] = set()  # The topics that were ever assigned.
         self._fetched_s: dict[Address, float] = {}  # When each broker was last asked for records.
         self._empty_count = 0  # Fetches without records in a row.
         # The error of each broker whose last request has failed.
@@ -152,6 +154,7 @@ class ShareFetcher:
         """Send a ShareFetch to the next broker, unless a recent request is still open."""
         sessions = self._sessions
         plan = self._plan = sessions.plan()
+        self.topic_ids.update(topic_id for places in plan.values() for topic_id, _ in places)
         idle = [each for each in plan if each is not None and each not in sessions.asking]
         if not idle or not all(map(sessions.is_slow, sessions.asking)):
             return

@@ -13,11 +13,15 @@ in between.
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftlog.client.errors import Refused, Unreachable
+from raftlog.admin.configs import ConfigAdmin
+from raftlog.admin.connected import connect
+from raftlog.client.brokers import Brokers, is_retriable
+from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.records.reading.reader import POLL_S, SILENCE_S_MAX, Events
@@ -30,6 +34,7 @@ if TYPE_CHECKING:
 ACCEPT: Final = "accept"
 RELEASE: Final = "release"
 REJECT: Final = "reject"
+START: Final = "share.auto.offset.reset"
 JOIN_S_MAX: Final = 15.0  # The longest wait for the first records.
 LOCK_S_MIN: Final = 1.0  # The shortest lock duration that a group can have.
 
@@ -51,6 +56,7 @@ class ShareReader:
         from .share_fetcher import ShareFetcher
 
         self._session = session
+        self._topics = topics
         self._group = group
         self._events = events
         self._decode = decode
@@ -145,13 +151,34 @@ class ShareReader:
                 follow and error.code == Code.GROUP_ID_NOT_FOUND and self._fetcher.was_assigned
             ):
                 raise
+        try:
+            start = self._choose_start()
+        except ClientError as error:
+            if is_retriable(error):
+                time.sleep(POLL_S)
+                return None
+            start = f"which may skip existing records, because {START} can't be set: {error}"
         self._events.warn(
-            f"group {self._group} no longer exists; joining it as a new group, "
-            "which skips existing records unless its share.auto.offset.reset is earliest"
+            f"group {self._group} no longer exists; joining it as a new group, {start}"
         )
         self._fetcher.close()
         self._fetcher = self._join()
         return None
+
+    def _choose_start(self) -> str:
+        """Let the new group read new topics from their start, and return a clause that says so.
+
+        Raises ClientError.
+        """
+        with Brokers(self._session) as brokers:
+            admin = connect(ConfigAdmin, brokers)
+            ids = {topic.topic_id for topic in brokers.metadata(self._topics).topics}
+            has_setting = admin.describe_configs("group", self._group)[START].source == "group"
+            # If only the group was deleted, `earliest` would repeat all records.
+            if has_setting or ids & self._fetcher.topic_ids:
+                return f"which skips existing records unless its {START} is earliest"
+            admin.alter_configs("group", self._group, configs={START: "earliest"})
+        return f"with {START}=earliest, because its topics are new too"
 
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if the leaders have had none for `quiet_s_max`.
