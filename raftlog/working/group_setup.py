@@ -101,12 +101,10 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         for key, (start, end) in bounds_of(self._brokers, partitions, is_committed=True).items():
             position = positions.get(key, ShareOffset(start, lag=None))
             # Kafka's position can be a finished job, so the lag counts too.
-            if not self._has_reached(max(start, position.start or 0), end) and position.lag != 0:
+            # One beyond the end must be corrected first, or the next records would be skipped.
+            if max(start, position.start or 0) != end and position.lag != 0:
                 return False
         return True
-
-    def _has_reached(self, offset: int, end: int) -> bool:
-        return offset >= end
 
     def _positions(self, group: str) -> Mapping[TopicPartition, ShareOffset]:
         return share_offsets(self._brokers, [group])[group]

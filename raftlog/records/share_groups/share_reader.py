@@ -13,14 +13,13 @@ in between.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
-from raftlog.client.brokers import Brokers, is_retriable
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
@@ -154,9 +153,6 @@ class ShareReader:
         try:
             start = self._choose_start()
         except ClientError as error:
-            if is_retriable(error):
-                time.sleep(POLL_S)
-                return None
             start = f"which may skip existing records, because {START} can't be set: {error}"
         self._events.warn(
             f"group {self._group} no longer exists; joining it as a new group, {start}"
@@ -173,9 +169,11 @@ class ShareReader:
         with Brokers(self._session) as brokers:
             admin = connect(ConfigAdmin, brokers)
             ids = {topic.topic_id for topic in brokers.metadata(self._topics).topics}
-            has_setting = admin.describe_configs("group", self._group)[START].source == "group"
             # If only the group was deleted, `earliest` would repeat all records.
-            if has_setting or ids & self._fetcher.topic_ids:
+            if (
+                ids & self._fetcher.topic_ids
+                or admin.describe_configs("group", self._group)[START].source == "group"
+            ):
                 return f"which skips existing records unless its {START} is earliest"
             admin.alter_configs("group", self._group, configs={START: "earliest"})
         return f"with {START}=earliest, because its topics are new too"

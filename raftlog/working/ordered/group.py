@@ -60,14 +60,9 @@ class OrderedGroup(GroupSetup):
             failure=failure_of(error),
         )
         letter = Record(0, wall_ns() // 1_000_000, job.key, job.value, headers)
-        try:
-            # Look it up each time: nothing reports the letters in a group's former topic.
-            if topic := self._letter_topic(group):
-                self._write(topic, letter)
-        except NotAuthorized as refusal:
-            raise NotAuthorized(refusal.code, f"{refusal}. {RIGHTS}") from None
-
-    def _write(self, topic: str, letter: Record) -> None:
+        # Look it up each time: nothing reports the letters in a group's former topic.
+        if not (topic := self._letter_topic(group)):
+            return
         letters = self._letters
         if letters is None or letters.name.topic != topic:
             self.prepare_letter_topic(topic)
@@ -79,8 +74,7 @@ class OrderedGroup(GroupSetup):
             letters.write([letter], Compression.NONE)
         except NotAuthorized as error:
             # The broker's own error may name the cluster instead of the topic.
-            allow = advice_to_allow("write", "--topic", topic)
-            raise ClientError(f"this user may not write to topic {topic}. {allow}") from error
+            raise NotAuthorized(error.code, advice_to_allow("write", "--topic", topic)) from None
         self._letters = letters
 
     def _letter_topic(self, group: str) -> str | None:
@@ -104,10 +98,6 @@ class OrderedGroup(GroupSetup):
                         f"topic {topic} can't take dead letters without {name}={needed}; "
                         f"set that, or change the group's {TOPIC_NAME}"
                     )
-
-    def _has_reached(self, offset: int, end: int) -> bool:
-        # A commit beyond the end must be corrected first, or the next records would be skipped.
-        return offset == end
 
     def _positions(self, group: str) -> dict[TopicPartition, ShareOffset]:
         offsets = committed_offsets(self._brokers, group)
