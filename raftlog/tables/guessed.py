@@ -75,6 +75,11 @@ class GuessedColumns:
         """The type for a `Decoder` that takes only the usual values of each field."""
         return self._with_usual(self.usual_types)
 
+    @property
+    def schema_count(self) -> int:
+        """It grows when a record has a schema that was not used recently."""
+        return self._decoder_for(self.computed_type).schema_count
+
     def narrow(self) -> None:
         """Give the fields of the form `number` their usual types, which hold no other values."""
         usual_types = self.usual_types.items()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import cache
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +22,7 @@ from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.tables.client import TableClient
-from raftlog.tables.columns import ERROR, OFFSET, PARTITION
+from raftlog.tables.columns import ERROR, OF_RECORD, OFFSET, PARTITION
 from raftlog.tables.last_records import last_records_of
 from raftlog.tables.late_values import ReadAgain
 from raftlog.tables.scan import Scanner, Topic, count_of
@@ -32,6 +33,7 @@ from .options import BEYOND_MEMORY, Options
 from .output import Output
 from .position import Facts, Position
 from .query import Query
+from .step_header import dropped_by_query
 from .table_rows import ROW_ID, ChangedRows, LatestRecords
 
 
@@ -48,6 +50,7 @@ class LiveTable:
         self._query = query
         self._options = options
         self._events = events
+        self._warn_once = cache(events.warn)
         self._has_changes = name.lower() in map(str.lower, options.latest_rows)
         nowhere = Output()
         nowhere.retention = Retention.of(client.topic_configs(name))
@@ -68,6 +71,8 @@ class LiveTable:
         """The columns for the query. A star must not copy the reader's own ones to the target."""
         table = self.content.table
         hidden = [name for name in (EVENT_US, UNAVAILABLE) if name not in self._options.text]
+        # A query that still uses such a column must fail, or its totals would stop growing.
+        hidden += filter(self._query.may_need_values, self.content.gone)
         return table.select([name for name in table.column_names if name not in (ROW_ID, *hidden)])
 
     @property
@@ -88,7 +93,10 @@ class LiveTable:
 
     @property
     def problem(self) -> str | None:
-        """Describes the rows with a value that can't be read, until they are replaced."""
+        """Says why the rows differ from their captured table, or which values can't be read."""
+        # To remove a capture ends the table on purpose, so that is only a warning.
+        if (known := self.definition) and known.difference and known.status != "removed":
+            return f"{self.topic.name} differs from the table {known.name}: {known.difference}"
         table = self.content.table
         if not (count := len(table) - table[ERROR].null_count):
             return None
@@ -141,7 +149,7 @@ class LiveTable:
         lasts = dict(before.last_records)
         with closing(self._scanner.chunks(unread)) as chunks:
             for raw in filter(len, (chunk.batch for chunk in chunks)):
-                self.content.apply(raw)
+                self._apply(raw)
                 self.version += 1
                 self.read_count += len(raw)
                 lasts |= last_records_of(raw)
@@ -158,6 +166,21 @@ class LiveTable:
             return self._keeps_definition() and is_whole
         self._reset()
         return False
+
+    def _apply(self, raw: pa.RecordBatch) -> None:
+        content = self.content
+        content.apply(raw)
+        declared = self._query.wanted_by_topic[self.topic.name].declaration.columns
+        names = set(content.table.column_names) - {*OF_RECORD, EVENT_US, UNAVAILABLE} - content.gone
+        needed = (
+            each for each in filter(self._query.may_need_values, names) if (each,) not in declared
+        )
+        content.gone |= dropped_by_query(self._client, self.topic.name, raw, needed)
+        for name in filter(self._query.may_need_values, content.gone):
+            self._warn_once(
+                f"the new records of {self.topic.name} lack {name}; "
+                f"to read it in the old ones, write coalesce(NEW, {name})"
+            )
 
     def _move_to(self, topic: Topic) -> None:
         """Take the topic's new offsets, and drop the rows that retention has deleted."""

@@ -168,6 +168,12 @@ class Query:
         given = [(name, value) for name, value in later.items() if value]
         return hashlib.sha256(json.dumps([*parts, options.types, *given]).encode()).hexdigest()[:16]
 
+    def may_need_values(self, name: str) -> bool:
+        """False if the query does not name this column, or says what stands in for it."""
+        return self.has_word(name) and name.lower() not in syntax.coalesced_names(
+            self._tables.nodes
+        )
+
     def has_word(self, name: str) -> bool:
         """False if the query surely does not ask for a field by this name."""
         return name.lower() in self._names or name in self._options.key

@@ -31,6 +31,7 @@ from .options import Options
 from .output import Reasons
 from .query import Query
 from .source_types import SourceTypes, dropped_columns
+from .step_header import dropped_by_query
 from .uses import Uses
 from .widening import Widening
 
@@ -89,6 +90,12 @@ class Source:
         self._open_table()
         self.chunk_limits = self._table.rows_max, self._table.part_bytes
 
+        self._named = [
+            name
+            for name in fields.names
+            if (name,) not in (self.types.gone or ()) and self._uses.names(fields, (name,))
+            if not (self.is_text or (name,) in self._declared.places)
+        ]
         as_json = (place for place, each in simple_types(fields) if each == JSON)
         passed_on = {place for place in as_json if not self._uses.names(fields, place)}
         # The target's readers must guess the types of these fields.
@@ -145,6 +152,8 @@ class Source:
             raw = raw.set_column(index, "key", pa.nulls(len(raw), pa.binary()))
         rows = self._table.decoded(raw)
         self._check_gone(dropped_columns(self._client, self._topic.name, raw, self.types.fields))
+        dropped = dropped_by_query(self._client, self._topic.name, raw, self._named)
+        self._check_gone((name,) for name in dropped)
         if len(surprising := self._surprising(raw, rows)):
             self._learn(surprising)
         if self.types.gone is None and len(raw):

@@ -7,8 +7,9 @@ lost rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -35,6 +36,7 @@ class Tail(NamedTuple):
     # None if the topic never had a record, and 0 if all were deleted or lack the header.
     step: int | None
     is_intact: bool  # False if retention or compaction may have removed the records of later steps.
+    records: tuple[pa.RecordBatch, ...] = ()
 
 
 def tail_of(client: TableClient, target: str, events: Events) -> Tail:
@@ -45,6 +47,7 @@ def tail_of(client: TableClient, target: str, events: Events) -> Tail:
         return Tail(None, is_intact=True)
     emptied = {number for number, each in topic.offsets.items() if each.start}
     steps = [0] if emptied else []
+    records = []
     is_compacted = False
     unread = dict(topic.offsets)
     # A partition may end with any number of aborted records, so search backwards in growing parts.
@@ -55,8 +58,33 @@ def tail_of(client: TableClient, target: str, events: Events) -> Tail:
                     unread.pop(number, None)
                     emptied.discard(number)
                 steps += [int(_steps_of(raw).max())] if len(raw) else []
+                records.append(raw)
             is_compacted |= scanner.is_compacted(tails)
-    return Tail(max(steps, default=None), is_intact=not (emptied or is_compacted))
+    return Tail(
+        max(steps, default=None), is_intact=not (emptied or is_compacted), records=tuple(records)
+    )
+
+
+def dropped_by_query(
+    client: TableClient, topic: str, raw: pa.RecordBatch, names: Iterable[str]
+) -> set[str]:
+    """Return the columns that these records lack because the query that writes them was changed.
+
+    An old row also lacks the columns that were added later, so the topic's newest row decides.
+    """
+    if not (len(raw) and _steps_of(raw[-1:])[0]):
+        return set()
+    lacking = _lacking_in_newest([raw], names)
+    return lacking and _lacking_in_newest([raw, *tail_of(client, topic, Events()).records], lacking)
+
+
+def _lacking_in_newest(batches: list[pa.RecordBatch], names: Iterable[str]) -> set[str]:
+    raw = pa.concat_batches(each.select(["value", "headers"]) for each in batches)
+    steps = _steps_of(raw)
+    values = raw["value"].filter(steps == steps.max()).drop_null()
+    with suppress(IndexError, ValueError, AttributeError):  # Tombstones and text tell nothing.
+        return set(names) - json.loads(values[0].as_py()).keys()
+    return set()
 
 
 def rows_after(step: int, scanner: Scanner, target: Topic) -> Iterator[pa.RecordBatch]:

@@ -56,6 +56,16 @@ def _names_in(lists: Iterable[Nodes]) -> set[str]:
     }
 
 
+def coalesced_names(nodes: Nodes) -> set[str]:
+    """Return the columns that are arguments of `coalesce`, in lower case."""
+    return {
+        each.get("column_names", [""])[-1].lower()
+        for node in nodes
+        if node.get("type") == "OPERATOR_COALESCE"
+        for each in node["children"]
+    }
+
+
 def aliases_of(nodes: Nodes, table: str) -> list[str]:
     """Return the names that the query has for a table."""
     return [

@@ -55,6 +55,7 @@ class TableRows:
         self.usual_types: Mapping[Place, UsualType] = {}
         # The last offsets of events whose columns are not those of the definition, by partition.
         self.undescribed: dict[int, int] = {}
+        self.gone: set[str] = set()  # The columns that only earlier records have.
         self._client = client
         self._topic = topic
         self._may_use = cache(query.may_use)
@@ -100,8 +101,12 @@ class LatestRecords(TableRows):
         last = {each or index: index for index, each in enumerate(ids.to_pylist())}
         raw = raw.append_column(ROW_ID, ids).take(pa.array(sorted(last.values()), pa.int64()))
         raw = raw.filter(pc.or_(raw["value"].is_valid(), raw["key"].is_null()))
+        columns = self._decoder.guessed
+        assert columns is not None
+        schema_count = columns.schema_count
         rows = self._decoder.decoded(raw)
-        while self._learns_from(raw.filter(rows[ERROR].is_valid()) if self._samples else raw):
+        is_known = self._samples and columns.schema_count == schema_count
+        while self._learns_from(raw.filter(rows[ERROR].is_valid()) if is_known else raw):
             rows = self._decoder.decoded(raw)
         self._replace(ids, pa.Table.from_batches([rows]), raw[ROW_ID])
 
@@ -129,6 +134,7 @@ class LatestRecords(TableRows):
             values.end_sample()
             values.is_structured |= values.has_mostly_fields
         columns = values.decoder(option=self._wanted.option, is_for_sql=True, warn=self._warn)
+        self.gone |= {place[0] for place in values.removed() if len(place) == 1}
         decoder = TopicTable(
             self._client.session(), self._topic, keys=keys.decoder(is_for_sql=True), values=columns
         )

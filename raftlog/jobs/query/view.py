@@ -116,7 +116,16 @@ class View:
         others = {name: self._committed.get(name, {}) for name in self._query.tables[1:]}
         offsets = self._committed.get(self._query.topic, first.offsets)
         position = Position((self._stored or first).facts, offsets, others=others)
-        facts = self._output.prepare(self._source.topic, position, is_text=False, untyped=()).facts
+        # A field with only nulls so far is a string here, but the target must not declare that.
+        untyped = [
+            name.lower()
+            for table in self._lookups.tables
+            for name in table.rows.column_names
+            if not table.definition and 0 < len(table.rows) == table.rows[name].null_count
+        ]
+        facts = self._output.prepare(
+            self._source.topic, position, is_text=False, untyped=untyped
+        ).facts
         self._position = position._replace(facts=facts)
         for problem in self._gaps:
             self._output.note_gap(problem)

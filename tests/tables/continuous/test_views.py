@@ -114,6 +114,29 @@ def test_a_view_adds_up_the_windows_of_another_query(pipeline: Pipeline) -> None
         assert table_of(totals) == {(1, count)}
 
 
+@pytest.mark.parametrize("is_view", [True, False])
+def test_a_column_that_the_earlier_query_renames_stops_the_next(
+    pipeline: Pipeline, is_view: bool
+) -> None:
+    totals = Pipeline(pipeline.servers, pipeline.admin, pipeline.target)
+    options = ("--latest", totals.source) if is_view else ("--window", "1h")
+    pipeline.send(at(0, n=1), at(0, n=2))
+    pipeline.run("select nullif(n, 1) n from {topic}")
+    totals.run("select sum(n) n from {topic}", *options)
+    pipeline.send(at(1, 1, n=3))
+    pipeline.run("select n clicks from {topic}", "--accept-change")
+    printed = totals.run("select sum(n) n from {topic}", *options, status=2 if is_view else 1)
+    assert "coalesce(NEW, " in printed
+    totals.run("select sum(coalesce(clicks, n)) n from {topic}", *options, "--accept-change")
+    assert [each[-1] for each in table_of(totals)] == [5]
+
+
+def test_a_view_declares_no_type_for_a_field_without_values(pipeline: Pipeline) -> None:
+    pipeline.send(row(1, n=1, discount=None))
+    pipeline.run("select * from {topic}", "--latest", pipeline.source)
+    assert b"discount" not in dict(pipeline.read()[0].headers())["raftlog.types"]
+
+
 def test_a_join_fails_only_as_long_as_its_cause(pipeline: Pipeline, names: Pipeline) -> None:
     pipeline.send(row(1, who="a", n="1"))
     query = f"select name, n::int n from {{topic}} join {names.source} using (who)"
