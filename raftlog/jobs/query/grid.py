@@ -41,6 +41,7 @@ class Grid(NamedTuple):
         if self.zone is None:
             return times_ms - (times_ms + self.shift_ms) % self.size_ms
         times_ms = times_ms.clip(-1, 2**62)  # The sums below must not overflow.
+        # List the starts near these times on the local clock, and convert only those to UTC.
         reach = DAY_MS // self.size_ms + 1  # A local clock is less than a day from UTC.
         nearby = np.add.outer(np.unique(times_ms // self.size_ms), np.arange(-reach, reach + 1))
         local_ms = (np.unique(nearby) * self.size_ms).tolist()

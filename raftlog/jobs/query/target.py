@@ -29,14 +29,14 @@ from . import set_aside, target_topic
 from .continuation import change_text, layout_of, position_to_continue
 from .grid import Grid
 from .options import Options, group_of
-from .output import BadRecord, Firsts, Output
+from .output import ALL_TIME, BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
 from .retention import retention_problems
 from .row_records import RowRecords
 from .rows_ahead import RowsAhead
 from .step_header import Tail, rows_after, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
-from .window_index import WholeTopic, WindowIndex
+from .window_index import WindowIndex
 from .window_rows import WindowRows
 from .windows import is_cut
 
@@ -151,9 +151,8 @@ class Target(Output):
         self._opened.callback(self._scanner.close)
         if size_ms := self._options.window_ms:
             self._grid = Grid.of(size_ms, self._options.time_zone)
-            self._windows = WindowRows(WindowIndex(self._client, self._scanner, self._grid))
-        elif self.is_view:
-            self._windows = WindowRows(WholeTopic(self._scanner))
+            self._index = WindowIndex(self._client, self._scanner, self._grid)
+        self._windows = WindowRows()
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences
@@ -288,7 +287,12 @@ class Target(Output):
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
         self._check_source(self._source)  # Its configs may have changed since the start.
-        return self._windows.recall(self._settled(), starts_ms)
+        topic = self._settled()
+        if self.is_view:
+            chunks = self._scanner.chunks(topic.offsets)
+            return self._windows.recall(starts_ms, ((ALL_TIME, raw) for raw, _ in chunks))
+        self._index.cover(topic, min(starts_ms))
+        return self._windows.recall(starts_ms, self._index.records(set(starts_ms)))
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
         encode = self._row_records.of_view if self.is_view else self._row_records.of_window

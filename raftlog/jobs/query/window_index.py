@@ -36,19 +36,6 @@ def by_window(times_ms: np.ndarray, grid: Grid) -> Iterator[tuple[int, np.ndarra
     return zip(found.tolist(), np.split(order, places[1:]), strict=False)
 
 
-class WholeTopic:
-    """The index of a view's target, in which all records belong to one window."""
-
-    def __init__(self, scanner: Scanner) -> None:
-        self._scanner = scanner
-
-    def cover(self, topic: Topic, since_ms: int) -> None:
-        self._offsets = topic.offsets
-
-    def records(self, starts_ms: Collection[int]) -> Iterator[tuple[int, pa.RecordBatch]]:
-        return ((min(starts_ms), raw) for raw, _ in self._scanner.chunks(self._offsets))
-
-
 class WindowIndex:
     """The index of one topic. All methods raise ClientError."""
 

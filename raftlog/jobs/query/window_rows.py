@@ -9,7 +9,8 @@ That shows when retention has cut the window.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
@@ -22,12 +23,11 @@ import pyarrow.compute as pc
 from raftlog.ids import WINDOW_HEADER
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
-from raftlog.tables.scan import Topic
 from raftlog.tables.sql import OFFLINE
 from raftlog.text.display import iso_time
 
 from .output import ALL_TIME, Firsts
-from .window_index import WholeTopic, WindowIndex
+from .row_records import NULL_KEY
 from .windows import earliest
 
 FIRST: Final = re.compile(rb"(\d{1,9}):(\d{1,19})")
@@ -48,15 +48,16 @@ class _Written:
 class WindowRows:
     """The rows that the target has for some windows. All methods raise ClientError."""
 
-    def __init__(self, index: WindowIndex | WholeTopic) -> None:
-        self._index = index
+    def __init__(self) -> None:
         self._windows: dict[int, _Written] = {}
 
-    def recall(self, target: Topic, starts_ms: Collection[int]) -> dict[int, Firsts]:
+    def recall(
+        self, starts_ms: Collection[int], records: Iterable[tuple[int, pa.RecordBatch]]
+    ) -> dict[int, Firsts]:
+        """Take the target's records of these windows. Each batch comes with its window's start."""
         found = {start_ms: _Written() for start_ms in starts_ms}
         values: dict[int, dict[bytes, bytes]] = {start_ms: {} for start_ms in starts_ms}
-        self._index.cover(target, min(starts_ms))
-        for start_ms, raw in self._index.records(found):
+        for start_ms, raw in records:
             window = found[start_ms]
             keys = raw["key"].to_pylist()
             window.partitions.update(zip(keys, raw["partition"].to_pylist(), strict=True))
@@ -85,6 +86,7 @@ class WindowRows:
     ) -> list[Record]:
         """Return the records that make these the rows of a window, and take them as written."""
         old = self._windows[start_ms]
+        # Encoding is slow, so a row that equals an old one keeps its key and value.
         places = self._places_in(old.rows, rows)
         is_new = places < 0
         fresh = encode(rows.filter(is_new))
@@ -92,15 +94,18 @@ class WindowRows:
         is_replaced[places[~is_new]] = False
         replaced = dict(zip(*old.encoded.filter(is_replaced).to_pydict().values(), strict=True))
 
+        # Put the kept and the fresh records into the order of the rows, for the next step.
         keys = [each.key for each in fresh]
         added = pa.table([keys, [each.value for each in fresh]], schema=ENCODED)
         places[is_new] = len(old.encoded) + np.arange(len(added))
         encoded = pa.concat_tables([old.encoded, added]).take(places)
         if len(pc.unique(encoded["key"])) < len(rows):
             result = "the view" if start_ms == ALL_TIME else f"the window {iso_time(start_ms)}"
+            ((key, _),) = Counter(encoded["key"].to_pylist()).most_common(1)
+            which = "" if key == NULL_KEY else f" {key.decode(errors='replace')!r:.200}"
             raise PossibleLoss(
-                f"two rows of {result} have the same key; "
-                "name the columns that tell its rows apart with --key"
+                f"two rows of {result} have the same key{which}; "
+                "name the columns that tell its rows apart with --key, and add --accept-change"
             )
         self._windows[start_ms] = _Written(encoded, rows, dict(firsts), old.partitions)
 

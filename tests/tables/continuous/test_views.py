@@ -93,6 +93,18 @@ def test_a_start_writes_only_the_difference(pipeline: Pipeline) -> None:
     assert sorted(each.key() for each in pipeline.read()) == [b"1", b"1", b"2", b"3"]
 
 
+def test_a_key_that_repeats_later_is_named_and_can_be_changed(pipeline: Pipeline) -> None:
+    command = "select who, n from {topic}", "--latest", pipeline.source.upper(), "--key"
+    pipeline.send(row(1, who="a", n=1))
+    pipeline.run(*command, "who")
+    pipeline.send(row(2, who="a", n=2))
+    printed = pipeline.run(*command, "who", status=1)
+    assert "the same key 'a'" in printed
+    assert "--accept-change" in printed
+    assert "all its rows again" in pipeline.run(*command, "n", "--accept-change")
+    assert table_of(pipeline) == {("a", 1), ("a", 2)}
+
+
 def test_an_idle_view_computes_nothing(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
     pipeline.send(row(1, n=1))
     with running(pipeline, "select count(*) n from {topic}", latest=(pipeline.source,)) as view:
