@@ -6,9 +6,12 @@ import glob
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import Final
 
 from raftlog.tables.sql_files import FileReference
 from raftlog.tables.sql_text import tokens_of
+
+QUIET_S: Final = 1.0  # A file counts as complete if it stays the same for this long.
 
 
 def versions_of(files: Iterable[FileReference]) -> dict[str, tuple[int, int, int]]:

@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.declared_types import Place
 from raftlog.tables import sql_text
@@ -42,7 +43,7 @@ from raftlog.tables.sql_uses import name_in_query
 from raftlog.tables.usual_types import UsualType
 
 from . import syntax
-from .file_versions import versions_of
+from .file_versions import QUIET_S, versions_of
 from .grid import HOUR_MS
 from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
@@ -197,6 +198,13 @@ class Query:
         return self._options.target is not None and self._is_per_record
 
     @property
+    def _written_columns(self) -> Sequence[str]:
+        """The columns such as `_key` that become parts of the target's records."""
+        if self.is_view:
+            return (KEY,)
+        return () if self._options.window_ms else WRITTEN_COLUMNS
+
+    @property
     def has_own_times(self) -> bool:
         return self._keeps_times and syntax.defines(self._tables.nodes, TIMESTAMP)
 
@@ -253,6 +261,10 @@ class Query:
 
     def use_table(self, name: str, rows: pa.Table, usual_types: Mapping[Place, UsualType]) -> None:
         """Set the present rows of one of the `tables`."""
+        if not self.is_view and set(rows.column_names) - set(OF_RECORD):
+            # A row has the time and key of the stream's record, so a star must find only those.
+            of_record = (each for each in rows.column_names if each in OF_RECORD)
+            rows = rows.drop_columns([each for each in of_record if not self.has_word(each)])
         self.is_bound = self.is_bound and rows.schema == self._table_rows[name].schema
         self._table_rows[name] = rows
         self._usual_types[name] = usual_types
@@ -315,8 +327,8 @@ class Query:
                 self._tables.uses,
                 may_bind=True,
             )
-            for name in WRITTEN_COLUMNS:
-                if self._keeps_times and syntax.defines(self._tables.nodes, name):
+            for name in self._written_columns:
+                if self._options.target and syntax.defines(self._tables.nodes, name):
                     self._text = with_own_column(self._database, self._text, name)
             result = with_bignums_as_text(self._database.sql(self._text))
             check_exportable(result)
@@ -380,8 +392,8 @@ class Query:
         nodes = self._tables.nodes
         aliases = syntax.aliases_of(nodes, self.topic)
         spellings = [f"{sql_text.quoted_name(alias)}.{column}" for alias in aliases]
-        may_be_of_file = self._file_with(column) and column not in syntax.selected_names(nodes)
-        if not may_be_of_file or self._is_of_topic(column, columns):
+        is_doubtful = self._lookup_with(column) and column not in syntax.selected_names(nodes)
+        if not is_doubtful or self._is_of_topic(column, columns):
             spellings.append(column)
         return spellings
 
@@ -400,14 +412,16 @@ class Query:
         self._database.register(self.topic, empty_table(columns))
         return list(map(str, self._database.sql(text).types))
 
-    def _file_with(self, column: str) -> str | None:
-        views = (view for view in self._views if column in map(str.lower, view.names))
-        return next((view.file for view in views), None)
+    def _lookup_with(self, column: str) -> str | None:
+        """Return a file or a table that has this column."""
+        names = {view.file: view.names for view in self._views}
+        names |= {table: rows.column_names for table, rows in self._table_rows.items()}
+        return next((each for each in names if column in map(str.lower, names[each])), None)
 
     def _advice_for(self, column: str, *, places: str) -> str:
         """Return how a query can keep a column of the topic that its result has lost."""
-        if file := self._file_with(column):
-            return f"{file} has a column {column} too, so join it with the topic itself"
+        if lookup := self._lookup_with(column):
+            return f"{lookup} has a column {column} too, so join it with the topic itself"
         return f"select {column} in {places}"
 
     def _select_timestamp(self, columns: pa.Schema) -> None:
@@ -448,8 +462,7 @@ class Query:
 
     def _check_record_columns(self) -> None:
         """Refuse columns that the user has asked for, and that the target would not get."""
-        written: Sequence[str] = () if self._options.window_ms else WRITTEN_COLUMNS
-        written = (KEY,) if self.is_view else written
+        written = self._written_columns
         has_star = syntax.has_star(self._tables.nodes)
         asked = syntax.selected_names(self._tables.nodes) | (set(self._options.key) - {KEY})
         in_subqueries = syntax.names_in_any_select(self._tables.nodes)
@@ -491,6 +504,11 @@ class Query:
     def refresh_files(self) -> bool:
         """Read the files again if one has changed, and return True. A bad one changes nothing."""
         if not self.is_bound or (versions := versions_of(self._files)) == self._file_versions:
+            return False
+        # With half of a file, a join would drop records for good.
+        pause(QUIET_S, self._on_wait)
+        if versions_of(self._files) != versions:
+            self.file_problem = "a file is being written, so the query keeps its earlier rows"
             return False
         self._file_versions = versions
         views, unbound, schema = self._views, self._unbound, self.schema

@@ -20,4 +20,5 @@ def pipeline(cluster: Cluster, admin: Admin) -> Pipeline:
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftlog.jobs.query.steps.PAUSE_S", 0.01)
+    monkeypatch.setattr("raftlog.jobs.query.query.QUIET_S", 0.01)
     monkeypatch.setattr("raftlog.jobs.runtime.retries.TRANSIENT_PAUSE_S_MAX", 0.01)

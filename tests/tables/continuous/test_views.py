@@ -6,13 +6,15 @@ import json
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 from raftlog import Record
+from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.records.captured.values import PLACEHOLDER
@@ -172,6 +174,37 @@ def test_a_record_sees_the_lookup_of_its_step(pipeline: Pipeline, names: Pipelin
         pipeline.send(at(0, id=2, who="a"), at(0, id=3, who="b"))
         stream.expect((1, "Ann"), (2, "Anna"), (3, None))
     assert {each.timestamp()[1] for each in pipeline.read()} == {at(0).timestamp_ms}
+
+
+def test_a_row_never_gets_the_time_of_its_lookup(pipeline: Pipeline, names: Pipeline) -> None:
+    pipeline.send(at(0, who="a"))
+    options = "--latest", names.source, "--accept-change"
+    pipeline.run(f"select * from {names.source} join {{topic}} using (who)", *options)
+    assert pipeline.rows() == [{"who": "a", "name": "Ann"}]
+    assert pipeline.read()[0].timestamp()[1] == at(0).timestamp_ms
+    for column in ("name", "_timestamp since"):
+        query = f"select {column} from (select who from {{topic}}) join {names.source} using (who)"
+        assert "the time at which they are written" in pipeline.run(query, *options)
+
+
+def test_a_named_key_of_a_view_wins_over_the_star(names: Pipeline) -> None:
+    names.run("select *, name as _key from {topic}", "--latest", names.source)
+    assert [each.key() for each in names.read()] == [b"Ann"]
+
+
+def test_a_growing_file_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = tmp_path / "names.csv"
+    file.write_bytes(b"who\na\nb\n")
+    records = pa.table({"who": ["b"], "_offset": [0]})
+    options = Options(text=f"select who from clicks join '{file}' using (who)", target=None)
+    with closing(Query(options, ["clicks"], warn=print)) as query:
+        query.bind(records.schema)
+        file.write_bytes(b"who\n")
+        monkeypatch.setattr(
+            "raftlog.jobs.query.query.pause", lambda *_: file.write_bytes(b"who\na\n")
+        )
+        query.refresh_files()
+        assert query.run(records).rows.to_pylist() == [{"who": "b"}]
 
 
 def test_a_changed_file_is_read_again(pipeline: Pipeline, tmp_path: Path) -> None:
