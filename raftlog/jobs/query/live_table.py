@@ -10,6 +10,7 @@ import time
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cache
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -20,6 +21,7 @@ from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
+from raftlog.tables.changes.change import split_key_warning
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, OF_RECORD, OFFSET, PARTITION
@@ -36,6 +38,8 @@ from .query import Query
 from .step_header import dropped_by_query
 from .table_rows import ROW_ID, ChangedRows, LatestRecords
 
+KEY_CHECK_S: Final = 60.0  # To compare all keys takes too long for each step.
+
 
 class LiveTable:
     """Call `refresh` before using the rows, and `close` at the end. All raise ClientError."""
@@ -46,6 +50,8 @@ class LiveTable:
         self.topic = client.find(name)
         self.read_count = 0
         self.version = 0  # It grows whenever the rows may have changed.
+        self._checked_version = 0
+        self._check_s = 0.0
         self._client = client
         self._query = query
         self._options = options
@@ -116,9 +122,19 @@ class LiveTable:
         while True:
             try:
                 if self._read_to_end(bytes_max):
-                    return
+                    break
             except ReadAgain:
                 self._rewind()
+        if len(self.topic.offsets) > 1 and self.definition is None:
+            self._check_keys()
+
+    def _check_keys(self) -> None:
+        if self.version == self._checked_version or time.monotonic() < self._check_s:
+            return
+        self._checked_version = self.version
+        self._check_s = time.monotonic() + KEY_CHECK_S
+        if key := self.content.split_key():
+            self._warn_once(split_key_warning(self.topic.name, key))
 
     def _reset(self) -> None:
         kind = ChangedRows if self._has_changes else LatestRecords

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -26,6 +27,7 @@ from raftlog.tables.changes.parsing import ChangeParser, horizon_after, obstacle
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.tables.decoding import null_word_warner
+from raftlog.tables.formats.places import new_places
 from raftlog.tables.late_values import ReadAgain
 from raftlog.tables.scan import Topic
 from raftlog.tables.table import TopicTable
@@ -59,6 +61,7 @@ class TableRows:
         self._client = client
         self._topic = topic
         self._may_use = cache(query.may_use)
+        self._has_word = query.has_word
         self._wanted = query.wanted_by_topic[topic.name]
         self._options = options
         self._warn = warn
@@ -81,6 +84,13 @@ class TableRows:
             rows = pa.concat_tables([self.table, rows])
         self.table = rows.combine_chunks() if rows[ROW_ID].num_chunks > PARTS_MAX else rows
 
+    def split_key(self) -> str | None:
+        """Return a key that has rows in several partitions."""
+        ids = self.table[ROW_ID].drop_null().cast(pa.binary())
+        counts = pc.value_counts(pc.list_element(pc.split_pattern(ids, " ", max_splits=1), 1))
+        keys = counts.field("values").filter(pc.greater(counts.field("counts"), 1))
+        return keys[0].as_py().decode(errors="backslashreplace") if len(keys) else None
+
     def remove(self, is_removed: pa.ChunkedArray) -> None:
         if pc.any(is_removed).as_py():
             self.table = self.table.filter(pc.invert(is_removed.fill_null(False)))
@@ -99,24 +109,38 @@ class LatestRecords(TableRows):
         prefixes = raw["partition"].cast(pa.string()).cast(pa.binary())
         ids = pc.binary_join_element_wise(prefixes, raw["key"], b" ")
         last = {each or index: index for index, each in enumerate(ids.to_pylist())}
-        raw = raw.append_column(ROW_ID, ids).take(pa.array(sorted(last.values()), pa.int64()))
-        raw = raw.filter(pc.or_(raw["value"].is_valid(), raw["key"].is_null()))
+        is_last = np.isin(np.arange(len(raw)), list(last.values()))
+        is_row = pc.or_(raw["value"].is_valid(), raw["key"].is_null())
+        latest = raw.append_column(ROW_ID, ids).filter(pc.and_(is_row, is_last))
+        rows = self._decoded(latest)
+        # A start must find the query's fields, even if only replaced or deleted rows had them.
+        superseded = raw.filter(pc.and_not(is_row, is_last))
+        if len(superseded) and self._decoded(superseded, is_superseded=True).schema != rows.schema:
+            rows = self._decoded(latest)
+        self._replace(ids, pa.Table.from_batches([rows]), latest[ROW_ID])
+
+    def _decoded(self, raw: pa.RecordBatch, *, is_superseded: bool = False) -> pa.RecordBatch:
         columns = self._decoder.guessed
         assert columns is not None
         schema_count = columns.schema_count
         rows = self._decoder.decoded(raw)
         is_known = self._samples and columns.schema_count == schema_count
-        while self._learns_from(raw.filter(rows[ERROR].is_valid()) if is_known else raw):
+        while self._learns_from(
+            raw.filter(rows[ERROR].is_valid()) if is_known else raw, is_superseded=is_superseded
+        ):
             rows = self._decoder.decoded(raw)
-        self._replace(ids, pa.Table.from_batches([rows]), raw[ROW_ID])
+        return rows
 
-    def _learns_from(self, raw: pa.RecordBatch) -> bool:
+    def _learns_from(self, raw: pa.RecordBatch, *, is_superseded: bool) -> bool:
         """Choose the types again with these records. Return True if they have changed."""
         if not len(raw):
             return False
         decoder = self._decoder_for([*self._samples, raw])
         if self._samples and decoder.schema == self._decoder.schema:
             return False
+        added = new_places(pa.struct(self._decoder.schema), pa.struct(decoder.schema))
+        if is_superseded and not any(self._has_word(place[-1]) for place in added):
+            return False  # A stray value that was corrected must not decide a type.
         self._samples.append(raw)
         self._decoder = decoder
         self.usual_types = decoder.usual_types

@@ -107,6 +107,22 @@ def test_a_key_that_repeats_later_is_named_and_can_be_changed(pipeline: Pipeline
     assert table_of(pipeline) == {("a", 1), ("a", 2)}
 
 
+def test_a_start_finds_the_fields_of_replaced_and_deleted_rows(pipeline: Pipeline) -> None:
+    command = "select count(*) n, count(hold) held from {topic}", "--latest", pipeline.source
+    for record, counts in ((row(1, hold=True), (1, 1)), (row(1, n=1), (1, 0)), (row(1), (0, 0))):
+        pipeline.send(record)
+        pipeline.run(*command)
+        assert table_of(pipeline) == {counts}
+
+
+@pytest.mark.parametrize("option", ["--latest", "--latest-rows"])
+def test_a_key_in_two_partitions_is_reported(pipeline: Pipeline, option: str) -> None:
+    for number in (0, 1):
+        pipeline.send(Record({"n": 1}, key="a b", partition=number))
+        said = pipeline.run("select sum(n) n from {topic}", option, pipeline.source)
+        assert ("'a b' is in more than one partition" in said) == bool(number)
+
+
 def test_an_idle_view_computes_nothing(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
     pipeline.send(row(1, n=1))
     with running(pipeline, "select count(*) n from {topic}", latest=(pipeline.source,)) as view:
