@@ -65,6 +65,20 @@ def test_a_late_topic_and_added_partitions_are_read(admin: Admin, kind: str) -> 
         assert next(records).value == b"added"
 
 
+def test_a_failed_wait_raises_once_as_a_generator_does() -> None:
+    async def read() -> None:
+        with pytest.raises(ClientError, match="lost"):
+            await anext(records)
+        assert await anext(records, None) is None
+
+    def fail(_events: reader.Events) -> Any:
+        yield from ()
+        raise ClientError("lost")
+
+    records = iterator.RecordIterator(fail)
+    asyncio.run(read())
+
+
 def test_cancelled_waits_do_not_pile_up(admin: Admin) -> None:
     async def poll() -> None:
         for _ in range(20):

@@ -9,7 +9,7 @@ import atexit
 import os
 import threading
 from collections.abc import Callable, Generator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from inspect import GEN_RUNNING, getgeneratorstate
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -78,8 +78,11 @@ class RecordIterator(Generator[ConsumedRecord, None, None]):
 
     def send(self, value: None = None) -> ConsumedRecord:
         """Return the next record, as a generator does."""
-        record = self._reading.next() if self._awaited is None else self._awaited.result()
+        awaited = self._awaited
+        if awaited is not None:
+            wait([awaited])  # If this is interrupted, the next call gets the record.
         self._awaited = None
+        record = self._reading.next() if awaited is None else awaited.result()
         if record is None or self._reading.events.is_closed:
             self.close()
             raise StopIteration
@@ -112,7 +115,9 @@ class RecordIterator(Generator[ConsumedRecord, None, None]):
 
     async def aclose(self) -> None:
         """Close the iterator without blocking the event loop."""
-        await _Call(self.close).wait()
+        closing = _Call(self.close)
+        await closing.wait()
+        closing.result()
 
 
 class _Call(Future[ConsumedRecord | None]):
@@ -134,14 +139,14 @@ class _Call(Future[ConsumedRecord | None]):
         threading.Thread(target=run, name="raftlog-consume", daemon=True).start()
 
     async def wait(self) -> None:
-        """Wait for the call, and raise its error. Cancelling the wait does not cancel the call."""
+        """Wait for the end of the call. Cancelling the wait does not cancel the call."""
         import asyncio  # The commands start faster without it.
 
         # A wrapper lives as long as the call. One for each wait would pile up on a quiet topic.
         if self._wrapper is None or self._wrapper.get_loop() is not asyncio.get_running_loop():
             self._wrapper = asyncio.wrap_future(self)
         (ended,), _ = await asyncio.wait([self._wrapper])
-        ended.result()
+        ended.exception()  # `result` raises it, so asyncio need not log it.
 
 
 # The open iterators, each with the id of the process that created it. A forked child must not
