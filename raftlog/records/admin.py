@@ -124,8 +124,9 @@ class RecordAdmin(Connected):
             registry: The URL of a schema registry, `local` for the schemas in the cluster itself,
                 or `config` for schema.registry.url of the client properties. With it, values are
                 JSON, and are encoded with the newest schema of the topic. So are keys if they have
-                a schema. A record that does not fit the previous version gets a new one at once.
-                Others get it after ten calls and a second, or at the latest after a minute.
+                a schema. A new version is used at once if the registry stores it in this cluster's
+                topic `_schemas`, and the user may describe that. Otherwise, records that fit the
+                previous version get it within a second.
             schema: A .avsc, .json or .proto file, which is registered for the values first.
             delivery_timeout_s: How long the call may wait in all: for the cluster, the registry and
                 the acknowledgements. It keeps trying for that long. The time that `records` takes
@@ -179,7 +180,9 @@ class RecordAdmin(Connected):
                         source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
                 elif registry is not None:
-                    outgoing = self._schemas.encode(source, session, options, layout, limit)
+                    outgoing = self._schemas.encode(
+                        source, self._brokers, session, options, layout, limit
+                    )
                 limit.run(lambda: stack.enter_context(self._producers.turn()))
                 borrow = partial(self._producers.borrow, session, options, layout)
                 producer = limit.run(lambda: stack.enter_context(borrow(warn=Events().warn)))

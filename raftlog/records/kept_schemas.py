@@ -2,6 +2,9 @@
 
 Schemas are looked up in a thread, because the registry's client knows no deadline. Calls that need
 the same schemas share one lookup, and each waits for it only until its own deadline.
+
+A registry writes each change to the topic `_schemas`. So each call asks for the end of that topic,
+which is much cheaper than a lookup, and looks up the schemas again if the end has moved.
 """
 
 from __future__ import annotations
@@ -9,29 +12,33 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
-from dataclasses import dataclass
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.client.deadlines import TimeLimit, limited
+from raftlog.admin.queries.offsets import LATEST, OffsetAt, list_offsets
+from raftlog.client.brokers import Brokers, Leaders
+from raftlog.client.deadlines import TimeLimit, limited, until
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.extras import needed_for
+from raftlog.ids import SCHEMAS_TOPIC, TopicPartition
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.system.clocks import monotonic_s
 
 from .producing import ProduceOptions
-from .schemas.registry_access import open_registry
+from .schemas.registry_access import LOCAL, open_registry
 from .text.lines import Record
 
 if TYPE_CHECKING:
     from .schemas.codec import Schema
     from .schemas.registry import Encode, SchemaRegistry
 
-# A lookup costs as much CPU as five calls. It is repeated after both minimums, or at the maximum.
-KEPT_CALLS_MIN: Final = 10
-KEPT_S_MIN: Final = 1.0
-KEPT_S_MAX: Final = 60.0
+KEPT_S: Final = 1.0  # A registry at a URL may store its schemas elsewhere.
+LOCAL_KEPT_S: Final = 60.0
+END_WAIT_S: Final = 1.0
+SCHEMAS_LOG: Final = TopicPartition(SCHEMAS_TOPIC, 0)
 TOPICS_MAX: Final = 1000
 ARGUMENT: Final = "schema="
 
@@ -43,22 +50,20 @@ class _Need(NamedTuple):
     topic: str
     schema: Schema | None
     layout: object  # A topic that was created again may have other schemas.
+    schemas_end: int | None
 
 
-@dataclass
-class _Lookup:
+class _Lookup(NamedTuple):
     need: _Need
     started_s: float
     outcome: Future[Encode]
-    call_count: int = 0
 
     def serves(self, need: _Need, since_s: float) -> bool:
         """True if this lookup is still running, or has succeeded and is recent enough."""
         if need != self.need:
             return False
-        is_due = self.call_count >= KEPT_CALLS_MIN and monotonic_s() - self.started_s >= KEPT_S_MIN
         return not self.outcome.done() or (
-            self.started_s >= since_s and not is_due and self.outcome.exception() is None
+            self.started_s >= since_s and self.outcome.exception() is None
         )
 
 
@@ -71,6 +76,8 @@ class KeptSchemas:
         self._registries: dict[str, SchemaRegistry] = {}  # By URL.
         self._lookups: dict[str, _Lookup] = {}  # The latest one of each topic.
         self._lock = threading.Lock()
+        self._leaders: Leaders = {}  # Only that of SCHEMAS_LOG.
+        self._may_describe = True  # Brokers log each refusal, so one is enough.
 
     def __reduce__(self) -> tuple[type[KeptSchemas], tuple[()]]:
         return type(self), ()
@@ -92,6 +99,7 @@ class KeptSchemas:
     def encode(
         self,
         records: Iterable[Record],
+        brokers: Brokers,
         session: Session,
         options: ProduceOptions,
         layout: object,
@@ -102,13 +110,29 @@ class KeptSchemas:
             from .schemas.registry import schema_in
 
         schema = None if options.schema is None else schema_in(options.schema, ARGUMENT)
-        need = _Need(str(options.registry), options.topic, schema, layout)
+        end = limit.run(partial(self._schemas_end, brokers))
+        need = _Need(str(options.registry), options.topic, schema, layout, end)
+        kept_s = LOCAL_KEPT_S if need.url == LOCAL and end is not None else KEPT_S
 
         def find(since_s: float) -> Encode:
             return limit.run(partial(self._encoder, session, need, since_s))
 
         called_s = monotonic_s()
-        return _encoded(records, find(called_s - KEPT_S_MAX), partial(find, called_s))
+        return _encoded(records, find(called_s - kept_s), partial(find, called_s))
+
+    def _schemas_end(self, brokers: Brokers) -> int | None:
+        """Return the end offset of `_schemas`, or None if it is missing, hidden or offline."""
+        with suppress(ClientError), until(monotonic_s() + limited(END_WAIT_S)):
+            if self._may_describe and not self._leaders:
+                (topic,) = brokers.metadata([SCHEMAS_TOPIC]).topics
+                self._may_describe = topic.error_code != Code.TOPIC_AUTHORIZATION_FAILED
+                self._leaders = {} if topic.error_code else brokers.leaders([SCHEMAS_TOPIC])
+            if leaders := self._leaders:
+                ends = list_offsets(brokers, {SCHEMAS_LOG: LATEST}, leaders=leaders, retry_s=0)
+                if isinstance(end := ends[SCHEMAS_LOG], OffsetAt):
+                    return end.offset
+        self._leaders = {}
+        return None
 
     def _encoder(self, session: Session, need: _Need, since_s: float) -> Encode:
         with self._lock:
@@ -119,14 +143,13 @@ class KeptSchemas:
                 lookup = _Lookup(need, monotonic_s(), Future())
                 threading.Thread(target=self._look_up, args=(session, lookup), daemon=True).start()
                 self._lookups[need.topic] = lookup
-            lookup.call_count += 1
         try:
             return lookup.outcome.result(limited(threading.TIMEOUT_MAX))
         except TimeoutError:
             raise Unreachable(f"the schema registry {need.url} does not answer") from None
 
     def _look_up(self, session: Session, lookup: _Lookup) -> None:
-        url, topic, schema, _ = lookup.need
+        url, topic, schema, *_ = lookup.need
         try:
             registry = self._registries[url] = self._registries.get(url) or open_registry(
                 session, url, start=self.start_embedded

@@ -13,6 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -21,6 +22,7 @@ from uuid import UUID
 import pandas as pd
 import pydantic
 import pytest
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from django.utils.datastructures import MultiValueDict
 
 import raftlog
@@ -159,7 +161,26 @@ def test_a_stuck_request_holds_up_no_other(cluster: Cluster, admin: Admin, topic
         assert not stuck.done()
 
 
-def test_schemas_are_kept_and_new_versions_are_noticed(
+@pytest.mark.parametrize("is_local", [True, False])
+def test_a_schema_is_used_as_soon_as_it_is_registered(
+    cluster: Cluster, admin: Admin, topic: str, monkeypatch: pytest.MonkeyPatch, is_local: bool
+) -> None:
+    monkeypatch.setattr(kept_schemas, "KEPT_S", NEVER_S)
+    url = cluster.schema_registry_url
+    send = partial(
+        admin.produce, topic, [Record("1", key="1")], registry="local" if is_local else url
+    )
+    with SchemaRegistryClient({"url": url}) as client:
+        for part, kind in [("value", '"int"'), ("value", '"long"'), ("key", '"int"')]:
+            schema_id = client.register_schema(f"{topic}-{part}", Schema(kind, "AVRO"))
+            send()
+            [last] = admin.consume(topic, offset=-1)
+            assert getattr(last, part)[:5] == schema_id.to_bytes(5)
+    with mock.patch.object(SchemaRegistry, "_ask", side_effect=AssertionError):
+        send()
+
+
+def test_new_versions_are_noticed_without_the_topic_of_schemas(
     admin: Admin, topic: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def send(value: dict[str, int]) -> str:
@@ -167,8 +188,8 @@ def test_schemas_are_kept_and_new_versions_are_noticed(
         [last] = admin.consume(topic, offset=-1, registry="local")
         return "".join(json.loads(last.value or b""))
 
-    monkeypatch.setattr(kept_schemas, "KEPT_S_MIN", 0)
-    monkeypatch.setattr(kept_schemas, "KEPT_S_MAX", NEVER_S)
+    monkeypatch.setattr(kept_schemas, "SCHEMAS_TOPIC", "missing")
+    monkeypatch.setattr(kept_schemas, "KEPT_S", NEVER_S)
     admin.produce(topic, [], registry="local", schema=schema_file(tmp_path, "a"))
     assert send({"a": 1}) == "a"
     with mock.patch.object(SchemaRegistry, "_ask", side_effect=AssertionError):
@@ -177,12 +198,8 @@ def test_schemas_are_kept_and_new_versions_are_noticed(
         other.produce(topic, [], registry="local", schema=schema_file(tmp_path, "ab"))
         assert send({"a": 1, "b": 2}) == "ab"
         other.produce(topic, [], registry="local", schema=schema_file(tmp_path, "abc"))
-        for _ in range(kept_schemas.KEPT_CALLS_MIN):
-            admin.produce(topic, [{"a": 1}], registry="local")
-        assert send({"a": 1}) == "abc"
-        other.produce(topic, [], registry="local", schema=schema_file(tmp_path, "abcd"))
-    monkeypatch.setattr(kept_schemas, "KEPT_S_MAX", 0)
-    assert send({"a": 1}) == "abcd"
+    monkeypatch.setattr(kept_schemas, "KEPT_S", 0)
+    assert send({"a": 1}) == "abc"
     with pytest.raises(ClientError, match="record 2 does not fit"):
         admin.produce(topic, [{"a": 1}, {"a": "x"}], registry="local")
 
