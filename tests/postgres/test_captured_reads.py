@@ -16,6 +16,7 @@ import raftlog
 from raftlog import Admin, Record
 from raftlog.records.captured.definitions import Definition, Snapshot, encode_definition, places_of
 from raftlog.tables.client import TableClient
+from tests.in_process import run_here
 from tests.tables.envelopes import change
 
 from .captures import Pipeline
@@ -120,6 +121,17 @@ def test_a_topic_that_is_not_its_table_causes_a_warning(
     for latest in (False, "rows"):
         with pytest.warns(RuntimeWarning, match=warning):
             raftlog.read(pipeline.topic("t"), latest=latest, bootstrap_servers=pipeline.servers)
+
+
+@long
+def test_a_view_differs_while_its_topic_does(pipeline: Pipeline, admin: Admin) -> None:
+    pipeline.database.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    pipeline.capture("t")
+    publish(pipeline, admin, difference="rows were rewritten")
+    topic = pipeline.topic("t")
+    options = "--latest-rows", topic, "--into", f"{pipeline.database.name}_n", "--until-end"
+    text = f'select count(*) n from "{topic}"'
+    assert "rewritten" in run_here("sql", text, *options, "-b", pipeline.servers, status=1)[1]
 
 
 @long

@@ -18,11 +18,12 @@ import pyarrow.compute as pc
 
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
-from raftlog.records.captured.definitions import Definition
+from raftlog.records.captured.definitions import Definition, places_text
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
 from raftlog.tables.changes.change import split_key_warning
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
+from raftlog.tables.changes.newer_records import has_captured_records
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, OF_RECORD, OFFSET, PARTITION
 from raftlog.tables.last_records import last_records_of
@@ -186,6 +187,12 @@ class LiveTable:
     def _apply(self, raw: pa.RecordBatch) -> None:
         content = self.content
         content.apply(raw)
+        is_denied = not self.definition and self._client.definitions.is_denied(self.topic.name)
+        if is_denied and has_captured_records(raw):
+            self._warn_once(
+                f"without READ on {places_text(self.topic.name)}, the query can't follow "
+                "migrations, and does not learn when a topic differs from its table"
+            )
         declared = self._query.wanted_by_topic[self.topic.name].declaration.columns
         names = set(content.table.column_names) - {*OF_RECORD, EVENT_US, UNAVAILABLE} - content.gone
         needed = (

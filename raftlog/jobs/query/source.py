@@ -93,6 +93,7 @@ class Source:
         self._named = [
             name
             for name in fields.names
+            if query.may_need_values(name)
             if (name,) not in (self.types.gone or ()) and self._uses.names(fields, (name,))
             if not (self.is_text or (name,) in self._declared.places)
         ]

@@ -83,7 +83,7 @@ def _lacking_in_newest(batches: list[pa.RecordBatch], names: Iterable[str]) -> s
     steps = _steps_of(raw)
     values = raw["value"].filter(steps == steps.max()).drop_null()
     with suppress(IndexError, ValueError, AttributeError):  # Tombstones and text tell nothing.
-        return set(names) - json.loads(values[0].as_py()).keys()
+        return set(names).difference(json.loads(values[0].as_py()).keys())
     return set()
 
 

@@ -57,11 +57,12 @@ def _names_in(lists: Iterable[Nodes]) -> set[str]:
 
 
 def coalesced_names(nodes: Nodes) -> set[str]:
-    """Return the columns that are arguments of `coalesce`, in lower case."""
+    """Return the columns that stand in for each other in a `coalesce`, in lower case."""
     return {
         each.get("column_names", [""])[-1].lower()
         for node in nodes
         if node.get("type") == "OPERATOR_COALESCE"
+        if sum(each["class"] != "CONSTANT" for each in node["children"]) > 1
         for each in node["children"]
     }
 

@@ -152,10 +152,11 @@ def test_a_column_that_the_earlier_query_renames_stops_the_next(
     options = ("--latest", totals.source) if is_view else ("--window", "1h")
     pipeline.send(at(0, n=1), at(0, n=2))
     pipeline.run("select nullif(n, 1) n from {topic}")
-    totals.run("select sum(n) n from {topic}", *options)
+    total = "select sum(coalesce(n, 0)) n from {topic}"
+    totals.run(total, *options)
     pipeline.send(at(1, 1, n=3))
     pipeline.run("select n clicks from {topic}", "--accept-change")
-    printed = totals.run("select sum(n) n from {topic}", *options, status=2 if is_view else 1)
+    printed = totals.run(total, *options, status=2 if is_view else 1)
     assert "coalesce(NEW, " in printed
     totals.run("select sum(coalesce(clicks, n)) n from {topic}", *options, "--accept-change")
     assert [each[-1] for each in table_of(totals)] == [5]
