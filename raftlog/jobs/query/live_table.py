@@ -25,7 +25,7 @@ from raftlog.tables.changes.change import split_key_warning
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.tables.changes.newer_records import has_captured_records
 from raftlog.tables.client import TableClient
-from raftlog.tables.columns import ERROR, OF_RECORD, OFFSET, PARTITION
+from raftlog.tables.columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION
 from raftlog.tables.last_records import last_records_of
 from raftlog.tables.late_values import ReadAgain
 from raftlog.tables.scan import Scanner, Topic, count_of
@@ -59,6 +59,7 @@ class LiveTable:
         self._events = events
         self._warn_once = cache(events.warn)
         self._has_changes = name.lower() in map(str.lower, options.latest_rows)
+        # A loss only makes it read the rows again, so none is accepted or noted in the target.
         nowhere = Output()
         nowhere.retention = Retention.of(client.topic_configs(name))
         if nowhere.retention.records_ms is not None:
@@ -75,12 +76,20 @@ class LiveTable:
 
     @property
     def rows(self) -> pa.Table:
-        """The columns for the query. A star must not copy the reader's own ones to the target."""
+        """The columns for the query. It gets those such as `_offset` only if it names them.
+
+        Otherwise the star of a join would write them as fields, or take them for the stream's.
+        """
         table = self.content.table
-        hidden = [name for name in (EVENT_US, UNAVAILABLE) if name not in self._options.text]
+        hidden = [
+            name
+            for name in (*OF_RECORD, EVENT_US, UNAVAILABLE)
+            if not (self._query.has_word(name) or (name == KEY and self._query.is_view))
+        ]
         # A query that still uses such a column must fail, or its totals would stop growing.
         hidden += filter(self._query.may_need_values, self.content.gone)
-        return table.select([name for name in table.column_names if name not in (ROW_ID, *hidden)])
+        names = [name for name in table.column_names if name not in (ROW_ID, *hidden)]
+        return table.select(names or [PARTITION])  # DuckDB needs a column, even for a count.
 
     @property
     def awaited(self) -> str | None:

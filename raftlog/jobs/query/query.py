@@ -261,10 +261,6 @@ class Query:
 
     def use_table(self, name: str, rows: pa.Table, usual_types: Mapping[Place, UsualType]) -> None:
         """Set the present rows of one of the `tables`."""
-        if not self.is_view and set(rows.column_names) - set(OF_RECORD):
-            # A row has the time and key of the stream's record, so a star must find only those.
-            of_record = (each for each in rows.column_names if each in OF_RECORD)
-            rows = rows.drop_columns([each for each in of_record if not self.has_word(each)])
         self.is_bound = self.is_bound and rows.schema == self._table_rows[name].schema
         self._table_rows[name] = rows
         self._usual_types[name] = usual_types

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import TopicPartition
@@ -18,6 +18,7 @@ from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import has_whole_snapshot
 from raftlog.text.display import counted, size_text
 
+from .live_table import LiveTable
 from .lookups import Lookups
 from .losses import ADVICE
 from .options import BEYOND_MEMORY, Options
@@ -39,8 +40,8 @@ class View:
         self._output = output
         self._options = options
         self._events = events
-        self._source = lookups.tables[0]
-        self._position: Position | None = None
+        self._source = lookups.tables[0]  # Its offsets carry the facts of the query.
+        self._position: Position | None = None  # None until the target is prepared.
         # The offsets of each table.
         self._committed: dict[str, Mapping[int, int]] = {}
         self._commit_s = 0.0
@@ -48,7 +49,7 @@ class View:
         self._stored = output.start(self._source.topic, query.fingerprint)
         if self._stored:
             self._committed = {query.topic: self._stored.offsets, **self._stored.others}
-        self._gaps = [self._accepted(loss) for loss in self._unread_losses()]
+        self._gaps = [gap for table in lookups.tables for gap in self._accepted_losses(table)]
 
     def step(self, *, idle_commit_s: float) -> None:
         """Read the tables to their ends, and commit the rows that have changed."""
@@ -60,32 +61,29 @@ class View:
         offsets = {table.topic.name: table.position.offsets for table in self._lookups.tables}
         is_due = offsets != self._committed or time.monotonic() >= self._commit_s + idle_commit_s
         if self._position and not self.problem and (is_changed or is_due):
-            others = {each.topic.name: each.position.offsets for each in self._lookups.tables[1:]}
+            others = {name: offsets[name] for name in self._query.tables[1:]}
             position = self._source.position._replace(facts=self._position.facts, others=others)
             self._output.commit(position.with_facts(source_id=str(self._source.topic.id)), ())
             self._committed = offsets
             self._commit_s = time.monotonic()
 
-    def _unread_losses(self) -> list[positions.Loss]:
-        """Return the records that were deleted before they were read. No other loss lasts."""
-        verdicts = (
-            positions.check(
-                positions.Position(self._committed[table.topic.name].get(number, 0)),
-                positions.Source(TopicPartition(table.topic.name, number), kept),
-            )
-            for table in self._lookups.tables
-            if table.topic.name in self._committed
-            if not (table.definition and has_whole_snapshot(table.definition, table.topic))
-            for number, kept in table.topic.offsets.items()
-        )
-        losses = (each for each in verdicts if isinstance(each, positions.Loss))
-        return [loss for loss in losses if loss.reason is positions.Reason.DELETED]
+    def _accepted_losses(self, table: LiveTable) -> Iterator[str]:
+        """Raise PossibleLoss if records were deleted before they were read, unless it is accepted.
 
-    def _accepted(self, loss: positions.Loss) -> str:
-        if not self._options.accepts_loss:
-            raise stop_at(loss, ADVICE)
-        self._events.warn(f"{loss.problem}; continuing after this loss")
-        return loss.problem
+        Reading the table again repairs every other loss, and a whole snapshot repairs this one.
+        """
+        offsets = self._committed.get(table.topic.name)
+        has_snapshot = table.definition and has_whole_snapshot(table.definition, table.topic)
+        if offsets is None or has_snapshot:
+            return
+        for number, kept in table.topic.offsets.items():
+            source = positions.Source(TopicPartition(table.topic.name, number), kept)
+            loss = positions.check(positions.Position(offsets.get(number, 0)), source)
+            if isinstance(loss, positions.Loss) and loss.reason is positions.Reason.DELETED:
+                if not self._options.accepts_loss:
+                    raise stop_at(loss, ADVICE)
+                self._events.warn(f"{loss.problem}; continuing after this loss")
+                yield loss.problem
 
     def bind(self) -> bool:
         """Return False while a table has no records that tell its columns."""
@@ -110,6 +108,7 @@ class View:
         return self._query.is_bound
 
     def _prepare(self) -> None:
+        """Create or take over the target, and read the rows that it has."""
         first = self._source.position.with_facts(
             fingerprint=self._query.fingerprint, run=secrets.token_hex(4), caught_up_ms=None
         )

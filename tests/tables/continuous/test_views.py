@@ -168,6 +168,17 @@ def test_a_view_declares_no_type_for_a_field_without_values(pipeline: Pipeline) 
     assert b"discount" not in dict(pipeline.read()[0].headers())["raftlog.types"]
 
 
+def test_the_star_of_a_join_writes_no_offsets_as_fields(
+    pipeline: Pipeline, names: Pipeline
+) -> None:
+    pipeline.send(row(1, who="a"))
+    query = f"select * from {{topic}} join {names.source} using (who)"
+    pipeline.run(query, "--latest", pipeline.source, "--latest", names.source)
+    (record,) = pipeline.read()
+    assert record.key() == b"1"
+    assert json.loads(record.value()) == {"who": "a", "name": "Ann", "_key_": "a"}
+
+
 def test_a_join_fails_only_as_long_as_its_cause(pipeline: Pipeline, names: Pipeline) -> None:
     pipeline.send(row(1, who="a", n="1"))
     query = f"select name, n::int n from {{topic}} join {names.source} using (who)"
