@@ -19,9 +19,10 @@ from raftlog.records.schemas.registry_access import HiddenRegistry
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION
 from raftlog.tables.decoding import Decoder, null_word_warner
+from raftlog.tables.formats.misfits import declaration_of
 from raftlog.tables.formats.places import simple_types, type_at, values_at
 from raftlog.tables.formats.shapes import NO_SKIPS
-from raftlog.tables.formats.types import JSON, UNKNOWN, VALUE
+from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 from raftlog.tables.origin import Origin, binary_format
 from raftlog.tables.scan import Topic
 from raftlog.tables.sql_uses import name_in_query
@@ -88,6 +89,7 @@ class Source:
         self._uses = Uses(query, self.schema)
         self._skips = self._uses.skips(fields)
         self._open_table()
+        self._warn_of_text()
         self.chunk_limits = self._table.rows_max, self._table.part_bytes
 
         self._named = [
@@ -101,6 +103,16 @@ class Source:
         passed_on = {place for place in as_json if not self._uses.names(fields, place)}
         # The target's readers must guess the types of these fields.
         self.untyped = frozenset(map(name_in_query, passed_on | self.types.undecided))
+
+    def _warn_of_text(self) -> None:
+        """A field stays text even if only its first value was a word."""
+        for place, kind in simple_types(self.types.fields):
+            if kind == MIXED and self._query.wanted.uses.may_compare(name_in_query(place)):
+                self._warn(
+                    f"{self._topic.name}: {text_of_place(place)} is text, so its numbers are "
+                    f"compared as text; {self._advice(declaration_of(place, pa.float64()))} "
+                    "makes numbers"
+                )
 
     def _open_table(self) -> None:
         self._keys = self._decoder("key", self.types)

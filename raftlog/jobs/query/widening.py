@@ -172,6 +172,10 @@ class Widening:
         is_decimal = types.is_decimal(current)
         if is_number_in_json and (is_decimal or types.is_floating(current)):
             wider = _decimal_for(current, misfit.value)
+        elif (
+            current == pa.string() and type(misfit.value) in (dict, list) and not misfit.is_evolved
+        ):
+            wider = MIXED
         needs_type = self._uses.needs_type(fields, place)
         if wider is not None and (needs_type or wider != MIXED):
             yield place, wider

@@ -124,6 +124,17 @@ def test_a_stray_word_leaves_numbers_as_they_are(pipeline: Pipeline) -> None:
     assert pipeline.counts() == {"10:00": 10.5}
 
 
+def test_a_field_that_began_as_text_takes_all_and_warns(pipeline: Pipeline) -> None:
+    query = "select max(amt) n from {topic}"
+    for amount in ("oops", [1], 9, 10):
+        pipeline.send(at(0, amt=amount))
+        printed = pipeline.run(query, *BY_MINUTE)
+    advice = re.search(r"--types .* --accept-change", printed)
+    assert advice
+    assert "lacks 2 records" in pipeline.run(query, *BY_MINUTE, *shlex.split(advice[0]), status=1)
+    assert pipeline.counts() == {"10:00": 10}
+
+
 @pytest.mark.parametrize("is_nested", [True, False])
 def test_names_that_are_data_are_passed_on(pipeline: Pipeline, is_nested: bool) -> None:
     carts = [{Random(number).randbytes(16).hex(): 1} for number in range(230)]
