@@ -99,3 +99,6 @@ def test_a_copy_warns_if_it_may_not_read_the_definitions(admin: Admin, tmp_path:
         admin.produce(topic, [record])
         _, notes = run("sink", topic, "--delta", tmp_path / table, "--upsert", "--until-end")
         assert ("without READ on shop._definitions" in notes) == (table == "captured")
+        view = f'select count(*) n from "{topic}"', "--latest-rows", topic, "--into", table
+        _, notes = run("sql", *view, "--until-end")
+        assert ("without READ on shop._definitions" in notes) == (table == "captured")

@@ -340,6 +340,7 @@ class Query:
             # The limit keeps it from running. Without records, `1 // count(*)` would fail.
             kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
             self.schema = pa.schema(zip(names, kinds, strict=True))
+            surplus = self._surplus_columns(result.columns)
             self._check_names()
             self._warn_of_zone(columns)
             for view in self._views:
@@ -347,8 +348,19 @@ class Query:
                 view.report(self._warn, is_saved=False)
             if self._keeps_times and TIMESTAMP not in self.schema.names:
                 self._select_timestamp(columns)
+        self._selected = self.schema
+        self.schema = pa.schema(each for each in self._selected if each.name not in surplus)
         self._columns = columns
         self.is_bound = True
+
+    def _surplus_columns(self, selected: Sequence[str]) -> set[str]:
+        """Return the names of those such as a second `_key`, which a star takes from a table."""
+        unasked = set(OF_RECORD) - syntax.selected_names(self._tables.nodes)
+        return {
+            name
+            for original, name in zip(selected, self.schema.names, strict=True)
+            if self.tables and original in unasked and name not in (original, *self._options.key)
+        }
 
     def plan_with(self, columns: pa.Schema) -> Plan | None:
         """Return the plan for other columns of the topic, or None if the query fails with them."""
@@ -571,7 +583,7 @@ class Query:
             raise PossibleLoss(f"the query needs more memory; {advice}") from None
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
-        return rows.rename_columns(self.schema.names).cast(self.schema)
+        return rows.rename_columns(self._selected.names).select(self.schema.names).cast(self.schema)
 
 
 def _without(records: pa.Table, failures: Reasons) -> pa.Table:

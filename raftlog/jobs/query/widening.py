@@ -198,6 +198,10 @@ class Widening:
 
     def _adopt(self, fields: Type) -> bool:
         """Take these fields if the query works with them."""
+        for place, kind in simple_types(fields):
+            becomes_text = kind == MIXED and type_at(self.types.fields, place) != MIXED
+            if becomes_text and not self._uses.needs_type(fields, place):
+                fields = with_type_at(fields, place, JSON)  # A 3 beside a word stays a number.
         if not self._uses.accepts(self.types.fields, fields):
             return False
         undecided = (at for at in self.types.undecided if type_at(fields, at) == pa.string())

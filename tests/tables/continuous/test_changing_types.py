@@ -101,6 +101,15 @@ def test_it_equals_the_ordinary_query(
     )
 
 
+def test_a_star_keeps_a_number_and_a_word_of_one_step(pipeline: Pipeline) -> None:
+    pipeline.send(at(0, id=0, empty=None))
+    pipeline.run("select * from {topic}")
+    rows = [{"id": 1, "empty": each, "new": each, "inner": {"n": [each]}} for each in (3, "x", "y")]
+    pipeline.send(*(at(0, **row) for row in rows))
+    pipeline.run("select * from {topic}")
+    assert sorted(pipeline.rows(), key=lambda row: (row["id"], str(row["empty"])))[1:] == rows
+
+
 def test_a_fraction_keeps_an_earlier_long_exact(pipeline: Pipeline) -> None:
     for amount in (2**60 + 1, 0.5):
         pipeline.send(at(0, amt=amount))

@@ -176,7 +176,15 @@ def test_the_star_of_a_join_writes_no_offsets_as_fields(
     pipeline.run(query, "--latest", pipeline.source, "--latest", names.source)
     (record,) = pipeline.read()
     assert record.key() == b"1"
-    assert json.loads(record.value()) == {"who": "a", "name": "Ann", "_key_": "a"}
+    assert json.loads(record.value()) == {"who": "a", "name": "Ann"}
+
+
+def test_the_star_of_a_lookup_by_key_writes_one_key(pipeline: Pipeline, names: Pipeline) -> None:
+    pipeline.send(row(1, buyer="a"))
+    query = f"select * from {{topic}} join {names.source} n on buyer = n._key"
+    pipeline.run(query, "--latest", names.source)
+    assert pipeline.rows() == [{"buyer": "a", "who": "a", "name": "Ann"}]
+    assert pipeline.read()[0].key() == b"1"
 
 
 def test_a_join_fails_only_as_long_as_its_cause(pipeline: Pipeline, names: Pipeline) -> None:
