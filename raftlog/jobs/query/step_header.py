@@ -22,6 +22,7 @@ from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
 from raftlog.tables.origin import last_headers
 from raftlog.tables.scan import Scanner, Topic
+from raftlog.tables.typed_records import TYPES_HEADER, types_in
 
 from .grid import Grid
 from .window_index import by_window
@@ -81,9 +82,12 @@ def dropped_by_query(
 def _lacking_in_newest(batches: list[pa.RecordBatch], names: Iterable[str]) -> set[str]:
     raw = pa.concat_batches(each.select(["value", "headers"]) for each in batches)
     steps = _steps_of(raw)
-    values = raw["value"].filter(steps == steps.max()).drop_null()
-    with suppress(IndexError, ValueError, AttributeError):  # Tombstones and text tell nothing.
-        return set(names).difference(json.loads(values[0].as_py()).keys())
+    newest = raw.filter(pc.and_(steps == steps.max(), raw["value"].is_valid()))[:1]
+    # Text that a query has passed on has no types, and may be JSON with optional fields.
+    if len(newest) and (header := last_headers(newest, TYPES_HEADER)[0]) is not None:
+        with suppress(ValueError, AttributeError):
+            written = json.loads(newest["value"][0].as_py()).keys()
+            return set(names).difference(written, types_in(header).names)
     return set()
 
 

@@ -162,6 +162,15 @@ def test_a_column_that_the_earlier_query_renames_stops_the_next(
     assert [each[-1] for each in table_of(totals)] == [5]
 
 
+@pytest.mark.parametrize("types", [{}, {"raftlog.types": "n=long,tip=long"}])
+def test_an_optional_field_is_no_dropped_column(pipeline: Pipeline, types: dict[str, str]) -> None:
+    """A filter of text writes such records, and so does a program that forwards headers."""
+    for step, value in (("1", {"n": 1, "tip": 2}), ("2", {"n": 3})):
+        pipeline.send(Record(value, headers={"raftlog.step": step, **types}))
+        pipeline.run("select n, tip from {topic}")
+    assert table_of(pipeline) == {(1, 2), (3, None)}
+
+
 def test_a_view_declares_no_type_for_a_field_without_values(pipeline: Pipeline) -> None:
     pipeline.send(row(1, n=1, discount=None))
     pipeline.run("select * from {topic}", "--latest", pipeline.source)
