@@ -1,0 +1,46 @@
+"""Version 1 of what a view of two tables stores. Later releases must continue from this sample.
+
+The offset of `names` has the facts of the query, and that of `orders` only the mark of a table.
+"""
+
+from collections.abc import Iterator
+
+import pytest
+
+from raftlog import Admin, Record
+from raftlog.testing import Cluster
+from tests.released.stored_group import load_group
+from tests.tables.continuous.runs import Pipeline
+from tests.waiting import WAIT_S
+
+QUERY = "select name, sum(n) n from orders join names using (who) group by name"
+OPTIONS = ("--latest", "orders", "--latest", "names", "--key", "name")
+STORED_ROW_COUNT = 3
+
+
+@pytest.fixture
+def pipeline() -> Iterator[Pipeline]:
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        load_group(cluster.bootstrap_servers, admin, "view-1/stored.json")
+        yield Pipeline(cluster.bootstrap_servers, admin, "orders")
+
+
+def test_the_view_writes_only_what_has_changed(pipeline: Pipeline):
+    pipeline.send(Record({"who": "a", "n": 8}, key="4"))
+    pipeline.admin.produce("names", [Record(None, key="b")])
+    pipeline.run(QUERY, *OPTIONS)
+    written = pipeline.read()[STORED_ROW_COUNT:]
+    changes = sorted((each.key(), each.value()) for each in written)
+    assert changes == [(b"Ann", b'{"name": "Ann", "n": 9}'), (b"Bob", None)]
+    assert dict(written[-1].headers())["raftlog.step"] == b"2"
+
+
+@pytest.mark.parametrize(("start_offset", "is_lost"), [(3, False), (4, True)])
+def test_the_offset_of_the_second_table_tells_a_loss(
+    pipeline: Pipeline, start_offset: int, is_lost: bool
+):
+    pipeline.send(*(Record({"who": "a", "n": 8}, key=key) for key in "45"))
+    pipeline.admin.alter_configs("topic", "orders", configs={"cleanup.policy": "compact,delete"})
+    pipeline.admin.delete_records({("orders", 0): start_offset})
+    printed = pipeline.run(QUERY, *OPTIONS, status=int(is_lost))
+    assert ("--accept-loss" in printed) == is_lost

@@ -1,0 +1,76 @@
+"""Version 1 of what workers store. The samples never change: later releases must read them.
+
+The group `events` is ordered, so its worker has written its dead letter. Its partition 1 is held
+up. The group `jobs` is a share group, so a broker has written its letter.
+"""
+
+from collections.abc import Iterator
+
+import pytest
+
+from raftlog import Admin, work
+from raftlog.testing import Cluster
+from raftlog.types import JobRecord
+from tests.in_process import run_here
+from tests.queues.workers import working
+from tests.released.stored_group import load_group
+from tests.waiting import WAIT_S, eventually
+
+
+@pytest.fixture
+def servers() -> Iterator[str]:
+    with Cluster(1) as cluster:
+        yield cluster.bootstrap_servers
+
+
+@pytest.fixture
+def admin(servers: str) -> Iterator[Admin]:
+    with Admin(servers, timeout_s=WAIT_S) as connected:
+        yield connected
+
+
+def jobs_of(servers: str, group: str) -> list[JobRecord]:
+    jobs: list[JobRecord] = []
+    work(
+        group,
+        jobs.append,
+        group=group,
+        ordered=group == "events",
+        until_empty=True,
+        bootstrap_servers=servers,
+        timeout_s=WAIT_S,
+    )
+    return jobs
+
+
+def test_an_ordered_worker_continues_with_the_next_attempt(servers: str, admin: Admin):
+    load_group(servers, admin, "workers-1/events.json")
+    # Commits alone create a classic group. A member gives it the type that the sample's group had.
+    admin.create_topic("other")
+    with working(servers, "other", print, group="events", ordered=True):
+        eventually(lambda: admin.describe_group("events").members)
+
+    (finding,) = (each for each in admin.diagnose() if "held up" in each.text)
+    assert "partition events-1" in finding.text
+    assert "attempt 2 failed with KeyError" in finding.meaning
+    attempts = [(job.value, job.attempt) for job in jobs_of(servers, "events")]
+    assert attempts == [(b"failing", 3), (b"waiting", 1)]
+
+
+@pytest.mark.parametrize("group", ["events", "jobs"])
+def test_a_dead_letter_has_its_reason_and_the_headers_of_its_job(
+    servers: str, admin: Admin, group: str
+):
+    load_group(servers, admin, f"workers-1/{group}.json")
+    admin.create_topic(group, if_not_exists=True)
+    listing, _ = run_here("groups", "dismiss-dead-letters", group, "--dry-run", "-b", servers)
+    assert "Reject: no such customer" in listing
+    assert "worker-1" in listing
+
+    assert admin.retry_dead_letters(group).count == 1
+    (job,) = (each for each in jobs_of(servers, group) if each.value == b"rejected")
+    assert (job.topic, job.partition, job.offset, job.key) == (group, 0, 0, b"k")
+    assert job.headers == (("trace", b"7"), ("empty", None))
+    # A handler sees no header with the prefix of dead letters, but other clients do.
+    (retried,) = admin.consume(f"retry.{group}.{group}")
+    assert dict(retried.headers)["__dlq.errors.host"] == b"upstream"
