@@ -18,7 +18,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition
 from raftlog.pipeline.holdups import Holdup
-from raftlog.pipeline.owners import Pipeline
+from raftlog.pipeline.owners import Pipeline, has_ordered_workers
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.fetching.single_fetch import read_windows
@@ -71,7 +71,12 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
 
     Raises ClientError.
     """
-    names = sorted(name for name, group in pipeline.listed.items() if group.type == "consumer")
+    # A mirror's commits create a classic group, which keeps that type until a worker joins.
+    names = sorted(
+        name
+        for name, group in pipeline.listed.items()
+        if group.type == "consumer" or has_ordered_workers(pipeline.commits.get(name, {}).values())
+    )
     for name, configs in visible_configs(pipeline.brokers, "group", names, [TOPIC_NAME]).items():
         is_stopped = pipeline.listed[name].state in WITHOUT_MEMBERS
         if is_stopped and _are_mirrors(facts, pipeline.groups[name].reads):

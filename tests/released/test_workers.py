@@ -12,9 +12,8 @@ from raftlog import Admin, work
 from raftlog.testing import Cluster
 from raftlog.types import JobRecord
 from tests.in_process import run_here
-from tests.queues.workers import working
 from tests.released.stored_group import load_group
-from tests.waiting import WAIT_S, eventually
+from tests.waiting import WAIT_S
 
 
 @pytest.fixture
@@ -45,11 +44,6 @@ def jobs_of(servers: str, group: str) -> list[JobRecord]:
 
 def test_an_ordered_worker_continues_with_the_next_attempt(servers: str, admin: Admin):
     load_group(servers, admin, "workers-1/events.json")
-    # Commits alone create a classic group. A member gives it the type that the sample's group had.
-    admin.create_topic("other")
-    with working(servers, "other", print, group="events", ordered=True):
-        eventually(lambda: admin.describe_group("events").members)
-
     (finding,) = (each for each in admin.diagnose() if "held up" in each.text)
     assert "partition events-1" in finding.text
     assert "attempt 2 failed with KeyError" in finding.meaning
