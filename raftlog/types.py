@@ -44,7 +44,7 @@ from raftlog.pipeline.status import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
 from raftlog.records.reading.iterator import RecordIterator
-from raftlog.records.record import ConsumedRecord, Content, JobRecord, Record
+from raftlog.records.record import ConsumedRecord, Content, JobRecord, Record, Structured
 from raftlog.records.record_file import RecordFile
 
 __all__ = [
@@ -116,6 +116,7 @@ __all__ = [
     "Scrub",
     "SkippedCheck",
     "StoredReplica",
+    "Structured",
     "SupportedApi",
     "Token",
     "TopicDescription",

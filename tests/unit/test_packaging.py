@@ -83,7 +83,8 @@ def test_programs_can_import_every_type_that_admin_takes_or_returns() -> None:
         for kind in reference.described
         if kind is not raftlog.Admin and not issubclass(kind, Exception)
     }
-    assert set(raftlog.types.__all__) == {*classes, *reference.aliases}
+    # The handler of `work` gets a JobRecord.
+    assert set(raftlog.types.__all__) == {*classes, *reference.aliases, "JobRecord"}
     assert {name: getattr(raftlog.types, name) for name in classes} == classes
 
 
