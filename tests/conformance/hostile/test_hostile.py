@@ -85,7 +85,8 @@ def test_every_api_and_version(cluster: Cluster, port: int, watched: LogCheck) -
         requests = HostileRequests(rng, topic_id=target(cluster))
         for api_key, version in versions:
             valid = requests.well_formed(api_key, version)
-            answer = send(port, valid, api_key=api_key)
+            # A node cancels a ShareFetch if the client's close arrives together with it.
+            answer = send(port, valid, api_key=api_key, half_close=api_key != ApiKey.SHARE_FETCH)
             if fault := fault_of(api_key, version, answer):
                 faults.append(f"{api_name(api_key)} v{version} {fault}: {valid[:300]!r}")
             for _ in range(2):
