@@ -52,7 +52,9 @@ def reject(job: Any) -> None:
     raise Reject(f"card {job.offset} expired")
 
 
-def test_until_empty_waits_for_retries_and_each_letter_has_its_reason(cluster, admin) -> None:
+def test_until_empty_waits_for_retries_and_each_letter_has_its_reason(cluster, admin, caplog):
+    # pytest-xdist can't report a captured log that has the lone surrogate below.
+    caplog.set_level("CRITICAL", "raftlog.work")
     admin.produce("jobs", ["reject", "reject", "raise", "good"])
     runs = []
 
