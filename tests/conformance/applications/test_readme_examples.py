@@ -96,7 +96,7 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
             reader.run(part)
         with reader.running("--into sales"):
             wait_for("tea", "consume", "sales")
-            reader.run("--latest sales")
+            reader.run("from sales")
         with reader.running("capture"), reader.running("sink"):
             eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
 
