@@ -75,6 +75,9 @@ def page(address: str) -> Iterator[Page]:
         opened.set_default_timeout(TIMEOUT_MS)
         opened.on("pageerror", lambda error: problems.append(str(error)))
         yield opened
+        # The theme loads its search index late. Closing would make that request fail.
+        opened.wait_for_load_state("networkidle")
+        context.unroute_all(behavior="wait")
         browser.close()
     assert problems == []
 
