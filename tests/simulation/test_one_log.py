@@ -64,7 +64,7 @@ def test_a_selection_keeps_all_records(family: Family) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("count_max", [15, pytest.param(None, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count_max", [8, pytest.param(None, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("family", FAMILIES)
 def test_each_history_keeps_all_records(

@@ -206,20 +206,24 @@ PLANTED: Final[dict[str, Planted]] = {
     "snapshot_commit_clamped": Planted(
         guards=Guards(snapshot_commit_clamped=False), first_seed=190
     ),
-    "commands_checked": Planted(guards=Guards(commands_checked=False), first_seed=95),
+    "commands_checked": Planted(guards=Guards(commands_checked=False), first_seed=138),
     "reconciled_first": Planted(guards=Guards(reconciled_first=False), first_seed=19),
-    "return_confirmed": Planted(guards=Guards(return_confirmed=False), first_seed=18),
-    "transfers_kept": Planted(transfers_kept, run=run_replaced_leader, first_seed=24),
+    "return_confirmed": Planted(guards=Guards(return_confirmed=False), first_seed=46),
+    "transfers_kept": Planted(transfers_kept, run=run_replaced_leader, first_seed=38),
     "loss_noted_in_memory_first": Planted(loss_noted_in_memory_first, first_seed=915),
     "page_cache_trusted": Planted(page_cache_trusted),
-    "damage_taken_for_a_torn_write": Planted(damage_taken_for_a_torn_write, run=run_damaged_voters),
+    "damage_taken_for_a_torn_write": Planted(
+        damage_taken_for_a_torn_write, run=run_damaged_voters, first_seed=29
+    ),
     "mark_not_lowered": Planted(mark_not_lowered),
     "damaged_voter_votes": Planted(damaged_voter_votes, run=run_damaged_voters),
     "epochs_unchecked": Planted(epochs_unchecked, run=run_damaged_voters),
     "checksums_ignored": Planted(checksums_ignored, run=run_damaged_voters),
     "older_vote_trusted": Planted(older_vote_trusted, run=run_damaged_voters),
     "snapshot_sent_unchecked": Planted(snapshot_sent_unchecked, run=run_damaged_snapshot),
-    "scrub_repairs_no_segment": Planted(scrub_repairs_no_segment, run=run_damaged_voters),
+    "scrub_repairs_no_segment": Planted(
+        scrub_repairs_no_segment, run=run_damaged_voters, first_seed=20
+    ),
     "majorities_apart": Planted(majorities_apart, run=run_isolated_leader),
     "removed_leader_stays": Planted(removed_leader_stays, run=run_removed_leader),
     "removed_leader_counts": Planted(removed_leader_counts, run=run_removed_leader),

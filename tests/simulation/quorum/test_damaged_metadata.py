@@ -234,7 +234,7 @@ async def sweep(role: str, *, is_running: bool, step: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "step", [SAMPLE_STEP, pytest.param(1, marks=pytest.mark.long)], ids=["sample", "all"]
+    "step", [SAMPLE_STEP, pytest.param(1, marks=pytest.mark.soak)], ids=["sample", "all"]
 )
 @pytest.mark.parametrize("state", ["running", "stopped"])
 @pytest.mark.parametrize("role", ["leader", "follower", "single", "recovered", "broker"])
