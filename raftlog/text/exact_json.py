@@ -9,7 +9,7 @@ import json
 import math
 import re
 import struct
-from decimal import Decimal
+from decimal import Context, Decimal
 from itertools import accumulate
 from typing import Any, Final
 
@@ -157,6 +157,8 @@ def nearest(digits: str, *, is_single: bool = False) -> float:
     if abs(found) < whole_max and not found.is_integer():
         return found
     exact = Decimal(digits)
+    if digits.endswith(".0"):  # 8.999999e9 is often written as 8999999000.0. The zeros only pad it.
+        exact = exact.normalize(Context(prec=len(digits), traps=[]))
     if not math.isinf(found):
         prints_the_same = Decimal(repr(shortest_single(found) if is_single else found)) == exact
         if (

@@ -47,14 +47,27 @@ def text(rng: Random) -> str:
     return "".join(rng.choices(PIECES, k=rng.randrange(4)))
 
 
+def round_number(rng: Random, digit_count: int) -> int:
+    """Return a number as people choose it, or its neighbour. Random bits hardly ever give one."""
+    if rng.random() < 0.3:
+        return int(2 ** rng.randrange(3 * digit_count)) + rng.choice([-1, 0, 1])
+    return int(rng.randrange(100) * 10 ** rng.randrange(digit_count)) // 10
+
+
 def integer(bits: int) -> Make:
     limit = 2 ** (bits - 1)
-    return either(lambda rng: str(rng.randrange(-limit, limit)), str(-limit), str(limit - 1), "0")
+
+    def make(rng: Random) -> str:
+        return str(rng.choice([rng.randrange(-limit, limit), round_number(rng, 19) % limit]))
+
+    return either(make, str(-limit), str(limit - 1), "0")
 
 
 def floating(code: str, *extremes: str) -> Make:
     def make(rng: Random) -> str:
-        if rng.random() < 0.3:
+        if rng.random() < 0.5:
+            return str(round_number(rng, rng.choice([12, 25])))
+        if rng.random() < 0.5:
             return str(rng.randrange(10 ** rng.randrange(1, 20)))
         return repr(struct.unpack(code, rng.randbytes(struct.calcsize(code)))[0])
 
@@ -65,6 +78,8 @@ def decimal(whole: int, fraction: int) -> Make:
     def make(rng: Random) -> str:
         scale = rng.randint(0, fraction)
         digits = rng.randrange(10 ** (rng.randint(0, whole) + scale))
+        if rng.random() < 0.3:
+            digits = round_number(rng, whole + scale)
         return f"{rng.choice('+-')}{digits}e-{scale}"
 
     return make
@@ -75,6 +90,8 @@ def day(rng: Random) -> str:
 
 
 def clock(rng: Random) -> str:
+    if rng.random() < 0.2:
+        return rng.choice(["00:00:00", "12:00:00", "00:00:00.000001", "23:59:59.12"])
     fraction = rng.choice(["", ".5", f".{rng.randrange(10**6):06}"])
     return f"{rng.randrange(24):02}:{rng.randrange(60):02}:{rng.randrange(60):02}{fraction}"
 
@@ -168,6 +185,13 @@ SCALARS = (
     Kind("inet", one_of("192.0.2.1/24", "::1", "192.0.2.1")),
     Kind("cidr", one_of("192.0.2.0/24")),
     Kind("macaddr", one_of("08:00:2b:01:02:03")),
+    Kind("macaddr8", one_of("08:00:2b:01:02:03:04:05")),
+    Kind("pg_lsn", one_of("0/0", "FFFFFFFF/FFFFFFFF")),
+    Kind("line", one_of("{1,-0.1,9e9}")),
+    Kind("lseg", one_of("[(0,0),(1e23,1.5)]")),
+    Kind("path", one_of("[(0,0),(1,1)]", "((0,0),(1,1))")),
+    Kind("polygon", one_of("((0,0),(1,1),(2,0.1))")),
+    Kind("circle", one_of("<(0,0),0.1>")),
     Kind("point", one_of("(0.1,-2)", "(NaN,Infinity)")),
     Kind("box", one_of("((0,0),(1,1.5))")),
     Kind("tsvector", one_of("", "a:1A 'b c'")),

@@ -8,20 +8,27 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 import pytest
 
 import raftlog
+from raftlog.jobs.sink.postgres.text import texts_of
+from raftlog.records.captured.values import CONVERTERS
+from raftlog.tables.changes.parsing import ANY_JSON
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.seeds import seeds
 from tests.tables.lakes import FORMATS, Lake
 
 from .databases import Database
-from .random_values import DECLARATIONS, KINDS, quoted
+from .random_values import DECLARATIONS, KINDS, SCALARS, quoted
 
 COLUMNS = {f"c{number}": kind for number, kind in enumerate(KINDS)}
 ROW_COUNT = 20
+# A conversion may fail for only one value in a hundred. Arrays are slow, and convert their items
+# in the same way, so most rows have only scalars.
+SCALAR_ROW_COUNT = 600
 
 
 @pytest.fixture(autouse=True)
@@ -50,7 +57,12 @@ def insert(database: Database, table: str, rows: list[list[Any]]) -> None:
 
 
 def random_rows(rng: Random, ids: range) -> list[list[Any]]:
-    return [[id, *(None if rng.random() < 0.1 else kind.make(rng) for kind in KINDS)] for id in ids]
+    rows = []
+    for id in ids:
+        kinds = KINDS if id < 2 * ROW_COUNT else SCALARS
+        values = [None if rng.random() < 0.1 else kind.make(rng) for kind in kinds]
+        rows.append([id, *values, *[None] * (len(KINDS) - len(kinds))])
+    return rows
 
 
 def wrong_cells(database: Database, copy: str, *, holds_all: bool) -> Iterator[tuple[Any, ...]]:
@@ -108,7 +120,7 @@ def test_each_value_arrives_or_is_named(
     topic = f"{database.name}.public.t"
     lakes = [Lake(each, tmp_path / each) for each in FORMATS]
     # The first row comes by a snapshot and decides little, so later values meet existing columns.
-    for ids in (range(1), range(1, ROW_COUNT), range(ROW_COUNT // 2, 2 * ROW_COUNT)):
+    for ids in (range(1), range(1, ROW_COUNT), range(ROW_COUNT // 2, SCALAR_ROW_COUNT)):
         database.run(f"DELETE FROM t WHERE id >= {ids.start}")
         insert(database, "t", random_rows(rng, ids))
         run_here("capture", database.url, "t", "--format", form, "--until-end")
@@ -122,3 +134,16 @@ def test_each_value_arrives_or_is_named(
         for lake in lakes:
             lake.refusal(topic, "--upsert", status=int(differs))
             assert wrong_in_arrow(database, lake.form, lake.read()) == []
+
+
+@pytest.mark.parametrize(("kind", "name"), [("float4", "real"), ("float8", "double precision")])
+def test_a_float_column_takes_each_round_number_that_it_prints(
+    database: Database, kind: str, name: str
+) -> None:
+    printed = database.run(
+        f"SELECT (n * base ^ power)::{kind}::text FROM generate_series(1, 200) n, "
+        "generate_series(0, 35) power, unnest('{8, 10}'::numeric[]) base"
+    )
+    event = msgspec.json.encode([CONVERTERS[kind](text) for (text,) in printed])
+    texts = texts_of(ANY_JSON.decode(event), name, name).to_pylist()
+    assert list(map(float, texts)) == [float(text) for (text,) in printed]
