@@ -403,7 +403,7 @@ def test_stop_at_bad_commits_the_changes_before(table: Table) -> None:
 
 @long
 @only_sinks
-def test_a_table_without_a_key_is_refused(table: Table) -> None:
+def test_a_table_without_a_key_and_a_definition_is_refused(table: Table) -> None:
     assert "give the source table a primary key" in table.follow(change("c", n=1), status=1).notes
 
 

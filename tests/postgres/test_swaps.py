@@ -393,19 +393,6 @@ def test_a_copy_that_is_behind_when_its_capture_opts_in_continues(table: Table) 
     assert table.follow().values() == {1: 5, 2: 2}
 
 
-@each_sink
-def test_a_table_without_a_key_needs_only_a_key(table: Table) -> None:  # noqa: F811
-    source = Source(table)
-    source.begin()
-    keyless = change("r", 1, n=1)
-    source.complete(Record(keyless.value, headers=keyless.headers, partition=0))
-    source.define(key=())
-    assert "give it a primary key, and the capture" in table.follow(status=1).notes
-    source.begin(truncates=True)
-    source.complete(change("r", 1, n=1))
-    assert table.follow().values() == {1: 1}
-
-
 @in_postgres
 def test_a_snapshot_deletes_only_missing_rows_and_keeps_refused_ones(
     source: Source, database: Database

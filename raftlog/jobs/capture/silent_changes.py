@@ -99,7 +99,8 @@ def _name_changes(
         if before.name in hidden:
             continue
         # Only a definition tells readers to leave out what earlier events have.
-        if now is None and known.description is None:
+        # Without a key, a copy finds a row by all its values, so it needs the rows again.
+        if now is None and (known.description is None or not key):
             yield SilentChange(f"the column {before.name} was dropped")
         elif now is not None and now.name != before.name and not may_rename:
             yield SilentChange(f"the column {before.name} was renamed to {now.name}")

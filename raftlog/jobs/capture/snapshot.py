@@ -14,7 +14,7 @@ from typing import Final
 from psycopg import errors, sql
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.errors import Unreachable
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.captured.values import Values, parse_copy_line
 from raftlog.records.delivery_problems import why_key_needed
@@ -140,14 +140,6 @@ class Step:
         topic = self._writer.state.topic_of(table.name, prefix=self._options.prefix)
         has_key = bool(table.root.key)
         count = ensure_event_topic(self._brokers, self._options, topic, has_key=has_key)
-        if not has_key and why_key_needed(self._brokers.session, topic):
-            alter = shell_command(
-                "raftlog", "topics", "alter", "--config", "cleanup.policy=delete", names=[topic]
-            )
-            raise ClientError(
-                f"{table.name} has no key, but its topic is compacted; give it a primary key, "
-                f"or run: {alter}"
-            )
         known = self._writer.state.tables.get(table.name)
         is_repeated = known is not None
         # After a loss, the state has only the table's names.

@@ -16,6 +16,8 @@ import msgspec
 from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
+from raftlog.records.delivery_problems import why_key_needed
+from raftlog.text.shell import shell_command
 
 from .catalog import Table, Types
 from .column_names import UNKNOWN, ambiguous_names, awaits_survey, former_names, numbers_by_name
@@ -77,6 +79,7 @@ class FollowedTables:
         self.differing: dict[str, Verdict] = {}  # The wanted tables whose topics differ from them.
         self._options = options
         self._state = state
+        self._session = brokers.session
         self._database = database
         self._requirements = requirements
         self._types = Types(database.connection)
@@ -123,6 +126,7 @@ class FollowedTables:
         self._unpublish_unwanted(survey)
         self._protect_application(survey)
         self._refuse_shared_topics(survey)
+        self._refuse_compacted_topics(survey)
         pending = [
             table
             for name, table in survey.tables.items()
@@ -172,6 +176,21 @@ class FollowedTables:
             owner = owners.setdefault(tables[name].topic, name)
             if owner != name:
                 self.problems.setdefault(name, f"{name}: {owner} has the same topic")
+
+    def _refuse_compacted_topics(self, survey: Survey) -> None:
+        """The user decides, because without compaction, retention deletes the topic's rows."""
+        for name, table in survey.tables.items():
+            if table.root.key or name in self.problems or not self._needs_snapshot(table):
+                continue
+            topic = self._state.topic_of(name, prefix=self._options.prefix)
+            if why_key_needed(self._session, topic):
+                alter = shell_command(
+                    "raftlog", "topics", "alter", "--config", "cleanup.policy=delete", names=[topic]
+                )
+                self.problems[name] = (
+                    f"{name}: it has no key, but its topic is compacted; give it a primary key, "
+                    f"or run: {alter}"
+                )
 
     def uncaptured(self) -> dict[str, str]:
         """Return why each table that only a pattern names has no topic."""

@@ -1,6 +1,6 @@
 """Reads a sink's table, in any of the three formats.
 
---upsert refuses a source without a key. Such a table has a row for each event instead, and stands
+A source without a key can also be compared with a table that has a row for each event. That stands
 for the rows that were inserted since its last truncation, less those that were deleted.
 """
 
@@ -97,7 +97,8 @@ class Copy:
             ops = [op if int(at) >= start else "" for op, at in zip(all_ops, offsets, strict=True)]
             if "u" in ops:
                 raise ClientError(
-                    "the source has no key, so the copy does not tell which row an update replaces"
+                    "the source has no key, so the copy does not tell which row an update "
+                    "replaces; fill a new table with --upsert"
                 )
             weights = [{"r": 1, "c": 1, "d": -1}.get(op, 0) for op in ops]
             yield Batch(values, batch.versions, weights)

@@ -4,6 +4,7 @@ Start with change.py, and then read parsing.py.
 
 change.py      one change, and the net effect of many
 parsing.py     turns records into changes
+keyless.py     gives keys to the rows of a captured table that has none
 whole_rows.py  the fast path: decodes a chunk of inserts and updates into columns
 encodings.py   the types and values of Debezium, Kafka Connect and Avro
 kinds.py       the names of types, and the common type of two types

@@ -46,6 +46,9 @@ class Change(msgspec.Struct, gc=False):
     error: str | None = None  # Why the record is bad.
     # The fields whose columns can't hold their values. They are null, and the row is still written.
     misfits: tuple[str, ...] = ()
+    is_keyless: bool = False  # True if `key` was made for the row. See keyless.py.
+    old_digest: str | None = None  # The digest of the keyless row that it updates or deletes.
+    old_key: str | None = None  # The key of that row, once it is found.
 
     @property
     def lacking(self) -> tuple[str, ...]:
@@ -122,6 +125,9 @@ class NetChanges:
                 continue
             if change.key is None:
                 continue
+            if change.old_key is not None:
+                rows.pop((change.partition, change.old_key), None)
+                self.deleted.add((change.partition, change.old_key))
             row_id = (change.partition, change.key)
             is_outdated = (
                 horizon_us

@@ -48,6 +48,7 @@ from .encodings import (
     list_in_text,
     text_of,
 )
+from .keyless import digest_of, row_key
 from .kinds import JSONB, TEXT, known
 from .whole_rows import EventTime, WholeRows, whole_rows
 
@@ -93,6 +94,8 @@ class ChangeParser:
         # Whether keys that name a schema are decoded. The first such key decides permanently.
         # Otherwise a key would not find its row after a start with another registry.
         self.decodes_keys: bool | None = None
+        # The number of each field's column, if the rows need keys. See keyless.py.
+        self.keyless_columns: Mapping[str, int] = {}
         self._client = client
         self._topic = topic
         self._registry_url = registry_url
@@ -337,11 +340,20 @@ class ChangeParser:
             row = {}
         if self._renamed and header is not None:
             row = self._with_present_names(row)
+        if change.key is None and header is not None and self.keyless_columns:
+            self._make_key(change, row, envelope.before)
         is_typed = header is not None or schema is not None
         plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
         if op != "r" and (plan is None or plan.suspects or PLACEHOLDER in row.values()):
             self._take_placeholders(change, row, plan)
         _take_row(change, row, plan or self._guessed_plan(row, True))
+
+    def _make_key(self, change: Change, row: dict[str, Any], before: dict[str, Any] | None) -> None:
+        """Call this before values are converted, so that declared types change no digest."""
+        change.is_keyless = True
+        change.key = row_key(change.offset, digest_of(row, self.keyless_columns))
+        if before is not None:
+            change.old_digest = digest_of(self._with_present_names(before), self.keyless_columns)
 
     def _take_plain(self, change: Change, row: dict[str, Any], schema: Any) -> None:
         plan = None if schema is None else self._plan(None, schema, False, (*row,), ())

@@ -26,6 +26,9 @@ def are_newest(bad: Collection[RecordId], changes: Iterable[Change]) -> dict[Rec
             for row_id in [each for each in unreplaced if each[0] == change.partition]:
                 found |= dict.fromkeys(unreplaced.pop(row_id), False)
         elif change.key is not None:
+            if change.old_key is not None:
+                removed = unreplaced.pop((change.partition, change.old_key), ())
+                found |= dict.fromkeys(removed, False)
             row_id = (change.partition, change.key)
             if change.unavailable:
                 for earlier in unreplaced.get(row_id, ()):

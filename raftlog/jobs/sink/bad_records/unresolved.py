@@ -23,7 +23,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import NotAuthorized
-from raftlog.tables.changes.change import TRUNCATE, Change, RowId
+from raftlog.tables.changes.change import DELETE, TRUNCATE, Change, RowId
+from raftlog.tables.changes.keyless import KeylessRows
 from raftlog.tables.changes.parsing import ChangeParser, are_events
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, OFFSET, PARTITION
@@ -54,6 +55,7 @@ class _Partition:
         self.records: dict[str, _Bad] = {}  # By key.
         self.end = 0  # The topic was searched for later records up to this offset.
         self.compacted: set[int] = set()  # The offsets of those that the topic no longer has.
+        self.keyless_rows = KeylessRows()  # The bad ones, and those that the search has passed.
 
     def counted(self) -> dict[str, _Bad]:
         """Leave out what compaction has removed, unless only placeholders are left of its key."""
@@ -174,7 +176,7 @@ class UnresolvedRecords:
         for change, reason, is_event in zip(
             changes, reasons, are_events(raw, changes), strict=True
         ):
-            if change.key is None:
+            if change.key is None or (change.is_keyless and change.op == DELETE):
                 continue
             bad = _Bad(
                 change.offset,
@@ -183,7 +185,10 @@ class UnresolvedRecords:
                 is_event=is_event,
                 is_followed=is_event or reason.startswith(self._retried),
             )
-            self._partitions.setdefault(change.partition, _Partition()).add(change.key, bad)
+            partition = self._partitions.setdefault(change.partition, _Partition())
+            partition.add(change.key, bad)
+            if change.is_keyless:  # Retention may delete its record before the source its row.
+                partition.keyless_rows.add([change.key])
 
     def _forget_deleted(self, topic: Topic) -> None:
         offsets: dict[int, list[int]] = {number: [] for number in self._partitions}
@@ -203,7 +208,7 @@ class UnresolvedRecords:
             start = first_kept
         unseen = {offset for offset in partition.followed_offsets() if start <= offset < end}
         for raw in _records_after(scanner, number, partition, range(max(start, first_kept), end)):
-            for change in self._parser.parse(raw):
+            for change in partition.keyless_rows.match(self._parser.parse(raw)):
                 unseen.discard(change.offset)
                 self._resolve(partition, change)
         partition.compacted |= unseen
@@ -220,6 +225,8 @@ class UnresolvedRecords:
                     times_ms = {bad.offset: bad.timestamp_ms for bad in other.records.values()}
                     other.keep(each for each in times_ms if times_ms[each] >= change.timestamp_ms)
         elif change.key is not None:
+            if change.old_key is not None:
+                partition.records.pop(change.old_key, None)
             bad = partition.records.get(change.key)
             if bad is None or bad.offset >= change.offset:
                 return

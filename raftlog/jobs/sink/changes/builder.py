@@ -7,7 +7,7 @@ row without them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, compress
 from typing import Any, Final
 
@@ -17,12 +17,13 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.records.captured.definitions import Definition
 from raftlog.tables.changes.arrow_rows import arrow_type
-from raftlog.tables.changes.change import PLAIN, TOMBSTONE, Change
+from raftlog.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
+from raftlog.tables.changes.keyless import KeylessRows
 from raftlog.tables.changes.kinds import BIGINT, NUMBER, TEXT
 from raftlog.tables.changes.layout import ChangeLayout, Column, declared_kinds
 from raftlog.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
 from raftlog.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
-from raftlog.tables.columns import ERROR, OFFSET, PARTITION
+from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION
 from raftlog.tables.declared import as_option
 from raftlog.tables.decoding import null_word_warner
 from raftlog.tables.formats.json_values import surely_fit
@@ -45,10 +46,6 @@ from .table import ChangeTable, Stage
 
 # A chunk is copied several times. With twice this size, page faults cost 5 % of the CPU time.
 CHUNK_BYTES_MAX: Final = 4 * 2**20
-HAS_NO_KEY: Final = (
-    "the source table has no key; give it a primary key, and the capture copies it again, "
-    "or fill a new table without --upsert"
-)
 FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later ones can add more.
 # The memory of a buffered change, in addition to the bytes of its record.
 CHANGE_BYTES: Final = 400
@@ -90,6 +87,8 @@ class ChangeBuilder:
         self.has_met_compaction = False
         self._on_null_word = null_word_warner(self._cursor.topic.name, output.warn)
         self._mixed_fields: set[str] = set()  # Those that have had a warning.
+        self._keyless_rows: KeylessRows | None = None  # None until a change needs them.
+        self.bad_row_ids: Callable[[], Iterable[RowId]] = tuple  # A copy sets this.
         output.layout = Layout(may_widen=True, changes=ChangeLayout(output.options.upserts))
         output.write_parts = self._commit_rows
         output.cursor.chunk_bytes_max = CHUNK_BYTES_MAX
@@ -100,13 +99,17 @@ class ChangeBuilder:
         self.use(layout)
         self.table.read_types()
 
-    def use(self, layout: Layout) -> None:
+    def use(self, layout: Layout, *, keeps_rows: bool = False) -> None:
         self._output.layout = layout
         columns = self._output.changes_layout.columns
         has_fields = bool(columns) and all(column.field != VALUE for column in columns)
         self._parser.use(self._output.changes_layout.declared, has_fields=has_fields)
         self._parser.rename(layout.origin.renamed_fields if layout.origin else {})
         self._parser.decodes_keys = self._output.changes_layout.decodes_keys
+        origin = layout.origin
+        self._parser.keyless_columns = origin.numbers if origin and not origin.key else {}
+        if not keeps_rows:
+            self._keyless_rows = None
 
     def create(self) -> bool:
         self._parser.use(self.declared, has_fields=False)
@@ -177,14 +180,14 @@ class ChangeBuilder:
         if self._output.store.state is not None and layout == self._output.layout:
             return
         if self.stage is not None:
-            self.use(layout)
+            self.use(layout, keeps_rows=True)
             return
         self._output.commit()  # The changes in memory have the old layout.
         with self._output.writing():
             migration = migration_between(
                 self._output.layout if self._output.store.state else Layout(), layout
             )
-            self.use(layout)
+            self.use(layout, keeps_rows=self._output.store.state is not None)
             self.table.commit_layout(migration)
         self.warn_of(migration)
 
@@ -252,10 +255,38 @@ class ChangeBuilder:
                     self._output.refused[change.record_id].mark(change)
         return changes
 
+    def match_keyless(self, changes: list[Change]) -> None:
+        """Find the rows that the next changes remove, if the source has no key."""
+        if not self._parser.keyless_columns:
+            return
+        if self._keyless_rows is None:
+            if self.stage is not None:
+                self._keyless_rows = KeylessRows()
+            elif any(each.old_digest or each.op == TRUNCATE for each in changes):
+                self._keyless_rows = self._read_keyless_rows()
+            else:
+                return
+        self._keyless_rows.match(changes)
+        if any(each.old_digest and not each.old_key for each in changes):
+            self._output.warn_once(
+                f"{self._output.store.place} lacks a row that the source has updated or deleted; "
+                "`raftlog jobs verify` compares the two"
+            )
+
+    def _read_keyless_rows(self) -> KeylessRows:
+        self._output.commit()
+        rows = KeylessRows()
+        for part in self._output.store.tables([KEY]):
+            rows.add(part[KEY].to_pylist())
+        # The source also has the rows that the table has refused.
+        rows.add(key for _, key in self.bad_row_ids())
+        return rows
+
     def add(self, raw: pa.RecordBatch) -> bool:
         if self.table.take_whole(raw):
             return True
         changes = self.fitted(raw)
+        self.match_keyless(changes)
         if self.has_met_compaction and any(change.unavailable for change in changes):
             self._output.warn_once(
                 f"{self._output.store.place}: compaction may have removed unread records, "
@@ -293,8 +324,6 @@ class ChangeBuilder:
 
     def obstacle(self, change: Change) -> str | None:
         problem = obstacle(change, partition_count=len(self._cursor.topic.offsets))
-        if problem and self.definition and not self.definition.key:
-            return HAS_NO_KEY
         return (
             f"{problem}, or copy without --upsert"
             if problem and self._output.options.upserts
@@ -385,4 +414,4 @@ class ChangeBuilder:
         }
         with self._cursor.chunks(wanted) as chunks:
             parts = (self._parser.parse(raw) for raw, _ in chunks)
-            return are_newest(bad, chain.from_iterable(parts))
+            return are_newest(bad, chain.from_iterable(map(KeylessRows().match, parts)))

@@ -80,6 +80,7 @@ class Copy:
             self._cursor.client, table.parser, lambda: output.errors, table.RETRIED
         )
         output.on_bad_records = self.unresolved.note_committed
+        builder.bad_row_ids = self.unresolved.row_ids
 
     # --- the definition ---
 
@@ -324,6 +325,8 @@ class Copy:
 
     def _has_snapshot(self, definition: Definition, migration: Migration) -> bool:
         """True if the rows of the table come from the snapshot of this definition."""
+        if migration.dropped and not definition.key:  # The keys of its rows cover that column.
+            return False
         if (origin := self._output.layout.origin) is not None:
             return origin.snapshot == definition.snapshot.number
         # The table was filled without a definition. It continues if it can, because retention and

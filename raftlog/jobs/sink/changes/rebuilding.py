@@ -75,6 +75,7 @@ class Rebuild:
                 if self._builder.definition and has_newer_records(raw, self._builder.definition):
                     raise NewerRecord
                 changes = self._builder.fitted(raw)
+                self._builder.match_keyless(changes)
                 for change in [each for each in changes if each.error or each.key is None]:
                     if (problem := self._builder.obstacle(change)) is not None:
                         raise self._builder.stop_at(change, problem)

@@ -29,6 +29,7 @@ from raftlog.tables.changes.layout import Naming
 from raftlog.tables.columns import (
     ERROR,
     HEADERS,
+    KEY,
     OFFSET,
     PARTITION,
     RAW_KEY,
@@ -374,8 +375,8 @@ class PostgresStore(Store):
         return not all(self.database.run(query, name, right)[0][0] for right in rights)
 
     def _schema(self) -> pa.Schema:
-        """Return the columns that a repair can ask for."""
-        return ERRORS
+        """Return the columns that `tables` can read."""
+        return ERRORS.append(pa.field(KEY, pa.string())) if self._main is self else ERRORS
 
     def _check(self, schema: pa.Schema) -> None:
         """Do nothing, because PostgreSQL checks the values."""

@@ -108,7 +108,7 @@ class Writer:
             self.apply_in_order(changes[half:])
             return
         (change,) = changes
-        if self._layout.is_upsert and change.op in REMOVALS:
+        if self._layout.is_upsert and (change.op in REMOVALS or change.is_unusable):
             # To skip this would leave a row that looks current.
             problem = (
                 f"{self._place}: can't remove the row for partition {change.partition}, "
