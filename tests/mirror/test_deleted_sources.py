@@ -55,6 +55,22 @@ def test_an_emptied_source_leaves_the_standby_ready(pair: Pair, topic: str) -> N
     assert committed(pair.target, topic).offset == 3
 
 
+def test_a_new_name_does_not_hide_that_the_source_was_emptied(pair: Pair, topic: str) -> None:
+    send(pair.source, topic, 5)
+    commit(pair.source, topic, 3)
+    pair.copy(f"{topic}*", "--groups")
+    delete(pair.source, topic)
+    for name in (f"{topic}.new", topic):
+        send(pair.source, name, 1)
+        assert "once without --groups" in pair.copy(f"{topic}*", "--groups", status=1)
+    assert len(read(pair.target, topic)) == 5
+    assert committed(pair.target, topic).offset == 3
+
+    pair.copy(f"{topic}*", status=1)  # It still refuses the recreated topic.
+    assert len(read(pair.target, kept_topic(pair.copy(f"{topic}*", "--groups")))) == 5
+    pair.assert_same(f"{topic}.new")
+
+
 def test_an_interrupted_move_deletes_nothing(pair: Pair, topic: str, monkeypatch) -> None:
     def refuse(*_) -> None:
         raise ClientError("not now")

@@ -45,7 +45,7 @@ from .differences import other_settings, positions_left_out
 from .followers import Followers
 from .groups import ends_of
 from .losses import Reason, Stop, diverged
-from .old_copies import OldCopies, is_side_topic
+from .old_copies import OldCopies, is_side_topic, refusals_if_emptied
 from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
@@ -363,8 +363,13 @@ class Mirror:
 
     def _follow_topics(self, found: Mapping[TopicName, SourceTopic | ClientError]) -> None:
         sources = [topic for topic in found.values() if isinstance(topic, SourceTopic)]
+        followed = {topic.source.origin for topic in self.topics.values()}
+        targets: dict[TopicName, TargetTopic | ClientError] = {}
         with asking("target"):
-            targets = self._target.prepare(sources) if sources else {}
+            if self._options.copies_groups and followed.isdisjoint(each.origin for each in sources):
+                targets |= refusals_if_emptied(self._target_brokers, sources, self._options)
+            if accepted := [each for each in sources if each.name not in targets]:
+                targets |= self._target.prepare(accepted)
 
         topics: dict[TopicName, MirroredTopic] = {}
         refusals: dict[TopicName, ClientError] = {}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, TypeAlias
@@ -18,6 +18,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.ids import GAPS_TOPIC_PREFIX, MIRROR_STOP_CONFIG, TopicName
+from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.protocol.acls import WILDCARD, Operation, ResourceType
 from raftlog.records.identity import Origin
 
@@ -33,6 +34,7 @@ from .target_topics import set_configs
 PREFIX: Final = "_deleted."  # The pattern `*` does not match it.
 NAME_CHARS_MAX: Final = 200
 RETRY_S: Final = 60.0
+FAIL_OVER: Final = "If the source has lost its data, fail over: `raftlog docs standby-site`"
 
 # Runs a mirror from a cluster into itself. Raises ClientError.
 Copy: TypeAlias = Callable[[Session, MirrorOptions], object]
@@ -42,6 +44,30 @@ def is_side_topic(name: TopicName, others: Collection[TopicName]) -> bool:
     """True for a topic that users delete when they have dealt with it, and that comes back."""
     has_bad_records = name.endswith("_errors") and name.removesuffix("_errors") in others
     return has_bad_records or name.startswith((GAPS_TOPIC_PREFIX, "dlq.", "retry."))
+
+
+def refusals_if_emptied(
+    target: Brokers, sources: Sequence[SourceTopic], options: MirrorOptions
+) -> dict[TopicName, ClientError]:
+    """Refuse the new topics of a source that has none of a standby's topics. Raises ClientError.
+
+    Once mirrored, such a topic would pass for proof that the source has kept its data.
+    """
+    present = describe_topics(target, options.matches)
+    copies = [each for each in present.values() if isinstance(each, SourceTopic)]
+    origins = {move.origin for each in copies for move in each.moves}
+    if any(source.continues(origin) for source in sources for origin in origins):
+        return {}
+    cluster_ids = {each.mirrored_from.cluster_id for each in copies if each.mirrored_from}
+    return {
+        source.name: PossibleLoss(
+            f"{source.name}: it is new, and the source has none of the topics that were mirrored "
+            f"before. {FAIL_OVER}. If they were deleted on purpose, mirror once without --groups"
+        )
+        for source in sources
+        if source.cluster_id in cluster_ids and source.name not in present
+        if options.target_name(source.name) == source.name
+    }
 
 
 def set_aside(
@@ -132,8 +158,7 @@ class OldCopies:
         # A source that has lost its disks may keep its cluster id, and producers create its topics
         # again. The standby must then stay ready for a failover.
         if not any(isinstance(each, TargetTopic) and each.stop is None for each in targets):
-            advice = "If the source has lost its data, fail over: `raftlog docs standby-site`"
-            return Recreated(f"{found}. {advice}", found.origin)
+            return Recreated(f"{found}. {FAIL_OVER}", found.origin)
         attempts = self._attempts.setdefault(found.origin, _Attempts())
         if not self._is_busy and attempts.due_s <= time.monotonic():
             self._is_busy = True
