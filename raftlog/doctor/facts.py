@@ -131,7 +131,7 @@ class Reading(NamedTuple):
     """How far a group has read one partition.
 
     `recent` is the first offset that is younger than FAR_BEHIND_MS. `safe` is the first offset that
-    is younger than DANGER_SHARE of the retention. Each is None if it is not known, and `safe` also
+    is younger than NEAR_SHARE of the retention. Each is None if it is not known, and `safe` also
     if nothing is deleted.
 
     For a share group, `committed` is the first record that it has not finished, and `finished`

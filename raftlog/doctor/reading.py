@@ -25,11 +25,11 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.pipeline.owners import GroupKind, Pipeline
-from raftlog.pipeline.positions import KEEPS_UP_MS, Reason, advised_bytes
+from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_bytes
 from raftlog.pipeline.sources import size_limits
 from raftlog.protocol.batches import iterate_batches
 
-from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
+from .checks.clients import FAR_BEHIND_MS
 from .checks.queues import UNATTENDED_MS_MAX
 from .facts import Clock, Facts, Reading
 
@@ -185,7 +185,7 @@ def readings_of(
     safe = first_since(
         brokers,
         {
-            partition: now_ms - int(DANGER_SHARE * kept)
+            partition: now_ms - int(NEAR_SHARE * kept)
             for partition, kept in kept_ms.items()
             if kept > 0
         },

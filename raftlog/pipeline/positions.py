@@ -14,7 +14,7 @@ from raftlog.admin.queries.offsets import EpochEnd
 from raftlog.ids import NO_UUID, Offset, TopicPartition
 from raftlog.text.display import offsets_text
 
-NEAR_SHARE: Final = 0.25  # Retention is near when less than this fraction of it is left.
+NEAR_SHARE: Final = 0.75  # Retention is near when a reader is behind by this fraction of it.
 KEEPS_UP_MS: Final = 60_000  # A running reader with less lag may only wait for its next commit.
 DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
 
@@ -123,7 +123,7 @@ def check(position: Position, source: Source, *, now_ms: int = 0) -> Continue | 
 
 def is_near(*, behind: float, kept: float) -> bool:
     """True if a reader is behind by most of what a topic keeps, in time, bytes or offsets."""
-    return behind > (1 - NEAR_SHARE) * kept
+    return behind > NEAR_SHARE * kept
 
 
 def advised_bytes(unread_count: int, limit: SizeLimit | None) -> int | None:

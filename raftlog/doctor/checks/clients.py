@@ -16,7 +16,6 @@ from ..facts import Facts, Reading
 from ..findings import Finding, Fix, Level, listed, some, verb
 
 FAR_BEHIND_MS: Final = 3600_000
-DANGER_SHARE: Final = 0.8  # Records older than this part of the retention will be deleted soon.
 REBALANCES_MIN: Final = 5
 REBALANCING_MS_MIN: Final = 180_000  # Shorter than this, it may be a deployment.
 OPEN_MS_MAX: Final = 300_000

@@ -11,6 +11,7 @@ from raftlog.jobs.mirror.losses import Stop
 from raftlog.pipeline.assessment import AT_NEXT_START, DELETES_ARE_NEAR, FOLLOWS, SIZE_IS_NEAR
 from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
+from raftlog.pipeline.positions import is_near
 from raftlog.pipeline.status import LIVE_STATES, JobState, JobStatus
 from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
@@ -19,7 +20,8 @@ from ..facts import Facts
 from ..findings import Finding, Fix, Level
 from .clients import raise_size, retire
 
-RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
+# A job that can't tell its lag is warned a day ahead. The alert JobLosesRecordsSoon does the same.
+UNKNOWN_LAG_S: Final = 3 * 86_400
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
 # The warnings which say that a job does not copy something. A status has only their text.
 NOT_COPYING: Final = re.compile(r"(is|are) not copied|are held back|^no topic ")
@@ -227,12 +229,12 @@ def _last_report(job: JobStatus) -> str:
 
 def _retention_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
     left_s = job.retention_left_s
-    if left_s is None or left_s >= RETENTION_LEFT_S_MIN:
+    if left_s is None:
         return
-    # With a short retention, even a job that keeps up has little time left.
-    if job.lag_s is not None and job.lag_s < left_s:
-        return
+    lag_s = UNKNOWN_LAG_S if job.lag_s is None else job.lag_s
     is_overtaken = left_s <= 0
+    if not is_overtaken and not is_near(behind=lag_s, kept=lag_s + left_s):
+        return
     if is_overtaken and any(each.reason.endswith(AT_NEXT_START) for each in job.differences):
         return
     when = "now" if is_overtaken else f"in {duration_text(left_s)}"

@@ -113,8 +113,8 @@ state!="stopped"}) > 0
         annotations: {summary: "The job {{ $labels.name }} is dead, stuck or retrying, or has \
 a table that differs. Run raftlog doctor."}
       - alert: JobLosesRecordsSoon
-        expr: raftlog_job_retention_left_seconds < 86400 unless raftlog_job_lag_seconds < \
-raftlog_job_retention_left_seconds
+        expr: raftlog_job_retention_left_seconds <= raftlog_job_lag_seconds / 3 or \
+(raftlog_job_retention_left_seconds < 86400 unless raftlog_job_lag_seconds)
         for: 5m
         annotations: {summary: "Retention may overtake the job {{ $labels.name }} in {{ \
 $value | humanizeDuration }}. Run raftlog doctor."}

@@ -212,9 +212,9 @@ def test_when_the_alerts_fire(tmp_path: Path) -> None:
         'raftlog_job_state{name="edge",state="retrying"}': "1 1 1 0 0 0 0",
         'raftlog_job_state{name="edge",state="dead"}': "0 0 0 1 1 1 1",
         'raftlog_job_retention_left_seconds{name="well"}': "3600x6",
-        'raftlog_job_lag_seconds{name="well"}': "1x6",
+        'raftlog_job_lag_seconds{name="well"}': "7200x6",
         'raftlog_job_retention_left_seconds{name="slow"}': "3600x6",
-        'raftlog_job_lag_seconds{name="slow"}': "7200x6",
+        'raftlog_job_lag_seconds{name="slow"}': "12000x6",
         'raftlog_job_retention_left_seconds{name="edge"}': "3600x6",
     }
     firing = (

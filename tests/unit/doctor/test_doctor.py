@@ -728,8 +728,9 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 job("d", lag_s=9000, retention_left_s=0),
                 job("e", "retrying", retention_left_s=HOUR_S),
                 job("f", "differs", differences=(Difference("orders", "it lacks a row"),)),
+                job("g", lag_s=76 * 2 * HOUR_S, retention_left_s=24 * 2 * HOUR_S),
                 job("over", "ended"),
-                job("short-retention", lag_s=1, retention_left_s=HOUR_S),
+                job("short-retention", lag_s=2 * HOUR_S, retention_left_s=HOUR_S),
                 job("long-retention", lag_s=99 * HOUR_S, retention_left_s=48 * HOUR_S),
             ]
         },
@@ -741,6 +742,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "job f: orders differs from its source",
             "job e is retrying after an error",
             "retention may overtake job e in 1h 0m",
+            "retention may overtake job g in 2d 0h",
         ],
     ),
     "rebalances": (
