@@ -39,10 +39,11 @@ FOLLOWS: Final = "it follows"
 AT_NEXT_START: Final = ". Its next start builds it again, or says what --accept-loss would do"
 # The warnings of retention. Each follows the name of a topic.
 SIZE_IS_NEAR: Final = " may soon delete unread records; raise its retention.bytes to "
-DELETES_ARE_NEAR: Final = " may drop unread deletes (delete.retention.ms); start the job"
+DELETES_ARE_NEAR: Final = (
+    " may drop unread deletes; let the job catch up, or raise delete.retention.ms"
+)
 NIGHTLY_PAUSE_MS_MAX: Final = 26 * 3600_000
 # A query that passes deletes on commits this for partition 0. See jobs/query/position.py.
-# A sink has that time only in its table.
 CAUGHT_UP: Final = re.compile(r'"caught_up_ms":(\d{1,19})')
 
 
@@ -69,7 +70,8 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
             job = _with_pause(pipeline, report, now_ms)
         else:
             job = _with_positions(pipeline, report, own, sources, now_ms)
-            if others := pipeline.jobs_sharing_position(report):
+            others = pipeline.jobs_sharing_position(report)
+            if others and not all(link.offsets for link in report.links):
                 warning = (
                     f"it shares its group with {', '.join(others)}, so its lag and its losses are "
                     "known only while it runs; give each job its own `group`"
@@ -78,7 +80,7 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
                     job,
                     lag_records=report.lag_records,
                     lag_s=job.lag_s or report.lag_s,
-                    warnings=(*report.warnings, warning),
+                    warnings=(*job.warnings, warning),
                 )
         gaps = (gap.difference for gap in pipeline.gaps if gap.link in job.links)
         jobs.append(_with_differences(job, gaps))
@@ -90,13 +92,19 @@ def _positions_of(pipeline: Pipeline, job: JobStatus) -> Iterator[tuple[TopicPar
     """Yield the stored positions of a sink or a query, unless it says that it lacks nothing."""
     if job.state in WORKING_STATES and job.lag_records == 0:
         return
+    # An unshared group knows better than the report: a plain command may have continued the job.
+    is_shared = bool(pipeline.jobs_sharing_position(job))
     for link in job.links:
         topic = pipeline.metadata.get(link.source)
         if link.group is None or topic is None:
             continue
         role = pipeline.groups.get(link.group)
         keys = [TopicPartition(link.source, number) for number in range(len(topic.partitions))]
-        if role is not None and role.kind == job.kind and link.source in role.reads:
+        if is_shared and link.offsets:
+            yield from (
+                (key, Position(link.offsets.get(key.partition, 0), link.source_id)) for key in keys
+            )
+        elif role is not None and role.kind == job.kind and link.source in role.reads:
             for key in keys:
                 # A partition without a commit was added later, and is read from its start.
                 offset, _, epoch = pipeline.commits[link.group].get(key, (0, "", -1))
@@ -128,7 +136,6 @@ def _with_positions(
     known = [
         (each, sources[key, each]) for key, each in positions.items() if (key, each) in sources
     ]
-    is_working = job.state in WORKING_STATES
     margins_s = []
     losses: dict[str, str] = {}
     for position, source in known:
@@ -139,13 +146,14 @@ def _with_positions(
         verdict = check(position, source._replace(unread_ms=unread_ms), now_ms=now_ms)
         if not isinstance(verdict, Loss):
             margins_s.append(verdict.retention_left_s)
-        elif not is_working and job.state != "stopped":
+        elif job.state not in (*WORKING_STATES, "stopped"):
             losses.setdefault(source.key.topic, verdict.problem + AT_NEXT_START)
             margins_s.append(0.0 if verdict.reason is Reason.DELETED else None)
 
     left_s = min((each for each in margins_s if each is not None), default=None)
-    warnings = (*job.warnings, *_retention_warnings(pipeline, job, known, now_ms))
-    job = replace(job, retention_left_s=left_s, warnings=warnings) if known else job
+    job = replace(job, retention_left_s=left_s) if known else job
+    if job.state not in WORKING_STATES or job.lag_s is None or job.lag_s * 1000 >= KEEPS_UP_MS:
+        job = _with_retention_warnings(pipeline, job, known, now_ms)
     if known and len(known) == len(positions) and job.state not in LIVE_STATES:
         job = _with_lag(job, known, now_ms)
     lost = (
@@ -154,32 +162,43 @@ def _with_positions(
     return _with_differences(job, lost)
 
 
-def _retention_warnings(
+def _with_retention_warnings(
     pipeline: Pipeline, job: JobStatus, known: Sequence[tuple[Position, Source]], now_ms: int
-) -> Iterator[str]:
-    if job.state not in WORKING_STATES or job.lag_s is None or job.lag_s * 1000 >= KEEPS_UP_MS:
-        advised = sorted(
-            (source.key.topic, size_bytes)
-            for each, source in known
-            if each.offset in source.offsets
-            if (size_bytes := advised_bytes(source.offsets.stop - each.offset, source.size_limit))
-        )
-        yield from (f"{topic}{SIZE_IS_NEAR}{largest}" for topic, largest in dict(advised).items())
+) -> JobStatus:
+    unread = [(each.offset, source) for each, source in known if each.offset in source.offsets]
+    advised = sorted(
+        (source.key.topic, size_bytes)
+        for offset, source in unread
+        if (size_bytes := advised_bytes(source.offsets.stop - offset, source.size_limit))
+    )
+    sizes = [f"{topic}{SIZE_IS_NEAR}{largest}" for topic, largest in dict(advised).items()]
 
-    # Deletes stay for a day by default, so a nightly job gets near that before each of its runs.
-    if job.state in ("ended", "dead") and now_ms - job.reported_ms > NIGHTLY_PAUSE_MS_MAX:
-        ages_ms = [
-            now_ms - int(caught_up[1])
-            for link in job.links
-            for commit in pipeline.commits.get(link.group or "", {}).values()
-            if (caught_up := CAUGHT_UP.search(commit.metadata))
-        ]
-        yield from {
+    links = {link.source: link for link in job.links}
+    deletes = sorted(
+        {
             source.key.topic + DELETES_ARE_NEAR
-            for each, source in known
-            if each.offset in source.offsets and source.retention.deletes_ms is not None
-            if is_near(behind=max(ages_ms, default=0), kept=source.retention.deletes_ms)
+            for offset, source in unread
+            if source.retention.deletes_ms is not None
+            if (since_ms := _caught_up_ms(pipeline, links[source.key.topic], source.key, offset))
+            if is_near(behind=now_ms - since_ms, kept=source.retention.deletes_ms)
         }
+    )
+    # Deletes stay for a day by default, so a nightly job gets near that before each of its runs.
+    may_be_nightly = job.state == "ended" and now_ms - job.reported_ms < NIGHTLY_PAUSE_MS_MAX
+    return replace(
+        job,
+        warnings=(*job.warnings, *sizes, *deletes),
+        alerts=(*job.alerts, *sizes, *(() if may_be_nightly else deletes)),
+    )
+
+
+def _caught_up_ms(pipeline: Pipeline, link: Link, key: TopicPartition, offset: int) -> int | None:
+    """Return when a job that passes deletes on last had all records, if that is known."""
+    if link.offsets:  # If the sink has moved since its report, the reported time is out of date.
+        return link.caught_up_ms if offset == link.offsets.get(key.partition, 0) else None
+    commits = pipeline.commits.get(link.group or "", {}).values()
+    times_ms = (int(found[1]) for each in commits if (found := CAUGHT_UP.search(each.metadata)))
+    return min(times_ms, default=None)
 
 
 def _with_lag(job: JobStatus, known: Sequence[tuple[Position, Source]], now_ms: int) -> JobStatus:

@@ -12,12 +12,17 @@ class Link:
     A capture reads a table, and a mirror a topic of another cluster. A sink writes a table. All
     others are topics of the job's cluster. `group` has the position of a sink or a query.
     `source_id` is the id that their source had at the time of the report.
+
+    A sink also reports its table's next `offsets` by partition. With upserts,
+    `caught_up_ms` is when the table was begun, or last had all records.
     """
 
     source: str
     target: str
     group: str | None = None
     source_id: str | None = field(default=None, compare=False)
+    offsets: dict[int, int] = field(default_factory=dict, compare=False)
+    caught_up_ms: int | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)

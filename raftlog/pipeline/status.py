@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -44,9 +45,11 @@ FINAL_STATES: Final = ("stopped", "ended")
 LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
 LIMITS: Final = FetchLimits(256 * 1024, 8 * 1024 * 1024)
-LINKS_BYTES_MAX: Final = 400_000  # A report must fit into a record.
+LINKS_BYTES_MAX: Final = 500_000  # A report must fit into a record.
 PLAIN_BYTES_MAX: Final = 4096  # A longer report is compressed.
 UNKNOWN: Final = "unknown"
+# Reports of earlier releases have no `alerts`. These words identify them among the warnings.
+EARLIER_ALERTS: Final = re.compile(r"(is|are) not copied|are held back|^no topic ")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,7 +59,8 @@ class JobStatus:
     Only the state `running` is healthy. A job is `retrying` after an error, `stuck` if it lags and
     makes no progress, and `stopped` at a possible loss. It is `dead` if it has stopped reporting,
     and `ended` if it has finished or was asked to stop. It `differs` if it works, but a table is
-    not equal to its source. `differences` has those tables, in any state.
+    not equal to its source. `differences` has those tables, in any state. `alerts` are the
+    `warnings` that need action, because something is not copied or may soon be lost.
 
     A job without a readable report is `dead`, and its `reported_ms` is 0.
     """
@@ -78,6 +82,7 @@ class JobStatus:
     # The groups on the target of a mirror are as they were on its source this long ago.
     moment_age_s: float | None = None
     links: tuple[Link, ...] = ()  # What it reads and writes.
+    alerts: tuple[str, ...] = ()
 
 
 def job_topic(name: str) -> str:
@@ -181,6 +186,7 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
         moment_age_s=None if age_s < 0 else status.moment_age_s,
         retention_left_s=None if left_s is None or age_s < 0 else max(left_s - age_s, 0),
         warnings=warnings,
+        alerts=(),
     )
 
 
@@ -204,7 +210,8 @@ def decode(name: str, record: Record) -> JobStatus | None:
         return None
     lag_records = _number(fields.get("lag_records"))
     wal_bytes = _number(fields.get("retained_wal_bytes"))
-    warnings = fields.get("warnings")
+    warnings = _texts(fields.get("warnings"))
+    alerts = _texts(fields.get("alerts", list(filter(EARLIER_ALERTS.search, warnings))))
     return JobStatus(
         name=name,
         kind=_text(fields.get("kind")) or UNKNOWN,
@@ -216,7 +223,8 @@ def decode(name: str, record: Record) -> JobStatus | None:
         moment_age_s=_number(fields.get("moment_age_s")),
         retention_left_s=_number(fields.get("retention_left_s")),
         last_error=_text(fields.get("last_error")),
-        warnings=tuple(filter(None, map(_text, warnings))) if isinstance(warnings, list) else (),
+        warnings=warnings,
+        alerts=alerts if fields["state"] in LIVE_STATES else (),
         retained_wal_bytes=None if wal_bytes is None else int(wal_bytes),
         differences=_differences(fields.get("differences")),
         destination=_destination(fields.get("destination")),
@@ -226,12 +234,31 @@ def decode(name: str, record: Record) -> JobStatus | None:
 
 def _links(value: Any) -> tuple[Link, ...]:
     return tuple(
-        Link(source, target, _text(each.get("group")), _text(each.get("source_id")))
+        Link(
+            source,
+            target,
+            _text(each.get("group")),
+            _text(each.get("source_id")),
+            _offsets(each.get("offsets")),
+            int(_number(each.get("caught_up_ms")) or 0) or None,
+        )
         for each in (value if isinstance(value, list) else ())
         if isinstance(each, dict)
         and (source := _text(each.get("source")))
         and (target := _text(each.get("target")))
     )
+
+
+def _offsets(value: Any) -> dict[int, int]:
+    return {
+        int(partition): offset
+        for partition, offset in (value.items() if isinstance(value, dict) else ())
+        if re.fullmatch(r"\d{1,10}", partition) and type(offset) is int
+    }
+
+
+def _texts(value: Any) -> tuple[str, ...]:
+    return tuple(filter(None, map(_text, value))) if isinstance(value, list) else ()
 
 
 def _destination(value: Any) -> Destination | None:

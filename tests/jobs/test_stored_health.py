@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import random
 import shlex
 import time
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -257,6 +260,51 @@ def test_a_sink_gets_neither_the_lag_nor_the_gap_of_another(site: Site) -> None:
     assert remove_job(site.brokers, "other") == []
 
 
+def run_sink(site: Site, folder: Path, *options: str) -> None:
+    """Copy the topics once. The sink of a pattern reports as a job."""
+    servers = site.cluster.bootstrap_servers
+    run_here("-b", servers, "sink", "order*", "--delta", str(folder), "--until-end", *options)
+
+
+@pytest.mark.long
+def test_sinks_that_share_a_group_have_their_own_warnings_and_losses(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    records = [Record(key=b"%d" % number, value=b'{"a": 1}') for number in range(3)]
+    configs = {"cleanup.policy": "compact,delete"}
+    site.admin.create_topic("orders", partitions=1, configs=configs)
+    for folder in ("early", "late"):
+        site.admin.produce("orders", records)
+        run_sink(site, tmp_path / folder, "--upsert")
+    late, early = sorted(site.admin.list_jobs(), key=lambda job: job.lag_records)
+    assert late.links[0].group == early.links[0].group == SINK.group
+    assert (late.lag_records, early.lag_records, early.warnings) == (0, 3, ())
+
+    with monkeypatch.context() as patch:
+        patch.setattr(assessment, "time", SimpleNamespace(time=lambda: time.time() + 19 * HOUR_S))
+        assert "delete.retention.ms" in str(site.admin.diagnose().notes)
+        assert site.findings() == []
+        site.report(early.name, "sink", "retrying", *early.links)
+        assert "delete.retention.ms" in str(site.findings())
+
+    site.delete_before("orders", 5)
+    assert "deleted before they were read" in site.job(early.name).differences[0].reason
+    assert site.job(late.name).differences == ()
+
+
+def test_the_job_decides_which_warnings_are_findings(site: Site) -> None:
+    warnings = ("a is not copied", "b needs you")
+    site.report("copy", "mirror", "running", warnings=warnings, alerts=warnings[1:])
+    assert [each.text for each in site.findings()] == ["job copy: b needs you"]
+    assert "job copy: a is not copied" in site.admin.diagnose().notes
+    site.report("copy", "mirror", "ended", warnings=warnings, alerts=warnings[1:])
+    assert site.findings() == []
+
+    earlier = json.dumps({"version": 1, "state": "running", "warnings": warnings})
+    site.admin.produce(status.job_topic("copy"), [Record(key=status.KEY, value=earlier.encode())])
+    assert [each.text for each in site.findings()] == ["job copy: a is not copied"]
+
+
 def test_a_job_that_has_ended_notices_a_shorter_topic_and_a_new_one(site: Site) -> None:
     site.fill("orders")
     site.commit(SINK.group, "orders", 12, SINK_MARK)
@@ -297,13 +345,6 @@ def test_a_job_differs_if_one_before_it_does(site: Site) -> None:
     ):
         site.report("first", kind, state, *links, **more)
         assert site.job("lake").state == expected, (kind, state, more)
-
-
-def test_a_warning_is_a_finding_only_if_something_is_not_copied(site: Site) -> None:
-    warnings = ("no topic that you may see matches a.*", "the table b was dropped")
-    site.report("lake", "sink", "running", warnings=warnings)
-    assert [each.text for each in site.findings()] == [f"job lake: {warnings[0]}"]
-    assert f"job lake: {warnings[1]}" in site.admin.diagnose().notes
 
 
 def test_the_margin_of_a_mirror_counts_down_after_its_end() -> None:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.jobs.mirror.losses import Stop
-from raftlog.pipeline.assessment import AT_NEXT_START, DELETES_ARE_NEAR, FOLLOWS, SIZE_IS_NEAR
+from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS, SIZE_IS_NEAR
 from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
 from raftlog.pipeline.positions import is_near
@@ -23,8 +22,6 @@ from .clients import raise_size, retire
 # A job that can't tell its lag is warned a day ahead. The alert JobLosesRecordsSoon does the same.
 UNKNOWN_LAG_S: Final = 3 * 86_400
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
-# The warnings which say that a job does not copy something. A status has only their text.
-NOT_COPYING: Final = re.compile(r"(is|are) not copied|are held back|^no topic ")
 CHECK: Final = Fix("raftlog jobs check FILE", "on its machine: tests its addresses and rights")
 
 
@@ -84,7 +81,7 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
         if job.kind == "capture":
             yield from _capture_findings(job, subject)
         else:
-            yield from _warning_findings(facts, job, subject)
+            yield from _alert_findings(facts, job, subject)
     yield from _gaps_without_job(facts)
     yield from _stopped_mirror_topics(facts)
 
@@ -163,22 +160,13 @@ def _start_or_retire(facts: Facts, job: JobStatus) -> tuple[Fix, ...]:
     )
 
 
-def _is_finding(job: JobStatus, warning: str) -> bool:
-    return (
-        (job.state in LIVE_STATES and NOT_COPYING.search(warning) is not None)
-        or SIZE_IS_NEAR in warning
-        or DELETES_ARE_NEAR in warning
-    )
-
-
-def _warning_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
-    for warning in job.warnings:
-        if _is_finding(job, warning):
-            text = printable(f"{subject}: {warning}")
-            topic, _, size = warning.partition(SIZE_IS_NEAR)
-            larger = (raise_size(topic, int(size)),) if size.isdecimal() else ()
-            fixes = larger + _start_or_retire(facts, job) or (CHECK,)
-            yield Finding(Level.WARNING, text, _last_report(job), fixes, (subject,))
+def _alert_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
+    for alert in job.alerts:
+        text = printable(f"{subject}: {alert}")
+        topic, _, size = alert.partition(SIZE_IS_NEAR)
+        larger = (raise_size(topic, int(size)),) if size.isdecimal() else ()
+        fixes = larger + _start_or_retire(facts, job) or (CHECK,)
+        yield Finding(Level.WARNING, text, _last_report(job), fixes, (subject,))
 
 
 def job_notes(facts: Facts) -> list[str]:
@@ -187,7 +175,7 @@ def job_notes(facts: Facts) -> list[str]:
         printable(f"job {job.name}: {warning}")
         for job in facts.jobs or ()
         for warning in job.warnings
-        if job.kind != "capture" and not _is_finding(job, warning)
+        if job.kind != "capture" and warning not in job.alerts
     ]
 
 

@@ -34,6 +34,7 @@ from raftlog.admin.queries.offsets import EARLIEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
+from raftlog.jobs.runtime.work import Alert
 from raftlog.pipeline.holdups import Holdup
 
 from .queues import Queues, copy_queues, read_queues
@@ -71,7 +72,7 @@ class Groups(NamedTuple):
     def doubts(self, source: Brokers, partitions: Collection[TopicPartition]) -> Iterator[str]:
         """Yield the signs that the source hides groups of these partitions. Raises ClientError."""
         if self.hidden:
-            yield hidden_text(self.hidden)
+            yield Alert(hidden_text(self.hidden))
         has_groups = self.within(partitions) or self.queues.within(partitions)
         if not has_groups and not may_list_all_groups(source):
             yield f"no group of these topics was found, but {MAY_BE_HIDDEN}"
@@ -154,9 +155,9 @@ class GroupCopier:
             raise self._groups
         groups = self._groups
         partitions = [partition for topic in topics for partition in topic.partitions]
-        warnings = []
+        warnings: list[str] = []
         if late := ", ".join(sorted(self._advance(groups, partitions, stopped))):
-            warnings.append(f"the offsets of all groups are held back by the copy of {late}")
+            warnings.append(Alert(f"the offsets of all groups are held back by the copy of {late}"))
         with asking("source"):
             warnings += groups.doubts(self._source, {each.key for each in partitions})
         # The start of a new topic is not known until the mirror has skipped to it.
@@ -179,7 +180,7 @@ class GroupCopier:
             if isinstance(error, NotAuthorized):
                 self._say(text)
             else:
-                warnings.append(text)
+                warnings.append(Alert(text))
         return warnings
 
     def _advance(
@@ -213,7 +214,7 @@ class GroupCopier:
         is_refresh = time.monotonic() - self._refreshed_s > REFRESH_S
         for name, commits in newest.items():
             if present.has_members(name):
-                yield f"the group {name} has members on the target, and is not copied"
+                yield Alert(f"the group {name} has members on the target, and is not copied")
                 continue
             copies = present.commits.get(name, {})
             try:
@@ -221,7 +222,7 @@ class GroupCopier:
                 if is_refresh or any(copies.get(ends[key][0]) != wanted[key] for key in wanted):
                     copy_group(self._source, self._target, name, wanted, ends, present)
             except ClientError as error:
-                yield f"the group {name} is not copied: {error}"
+                yield Alert(f"the group {name} is not copied: {error}")
         if is_refresh and newest:
             self._refreshed_s = time.monotonic()
 

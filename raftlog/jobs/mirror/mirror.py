@@ -30,7 +30,7 @@ from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Fenced, OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Alert, Fenced, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline import positions as rule
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.links import Link
@@ -205,10 +205,12 @@ class Mirror:
         warnings = [*self._held_back.warnings, *self._followers.warnings]
         # A source also hides a topic from a user who has lost the right to see it.
         unseen = "is deleted, misspelled, or hidden from this user"
-        warnings += (f"{name} is not copied: it {unseen}" for name in self._missed)
+        warnings += (Alert(f"{name} is not copied: it {unseen}") for name in self._missed)
         warnings += (
-            f"{name} is not copied, so sinks on the target can't follow the migrations of "
-            "captured tables; add it to the topics of one mirror"
+            Alert(
+                f"{name} is not copied, so sinks on the target can't follow the migrations of "
+                "captured tables; add it to the topics of one mirror"
+            )
             for name in self._left_out
         )
         if self._unseen and not (self.topics or self._refusals or self._promoted):

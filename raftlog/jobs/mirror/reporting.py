@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.ids import Offset, TopicPartition
-from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Alert, PossibleLoss, WorkReport
 from raftlog.pipeline.positions import Continue, is_near
 
 from .source import name_open_transaction
@@ -103,7 +103,7 @@ def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
     if topic.warning is not None:
         yield topic.warning
     if topic.is_active and any(_is_in_danger(partition, now_ms) for partition in topic.partitions):
-        yield (
+        yield Alert(
             f"{topic.source.name}: the source may soon delete records that are not copied; "
             "raise its retention, or let the mirror catch up"
         )

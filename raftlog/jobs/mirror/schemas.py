@@ -21,6 +21,7 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.ids import TopicName
+from raftlog.jobs.runtime.work import Alert
 from raftlog.registry.contexts import ENDS
 from raftlog.registry.records import StoredSchema
 
@@ -143,7 +144,9 @@ class SchemaCopier:
             if plan.imports or plan.importing:
                 raise problem
         return (
-            [f"a setting or a deletion of a schema is not copied: {problem}"] if any(plan) else []
+            [Alert(f"a setting or a deletion of a schema is not copied: {problem}")]
+            if any(plan)
+            else []
         )
 
     def _compare(self, wanted: Sequence[Wanted]) -> tuple[list[StoredSchema], list[StoredSchema]]:

@@ -34,7 +34,7 @@ from .job_file import Job
 from .redaction import Redaction
 from .retries import Retries
 from .standby import SESSION_S, Election
-from .work import Destination, Difference, OnReport, PossibleLoss, Stopped, Task, WorkReport
+from .work import Alert, Destination, Difference, OnReport, PossibleLoss, Stopped, Task, WorkReport
 
 POLL_S: Final = 0.2
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
@@ -267,7 +267,7 @@ class _Reporter:
             state, error = worker.health.state(now_s=time.monotonic())
             report = worker.health.report(now_s=time.monotonic())
         refusal = None if self._election is None else self._election.refusal
-        warnings = [*filter(None, [refusal]), *report.warnings]
+        warnings = [*filter(None, [refusal]), *report.warnings][:WARNINGS_MAX]
         return JobStatus(
             name=self._job.name,
             kind=self._job.kind,
@@ -279,7 +279,8 @@ class _Reporter:
             moment_age_s=report.moment_age_s,
             retention_left_s=report.retention_left_s,
             last_error=None if error is None else self._public(error),
-            warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),
+            warnings=tuple(map(self._public, warnings)),
+            alerts=tuple(self._public(each) for each in warnings if isinstance(each, Alert)),
             retained_wal_bytes=worker.health.retained_wal_bytes,
             differences=self._public_differences(report.differences),
             destination=self._destination,

@@ -35,6 +35,10 @@ class Stopped(Exception):
     """The caller has asked the work to stop."""
 
 
+class Alert(str):
+    """A warning that needs action, because something is not copied or may soon be lost."""
+
+
 def stop_at(loss: Loss, advice: str) -> PossibleLoss:
     """Return the error that stops a job. It is first retried if the broker may be stale."""
     kind = PossiblyTruncated if loss.may_be_stale else PossibleLoss
@@ -58,8 +62,7 @@ class WorkReport:
     # Parts of the work that have stopped at a possible loss. A mirror's must name their topics, in
     # a form that `_has_stopped` in pipeline/assessment.py knows.
     losses: tuple[str, ...] = ()
-    # Their wording decides whether they are findings: see NOT_COPYING in doctor/checks/jobs.py.
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()  # Each is only a note, unless it is an `Alert`.
     # Each report has all that hold now. The work finds them again after a restart.
     differences: tuple[Difference, ...] = ()
     links: tuple[Link, ...] = ()  # Also those of parts that have stopped.

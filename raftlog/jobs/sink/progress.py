@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
 from raftlog.client.errors import ClientError
@@ -53,10 +54,18 @@ class Progress:
         return lag if lag or self.is_idle or self.read_s is not None else None
 
     def report(
-        self, lag_records: int | None, warnings: Iterable[str], differences: Iterable[Difference]
+        self,
+        state: State | None,
+        lag_records: int | None,
+        warnings: Iterable[str],
+        differences: Iterable[Difference],
     ) -> None:
         now_s = time.monotonic()
         self._due_s = now_s + REPORT_INTERVAL_S
+        if state is not None:  # The group may have the offsets of another sink.
+            self.link = replace(
+                self.link, offsets=dict(state.offsets), caught_up_ms=state.complete_ms or None
+            )
         self.on_report(
             WorkReport(
                 copied_count=self.copied_count,

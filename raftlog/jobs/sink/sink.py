@@ -106,6 +106,7 @@ class Sink:
                 self.output.commit()
             if isinstance(error, ClientError):
                 raise
+            self._report_lag()
             return False
 
     def take_turn(
@@ -122,9 +123,7 @@ class Sink:
         Work that can't be divided like that needs one of the `long_turns`.
         """
         self._turn = Turn(duration_s, long_turns)
-        is_at_end = self.run(is_stopped, report)
-        self._report_lag()
-        return is_at_end
+        return self.run(is_stopped, report)
 
     @property
     def awaits_other_tables(self) -> bool:
@@ -295,7 +294,9 @@ class Sink:
             else None
         )
         if (copy := self._copy) is None:
-            progress.report(lag, (), ())
+            progress.report(store.state, lag, (), ())
         else:
             differences = (Difference(store.place, each) for each in copy.reasons())
-            progress.report(0 if lag and copy.has_ended else lag, copy.warnings(), differences)
+            progress.report(
+                store.state, 0 if lag and copy.has_ended else lag, copy.warnings(), differences
+            )

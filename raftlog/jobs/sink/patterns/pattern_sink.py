@@ -22,7 +22,7 @@ from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.codes import Code
 from raftlog.jobs.runtime.health import STUCK_AFTER_S
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Difference, Link, OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Alert, Difference, Link, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline.owners import Pipeline
 from raftlog.tables.client import TableClient
 from raftlog.text.display import counted, duration_text
@@ -69,6 +69,7 @@ class _Table:
 
     def note(self, report: WorkReport) -> None:
         self.report = report
+        self.link = report.links[0] if report.links else self.link
         self.reported_s = time.monotonic()
         if report.lag_s is not None:
             self.delivered_s = max(self.delivered_s or -math.inf, self.reported_s - report.lag_s)
@@ -262,7 +263,7 @@ class PatternSink:
             losses=tuple(
                 str(each.failure) for each in tables if isinstance(each.failure, PossibleLoss)
             ),
-            warnings=tuple(warnings if tables else [self._no_match]),
+            warnings=tuple(warnings if tables else [Alert(self._no_match)]),
             differences=tuple(each for table in tables for each in table.differences(now_s)),
             links=tuple(table.link for table in tables if table.link),
         )
