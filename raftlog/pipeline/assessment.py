@@ -10,13 +10,14 @@ import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
 
-from .links import Difference, Link
+from .links import NOT_CAPTURED, Difference, Link
 from .owners import Pipeline
 from .positions import (
     KEEPS_UP_MS,
@@ -82,6 +83,8 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
                     lag_s=job.lag_s or report.lag_s,
                     warnings=(*job.warnings, warning),
                 )
+        if job.destination is not None:
+            job = _with_differences(job, uncaptured(pipeline.reports, job.destination.topics))
         gaps = (gap.difference for gap in pipeline.gaps if gap.link in job.links)
         jobs.append(_with_differences(job, gaps))
     causes = _wrong_topics(pipeline, jobs)
@@ -254,6 +257,16 @@ def _has_stopped(job: JobStatus, link: Link) -> bool:
     return job.state == "stopped" and (
         job.kind != "mirror" or re.search(named, job.last_error or "") is not None
     )
+
+
+def uncaptured(jobs: Iterable[JobStatus], pattern: str) -> Iterator[Difference]:
+    """Yield the tables that a sink of this pattern lacks, because they have no topic."""
+    for job in jobs:
+        tables = {each.table for each in job.differences if each.reason.startswith(NOT_CAPTURED)}
+        for link in job.links:
+            if link.source in tables and fnmatchcase(link.target, pattern):
+                reason = f"{FOLLOWS} job {job.name}, which can't capture this table"
+                yield Difference(link.source, reason)
 
 
 def _inherited(job: JobStatus, causes: Mapping[str, str]) -> Iterator[Difference]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import shlex
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -45,6 +47,11 @@ class Copies:
     def fill(self, format: str, *capture_options: str, mode: str = "--upsert") -> None:
         self.pipeline.capture("public.*", *capture_options)
         self.pipeline.command(*self.arguments(format), "--until-end", *mode.split())
+
+    def differing(self) -> list[str]:
+        with Admin(self.pipeline.servers) as admin:
+            (job,) = (each for each in admin.list_jobs() if each.name == self.name)
+        return [each.table for each in job.differences]
 
     def outcome(self, *options: str) -> tuple[int, str, str]:
         return outcome_of("-b", self.pipeline.servers, "jobs", "verify", self.name, *options)
@@ -170,11 +177,52 @@ def test_it_says_what_the_capture_has_left_out_unasked(copies: Copies) -> None:
     copies.fill("postgres", "--exclude-column=orders.note")
     copies.source.run("ALTER TABLE orders RENAME note TO remark")
     copies.pipeline.capture("public.*")
-    assert copies.verify(status=0)["orders"]["excluded_columns"] == ["remark"]
+    assert copies.verify(status=1)["orders"]["missing_columns"] == ["remark"]
 
     copies.source.run("UPDATE orders SET remark = NULL WHERE id = 1")
     copies.pipeline.capture("public.*")
-    assert "the column remark is left out" in copies.verify(status=0)["orders"]["reason"]
+    assert "the column remark is left out" in copies.verify(status=1)["orders"]["reason"]
+    copies.pipeline.capture("public.*", "--exclude-column=orders.remark")
+    assert copies.verify(status=0)["orders"]["excluded_columns"] == ["remark"]
+
+
+def test_a_copy_without_a_generated_column_differs_until_that_is_excluded(copies: Copies) -> None:
+    kind = "VIRTUAL" if copies.source.server.version >= 18 else "STORED"
+    copies.source.run(
+        f'CREATE TABLE t (id int PRIMARY KEY, old int, "a b" int GENERATED ALWAYS AS (id) {kind})'
+    )
+    sink = (*copies.arguments("postgres"), "--until-end", "--upsert")
+    # The difference must not keep the copy from following a migration.
+    for change in ("INSERT INTO t VALUES (1)", "ALTER TABLE t DROP old; INSERT INTO t VALUES (2)"):
+        copies.source.run(change)
+        output = copies.pipeline.capture("public.*")
+        assert "lacks the generated column a b" in copies.pipeline.command(*sink, status=1)
+    table = copies.verify(status=1)["t"]
+    assert (table["missing_columns"], counts(table)) == (["a b"], {})
+
+    advice = output.partition("start the capture with ")[2].splitlines()[0]
+    copies.fill("postgres", *shlex.split(advice))
+    assert copies.verify(status=0)["t"]["excluded_columns"] == ["a b"]
+
+
+def test_a_row_that_moves_during_the_comparison_counts_once(
+    copies: Copies, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copies.source.run(*ORDERS)
+    copies.fill("delta")
+    normalized = comparison.normalized
+    ids = itertools.count(1)
+
+    def move_a_row(*arguments: Any) -> Any:
+        copies.source.run(f"UPDATE orders SET id = id WHERE id = {next(ids)}")
+        return normalized(*arguments)
+
+    monkeypatch.setattr(comparison, "normalized", move_a_row)
+    with copies.source.server.connect(copies.source.name) as old_reader:
+        # Its snapshot keeps the pages full, so that each update moves a row to the table's end.
+        old_reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        orders = copies.verify(status=0)["orders"]
+    assert (orders["source_rows"], orders["copy_rows"]) == (2000, 2000)
 
 
 def test_partitions_and_odd_names_and_keys_are_compared(copies: Copies) -> None:
@@ -283,7 +331,10 @@ def test_a_migration_does_not_wait_for_the_comparison(
 def test_a_table_without_a_topic_is_reported_if_both_jobs_want_it(copies: Copies) -> None:
     copies.source.run(*ORDERS, "CREATE TABLE offers (n int)", "CREATE TABLE unwanted (n int)")
     copies.pipeline.capture("o*")
-    copies.pipeline.command(*copies.arguments("postgres"), "--until-end", "--upsert")
+    output = copies.pipeline.command(*copies.arguments("postgres"), "--until-end", "--upsert")
+    assert "public.offers differs" in output
+    assert copies.differing() == ["public.offers"]
+    assert f"job {copies.name}: public.offers" in copies.pipeline.command("doctor", status=1)
     tables = copies.verify(status=1)
     assert {name: each["result"] for name, each in tables.items()} == {
         "offers": "differs",
@@ -291,9 +342,11 @@ def test_a_table_without_a_topic_is_reported_if_both_jobs_want_it(copies: Copies
     }
     assert "PRIMARY KEY" in tables["offers"]["reason"].upper()
     copies.pipeline.capture("o*", "--exclude", "offers")
+    assert copies.differing() == []
     assert list(copies.verify(status=0)) == ["orders"]
     copies.pipeline.capture("o*")
     copies.pipeline.command(*copies.arguments("postgres", "or*"), "--until-end", "--upsert")
+    assert copies.differing() == []
     assert list(copies.verify(status=0)) == ["orders"]
 
 

@@ -158,18 +158,19 @@ class Attempt:
         reasons |= self._tables.uncaptured()
         self._progress.differences = [Difference(*each) for each in reasons.items()]
         self._progress.links = tuple(
-            Link(name, table.topic)
-            for name, table in self._state.tables.items()
-            if name in survey.tables
+            Link(name, self._state.topic_of(name, prefix=options.prefix))
+            for name in survey.tables
+            if name in self._state.tables or name in reasons
         )
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
+        server = self._database.server()
         awaited = [self._blocker, *(f"the lock on {name}" for name in self._locked)]
         self._progress.warnings = [
             *(f"a snapshot waits for {each} to end" for each in awaited if each and pending),
             *(f"{name}: {differing[name].difference}" for name in repairs),
-            *server_warnings(self._database.server()),
+            *server_warnings(server),
             *(text for name, text in problems if name not in (*options.tables, *repairs, *reasons)),
-            *partition_warnings(survey),
+            *partition_warnings(survey, server),
         ]
         is_copying = bool(pending or repairs)
         self._progress.is_copying = is_copying

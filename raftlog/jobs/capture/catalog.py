@@ -17,7 +17,7 @@ from raftlog.records.captured.values import ValueType
 
 from .connections import Connection
 from .pgoutput import Column
-from .state import ColumnShape, Shape
+from .state import ColumnShape, KeyShape, Shape
 
 # From this version on, a publication can include stored generated columns.
 GENERATED_VERSION: Final = 180000
@@ -70,6 +70,14 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
         SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing
     ) AS filled,
     relnatts, reltoastrelid,
+    (
+        SELECT xmin::text::int8 FROM pg_depend
+        WHERE (classid, objid, refclassid) = (c.tableoid, c.oid, n.tableoid)
+    ) AS schema_xid,
+    coalesce(
+        (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'), 0
+    ) AS key_oid,
+    (SELECT relfilenode FROM pg_class WHERE oid = indexrelid) AS key_file,
     ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = c.oid AND attisdropped) AS dropped,
     pg_has_role(relowner, 'USAGE') AS is_owned,
     has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
@@ -188,6 +196,7 @@ class Table:
     columns: tuple[Column, ...]  # Those that PostgreSQL streams.
     declarations: dict[str, Declaration]
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
+    virtual: tuple[str, ...]  # Those of them that are computed at each read.
     unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
     dropped_numbers: tuple[int, ...]  # The `attnum` of each column that it once had.
@@ -209,6 +218,10 @@ class Table:
     @property
     def name(self) -> str:
         return f"{self.schema}.{self.table}"
+
+    @property
+    def parts(self) -> tuple[Part, ...]:
+        return (self.root, *self.partitions)
 
     @property
     def search_path(self) -> str:
@@ -280,6 +293,8 @@ def _table_of(
         {each.oid: tuple(each.attributes) for each in types if each.attributes},
         root.reltoastrelid,
         {part.oid: part.reltoastrelid for part in with_rows if part is not root},
+        root.schema_xid or 0,
+        {part.oid: KeyShape(part.key_oid, part.key_file) for part in with_rows if part.key},
     )
     return Table(
         schema=root.nspname,
@@ -296,6 +311,7 @@ def _table_of(
             for each in sent
         },
         unpublished=tuple(each.attname for each in columns if each.attgenerated not in streamed),
+        virtual=tuple(each.attname for each in columns if each.attgenerated == "v"),
         unreadable=tuple(each.attname for each in sent if not each.may_read),
         filled=frozenset(name for part in parts for name in part.filled),
         dropped_numbers=tuple(root.dropped),

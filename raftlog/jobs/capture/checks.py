@@ -97,12 +97,7 @@ def primary_of(database: Database) -> Server:
 
 
 def requirements_of(options: CaptureOptions, database: Database, server: Server) -> Requirements:
-    return Requirements(
-        options,
-        server,
-        version=database.version,
-        publication_options=database.publication_options(),
-    )
+    return Requirements(options, server, publication_options=database.publication_options())
 
 
 def problems_of(

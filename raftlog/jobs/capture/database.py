@@ -49,6 +49,7 @@ SELECT current_database() AS database, quote_ident(current_database()) AS quoted
     current_setting('synchronized_standby_slots', true) AS awaited_standbys,
     (SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user) AS may_replicate,
     has_database_privilege(current_database(), 'CREATE') AS may_create,
+    EXISTS (SELECT FROM pg_event_trigger WHERE evtname = %s AND evtenabled <> 'D') AS has_trigger,
     CASE WHEN to_regrole('rds_replication') IS NOT NULL THEN 'rds'
         WHEN to_regrole('neon_superuser') IS NOT NULL THEN 'neon' END AS service
 """
@@ -114,6 +115,7 @@ class Server(NamedTuple):
     awaited_standbys: str | None  # `synchronized_standby_slots`, or None before PostgreSQL 17.
     may_replicate: bool
     may_create: bool
+    has_trigger: bool  # True if the guide's event trigger maintains the publication.
     service: str | None  # "rds" or "neon". These do not allow ALTER SYSTEM.
 
 
@@ -198,7 +200,7 @@ class Database:
         self.connection.execute(END_SESSIONS_QUERY, [self._application, pid, pid])
 
     def server(self) -> Server:
-        return Server(*self._row(SERVER_QUERY))
+        return Server(*self._row(SERVER_QUERY, self._options.slot))
 
     def wal_lsn(self) -> Lsn:
         return parse_lsn(self._row("SELECT pg_current_wal_flush_lsn()::text")[0])

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.text.names import quoted_with_hint
 
-from .catalog import GENERATED_VERSION, Part, Table
+from .catalog import Part, Table
 from .database import Server, Survey
 from .options import CaptureOptions, matches
 
@@ -16,6 +16,7 @@ NEW_PARTITIONS = (
     "it is partitioned and has no primary key, so while it is published, the UPDATEs and DELETEs "
     "of each new partition fail until that has REPLICA IDENTITY FULL"
 )
+SET_UP = "the set-up in `raftlog docs copy-a-database`"
 # How to switch on logical replication on the hosted services that allow no ALTER SYSTEM.
 WAL_LEVEL_ADVICE: dict[str | None, str] = {
     "rds": "set rds.logical_replication to 1 in its parameter group, and reboot the instance",
@@ -73,16 +74,33 @@ def server_warnings(server: Server) -> Iterator[str]:
         )
 
 
-def partition_warnings(survey: Survey) -> Iterator[str]:
+def partition_warnings(survey: Survey, server: Server) -> Iterator[str]:
+    if server.has_trigger:
+        return
     for name, table in survey.tables.items():
         if table.membership_oid is not None and _has_unsafe_partitions(table):
-            yield f"{name}: {NEW_PARTITIONS}. Set it when you create one, or add a primary key"
+            yield f"{name}: {NEW_PARTITIONS}. Set it when you create one, or use {SET_UP}"
 
 
-def lacks_identity(table: Table) -> list[Part]:
-    """Return the parts of a table whose UPDATEs and DELETEs fail while it is published."""
-    parts = (table.root, *table.partitions)
-    return [part for part in parts if not _identifies_rows(part, table.root.key)]
+def refuses_updates(table: Table) -> bool:
+    """True if some UPDATEs and DELETEs of a table fail while it is published."""
+    return bool(_without_identity(table) or _with_virtual_identity(table))
+
+
+def _without_identity(table: Table) -> list[Part]:
+    return [part for part in table.parts if not _identifies_rows(part, table.root.key)]
+
+
+def _with_virtual_identity(table: Table) -> list[Part]:
+    return [part for part in table.parts if table.virtual and part.identity == "f"]
+
+
+def _identity_sql(parts: Iterable[Part], identity: str) -> str:
+    return " ".join(f"ALTER TABLE {part.quoted} REPLICA IDENTITY {identity};" for part in parts)
+
+
+def _publication_list(tables: Iterable[Table]) -> str:
+    return ", ".join(f"ONLY {table.root.quoted}" for table in tables)
 
 
 def _has_unsafe_partitions(table: Table) -> bool:
@@ -94,11 +112,10 @@ class Requirements:
     """Decides which of the wanted tables can be captured."""
 
     def __init__(
-        self, options: CaptureOptions, server: Server, *, version: int, publication_options: str
+        self, options: CaptureOptions, server: Server, *, publication_options: str
     ) -> None:
         self._options = options
         self._server = server
-        self._version = version
         self._publication_options = publication_options
 
     def problems(self, survey: Survey) -> dict[str, str]:
@@ -121,6 +138,33 @@ class Requirements:
                 problems[name] = f"{name}: {'; '.join(found)}".replace(";;", ";")
         return problems
 
+    def migration_risks(self, survey: Survey) -> Iterator[str]:
+        """Yield how the publication can make a later migration fail, and the SQL against it."""
+        alter = f"ALTER PUBLICATION {self._options.slot}"
+        problems = self.problems(survey)
+        tables = [table for name, table in survey.tables.items() if name not in problems]
+        if any(table.membership_oid and not table.is_listed for table in tables):
+            yield (
+                "a whole schema is published, so the UPDATEs and DELETEs of each new table "
+                "without a key fail. To list the tables instead, which copies them again, "
+                f"run {alter} SET TABLE {_publication_list(tables)};"
+            )
+        if self._server.has_trigger:
+            return
+        # FULL conflicts with a virtual column, and would take away a key that is only an index.
+        unsuited = [table for table in tables if table.virtual or table.root.identity == "i"]
+        parts = [part for table in tables if table not in unsuited for part in table.parts]
+        if keyed := [part for part in parts if part.identity != "f"]:
+            yield (
+                "a migration that drops a primary key and then updates rows fails in a published "
+                f"table. To prevent that, at the cost of more WAL, run {_identity_sql(keyed, 'FULL')}"
+            )
+        for table in unsuited:
+            yield (
+                f"{table.name}: a migration that drops its key and then updates rows fails, "
+                f"unless it begins with {alter} DROP TABLE {_publication_list([table])};"
+            )
+
     def unmatched_exclusions(self, survey: Survey) -> list[str]:
         columns = [
             f"{name}.{column}"
@@ -134,8 +178,7 @@ class Requirements:
         ]
 
     def _problems_of(self, table: Table, survey: Survey) -> Iterator[str]:
-        parts = (table.root, *table.partitions)
-        if any(part.kind not in "rp" or not part.is_logged for part in parts):
+        if any(part.kind not in "rp" or not part.is_logged for part in table.parts):
             yield "the WAL has no changes of views, or of foreign and unlogged tables"
             return
         if not table.columns:
@@ -157,25 +200,21 @@ class Requirements:
         Without a usable identity, PostgreSQL refuses each UPDATE and DELETE of a published table.
         """
         key = table.root.key
-        parts = (table.root, *table.partitions)
-        if lacking := lacks_identity(table):
-            # With an index, the events have a key. Without one, a sink can only append them.
-            identity = f"USING INDEX {table.usable_index}" if table.usable_index else "FULL"
-            statements = " ".join(
-                f"ALTER TABLE {part.quoted} REPLICA IDENTITY {identity};" for part in lacking
+        if table.virtual and refuses_updates(table):
+            usable = f"USING INDEX {table.usable_index}" if table.usable_index else "DEFAULT"
+            first = "" if key or table.usable_index else "give it a primary key, and "
+            yield (
+                "its UPDATEs fail while it is published, because with the virtual column "
+                f"{table.virtual[0]}, only a key can be its replica identity: "
+                f"{first}run {_identity_sql(table.parts, usable)}"
             )
-            limit = "" if key or table.usable_index else ", if no sink needs --upsert for it,"
+        elif lacking := _without_identity(table):
+            # With an index, the events have a key, so that the topic can be compacted.
+            identity = f"USING INDEX {table.usable_index}" if table.usable_index else "FULL"
             yield (
                 "its UPDATEs and DELETEs fail while it is published, because it has no replica "
                 "identity: give it a primary key that is not deferrable, "
-                f"or{limit} run {statements}"
-            )
-        is_full = any(part.identity == "f" for part in parts)
-        if table.unpublished and is_full and self._version >= GENERATED_VERSION:
-            yield (
-                "its UPDATEs fail while it is published, because it has REPLICA IDENTITY FULL and "
-                f"the virtual column {table.unpublished[0]}: run "
-                f"ALTER TABLE {table.root.quoted} REPLICA IDENTITY DEFAULT;"
+                f"or run {_identity_sql(lacking, identity)}"
             )
         for column in key:
             if column in table.unpublished:
@@ -203,6 +242,8 @@ class Requirements:
                 f"the publication has only some of its rows or columns: run "
                 f"ALTER PUBLICATION {name} DROP TABLE ONLY {table.root.quoted};"
             )
+        if self._server.has_trigger and refuses_updates(table):
+            return  # The trigger publishes it as soon as that is safe.
         may_change = self._server.may_create if publication is None else publication.is_owned
         if table.membership_oid is None and _has_unsafe_partitions(table):
             create = f"CREATE PUBLICATION {name} WITH ({self._publication_options}); "

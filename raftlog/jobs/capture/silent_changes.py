@@ -43,6 +43,8 @@ def silent_changes(
         _column_changes(old, table, hidden, are_alike, is_rewritten=bool(rewritten))
     )
     yield from column_changes
+    if _may_have_had_duplicates(old, table) and not column_changes:
+        yield SilentChange("its primary key was dropped and added again", removes_keys=True)
     if known.truncated_lsn:  # That explains a new file, but not a new TOAST table.
         rewritten = {oid for oid in rewritten if _has_new_toast_table(oid, old, new)}
     if old.toast_oid:
@@ -73,6 +75,19 @@ def silent_changes(
 
 def renamed_label(label: str, table: Table) -> SilentChange:
     return SilentChange(f"the enum value {label} was renamed", _has_alterable_key(table))
+
+
+def _may_have_had_duplicates(old: Shape, table: Table) -> bool:
+    """With REPLICA IDENTITY FULL, the stream does not show that a table had no key for a time.
+
+    If two rows had the same key meanwhile, the delete of one has removed both from the topic.
+    """
+    return any(
+        before.constraint_oid != now.constraint_oid and before.index_file != now.index_file
+        for part in table.parts
+        if part.identity == "f"
+        if (before := old.keys.get(part.oid)) and (now := table.shape.keys.get(part.oid))
+    )
 
 
 def _has_new_toast_table(oid: int, old: Shape, new: Shape) -> bool:

@@ -16,6 +16,7 @@ from .options import slot_of
 from .state import Identity
 
 APPLICATION: Final = "raftlog jobs remove"
+TRIGGER_QUERY: Final = "SELECT FROM pg_catalog.pg_event_trigger WHERE evtname = %s"
 CLOSE_S_MAX: Final = 2.0  # The server needs a moment to end the sessions of a capture that ended.
 
 
@@ -38,6 +39,10 @@ def drop_slot(name: str, identity: Identity, url: str) -> list[str]:
             connection.execute(f"DROP PUBLICATION IF EXISTS {slot}")
         except errors.InsufficientPrivilege:
             notes.append(f"the publication stays; as its owner, run DROP PUBLICATION {slot};")
+        if connection.execute(TRIGGER_QUERY, [slot]).rowcount:
+            notes.append(
+                f"the event triggers stay; as their owner, run DROP SCHEMA {slot} CASCADE;"
+            )
         return notes
 
 

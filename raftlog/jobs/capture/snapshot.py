@@ -155,8 +155,6 @@ class Step:
             events.add_truncation(events.source(self._moment, self._lsn), snapshot_number=number)
         again = " again" if is_repeated else ""
         self._progress.say(f"{table.name}: copying its rows into {topic}{again}")
-        for column in table.unpublished:
-            self._progress.say(f"{table.name}: the WAL lacks the generated column {column}")
         return events
 
     def _try_lock(self, table: Table) -> bool:

@@ -16,13 +16,20 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.work import Fenced, PossibleLoss
 from raftlog.records.captured.definition_reader import DefinitionReader
 
-from .checks import check_options, idle_exclusions, problems_of, will_follow_migrations
+from .checks import (
+    check_options,
+    idle_exclusions,
+    problems_of,
+    requirements_of,
+    will_follow_migrations,
+)
 from .connections import address_of
 from .continuity import check_history, check_publication, check_slot, unknown_slot
 from .database import Database, Server
 from .losses import Loss
 from .options import CaptureOptions, distinct_topic, usual_topic
 from .progress import Progress
+from .requirements import SET_UP
 from .state import VERSION, Identity, State, TableState
 from .topics import (
     ensure_definitions_topic,
@@ -103,11 +110,11 @@ class Starter:
             raise self._refusal(problems)
         for pattern in idle_exclusions(options, database):
             self._progress.say(f"--exclude {pattern} matches none of the tables of the patterns")
-        existing = database.survey().all_names
+        survey = database.survey()
         omitted = [
             name
             for name, table in state.tables.items()
-            if table.is_followed and name in existing and not options.wants(name)
+            if table.is_followed and name in survey.all_names and not options.wants(name)
         ]
         if omitted and not options.accepts_loss:
             raise InvalidArgument(
@@ -119,6 +126,11 @@ class Starter:
             self._progress.say(
                 f"{name} is not named or is excluded, so its topic gets no more changes"
             )
+        risks = list(requirements_of(options, database, server).migration_risks(survey))
+        for risk in risks:
+            self._progress.say(risk)
+        if risks and not server.has_trigger:
+            self._progress.say(f"to protect all migrations, also of later tables, use {SET_UP}")
 
     def _refusal(self, problems: list[str]) -> ClientError:
         """Return the error for these problems. If they are too long for it, each gets a line."""
@@ -242,6 +254,7 @@ class Starter:
             server_version=database.version,
             tables=tuple(options.tables),
             excluded_tables=options.excluded_tables,
+            excluded_columns=options.excluded,
             follows_migrations=follows_migrations,
         )
         writer.commit()

@@ -52,6 +52,7 @@ class Identity(Struct, frozen=True):
     server_version: int = 0
     tables: tuple[str, ...] = ()  # The names and patterns of its last start.
     excluded_tables: tuple[str, ...] = ()
+    excluded_columns: tuple[str, ...] = ()
     # False for a capture of an earlier release that has not opted in. It writes no definitions,
     # reads no large values, and copies a table again only with a `t`.
     follows_migrations: bool = False
@@ -74,6 +75,13 @@ class ColumnShape(Struct, frozen=True):
     xmin: int  # The transaction that last changed the column's definition.
 
 
+class KeyShape(Struct, frozen=True):
+    """REINDEX changes only the file, and a new type without a rewrite only the constraint."""
+
+    constraint_oid: int
+    index_file: int
+
+
 class Shape(Struct, frozen=True):
     """The parts of a table's definition whose change can alter rows without events."""
 
@@ -85,6 +93,9 @@ class Shape(Struct, frozen=True):
     attributes: dict[int, tuple[int, ...]] = {}  # The `attnum`s of its composite types, by OID.
     toast_oid: int = 0  # Its TOAST table. It is 0 if there is none, or if that was not stored.
     partition_toast_oids: dict[int, int] = {}  # The same for each partition, by OID.
+    # The transaction that put it into its schema. It is 0 if this and `keys` were not stored.
+    schema_xid: int = 0
+    keys: dict[int, KeyShape] = {}  # The primary key of each entry of `files`.
 
     def toast_oid_of(self, oid: int) -> int:
         """Return the TOAST table of an entry of `files`, or 0. A partitioned table has none."""
@@ -113,6 +124,7 @@ class Description(Struct, frozen=True):
     renamed_to: str = ""
     difference: str = ""
     is_repairing: bool = False
+    has_right_values: bool = False
 
 
 class TableState(Struct, frozen=True):

@@ -16,6 +16,7 @@ import msgspec
 from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
+from raftlog.pipeline.links import NOT_CAPTURED
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.shell import shell_command
 
@@ -35,7 +36,7 @@ from .hidden_columns import (
 )
 from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
-from .requirements import Requirements, lacks_identity
+from .requirements import Requirements, refuses_updates
 from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
 from .state import ColumnShape, SentColumns, State, TableState
@@ -195,7 +196,7 @@ class FollowedTables:
     def uncaptured(self) -> dict[str, str]:
         """Return why each table that only a pattern names has no topic."""
         return {
-            name: f"it is not captured, because {self._problem_of(name)} (--exclude leaves it out)"
+            name: f"{NOT_CAPTURED}, because {self._problem_of(name)} (--exclude leaves it out)"
             for name in self.problems
             if name not in self._state.tables and name not in self._options.tables
         }
@@ -227,7 +228,7 @@ class FollowedTables:
         if not self._state.follows_migrations:
             return
         for name, table in survey.tables.items():
-            if table.membership_oid is None or not lacks_identity(table):
+            if table.membership_oid is None or not refuses_updates(table):
                 continue
             known = self._state.tables.get(name)
             has_left = False
@@ -244,6 +245,8 @@ class FollowedTables:
             self._give_up(name, "it was dropped or renamed" if is_wanted else "it is not named")
         elif table.membership_oid != known.membership_oid or table.is_filtered:
             self._give_up(name, "its entry in the publication was changed")
+        elif not table.is_listed and known.shape.schema_xid not in (0, table.shape.schema_xid):
+            self._give_up(name, "it was outside its published schema for a time")
         elif table.published_ancestor or not table.root.is_logged:
             self._give_up(name, "the stream no longer has its changes")
         elif table.root.key != known.key or _may_have_new_order(known, table):
@@ -266,7 +269,7 @@ class FollowedTables:
         """Note what an earlier release may have left wrong in the topic."""
         # It did not record whether its warnings are about keys.
         self._state.change_table(table.name, needs_truncation=bool(known.warnings))
-        has_whole_events = all(part.identity == "f" for part in (table.root, *table.partitions))
+        has_whole_events = all(part.identity == "f" for part in table.parts)
         if not has_whole_events and self._database.may_have_large_values(table):
             self._state.warn(table.name, "its earlier events may lack large values")
 

@@ -64,7 +64,7 @@ def continue_after_upgrade(state: State, database: Database, say: Callable[[str]
         state.change_table(
             known.name,
             membership_oid=table.membership_oid or 0,
-            shape=replace(known.shape, links=links),
+            shape=replace(known.shape, links=links, schema_xid=table.shape.schema_xid),
         )
     say("pg_upgrade has kept the slot, so the capture continues on the new server")
 

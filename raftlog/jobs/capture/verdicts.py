@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftlog.records.captured.definitions import Status
@@ -28,6 +29,7 @@ class Verdict(NamedTuple):
     difference: str = ""
     is_repairing: bool = False
     renamed_to: str = ""
+    has_right_values: bool = False
 
 
 def judge_followed(
@@ -64,12 +66,6 @@ def judge_followed(
             "If it is, give --exclude-column for it. "
             f"If it is not, run: {_snapshot_command(options, known)}"
         )
-    children = [] if table is None else [each for each in table.children if not options.wants(each)]
-    if children:
-        return Verdict(
-            difference="its topic lacks the rows of the tables that inherit from it, such as "
-            f"{children[0]}. Each gets a topic of its own: capture them too, by name or by pattern"
-        )
     if causes:
         return Verdict(difference=f"{causes}. The capture will copy it again", is_repairing=True)
     if is_running and known.is_repair:
@@ -79,7 +75,23 @@ def judge_followed(
     if awaits_survey(known):
         names = ", ".join(name for name in known.columns if name not in known.hidden)
         return Verdict(difference=f"{OTHER_COLUMNS} to {names}. {AWAITS_SURVEY}", is_repairing=True)
-    return Verdict()
+    omissions = "" if table is None else "; ".join(_omissions(options, table))
+    return Verdict(difference=omissions, has_right_values=bool(omissions))
+
+
+def _omissions(options: CaptureOptions, table: Table) -> Iterator[str]:
+    """Yield what a query of the table returns, but no snapshot brings into its topic."""
+    if children := [each for each in table.children if not options.wants(each)]:
+        yield (
+            "its topic lacks the rows of the tables that inherit from it, such as "
+            f"{children[0]}. Each gets a topic of its own: capture them too, by name or by pattern"
+        )
+    if columns := [each for each in table.unpublished if not options.excludes(table.name, each)]:
+        exclusions = shell_command(*(f"--exclude-column={table.name}.{each}" for each in columns))
+        yield (
+            f"the WAL lacks the generated column {' and '.join(columns)}. "
+            f"To accept that, start the capture with {exclusions}"
+        )
 
 
 def judge_unfollowed(known: TableState, survey: Survey, *, problem: str | None) -> Verdict:

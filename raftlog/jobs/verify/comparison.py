@@ -146,12 +146,16 @@ class Comparison:
             len(plan.key),
             described.table.operator_schemas,
         )
-        self._suspects.add_round(
+        corrections = self._suspects.add_round(
             self.topic,
             copy=rows(COPY, copy.batches(list(plan.columns.values()), len(plan.key), keys)),
             source=rows(SOURCE, table.batches(keys)),
             is_first=is_first,
         )
+        # The first round can meet an updated row twice, or miss it. Only a key finds it again.
+        if plan.key:
+            for side, count in corrections.items():
+                self._row_counts[side] += count
 
     def _conclude(self, described: SourceTable, plan: _Plan) -> None:
         rows = self._suspects.summary(self.topic, key=plan.key, columns=list(plan.columns))
@@ -180,7 +184,7 @@ def _plan_of(described: SourceTable, copy_names: dict[str, str]) -> _Plan:
     found = {
         name: copy_names[field] for name, field in described.fields.items() if field in copy_names
     }
-    missing = [name for name in described.types if name not in found]
+    missing = [name for name in described.required if name not in found]
     key = list(described.table.root.key)
     if not found.keys() >= set(key):
         key = []

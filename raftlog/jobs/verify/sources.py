@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.ids import CAPTURE_TOPIC_PREFIX
@@ -16,7 +18,7 @@ from raftlog.jobs.capture.connections import (
     open_connection,
     parse_url,
 )
-from raftlog.jobs.capture.options import is_selected, slot_of
+from raftlog.jobs.capture.options import is_selected, matches, slot_of
 from raftlog.jobs.capture.pgoutput import Lsn, parse_lsn
 from raftlog.jobs.capture.state import TableState
 from raftlog.jobs.capture.topics import read_state
@@ -45,9 +47,10 @@ class SourceTable(NamedTuple):
     """A table as the catalog has it now."""
 
     table: Table
-    types: dict[str, ValueType]  # Of the columns that a copy must have.
+    types: dict[str, ValueType]  # For each column that the capture sends.
     fields: dict[str, str]  # The name in events of each of those columns.
     excluded: list[str]
+    required: list[str]  # All other columns, even those that the capture can't send.
     difference: str  # Why the capture says that the topic differs from it, if it does.
 
 
@@ -116,26 +119,33 @@ class Source:
         known = self.tables[topic]
         definition = self._definitions.of(topic)
         fields = {} if definition is None else {one.name: one.field for one in definition.columns}
-        # The state learns the new name of an excluded column only from an event.
-        hidden = {*known.hidden, *(() if definition is None else definition.omitted)}
         with database_errors(), reading(self.connection):
             table = self._catalog_table(known)
             if table is None:
                 return None
+            names = [*(column.name for column in table.columns), *table.unpublished]
+            excluded = [name for name in names if self._is_excluded(known, name)]
             type_of = Types(self.connection).of
             types = {
                 name: type_of(oid, modifier)
                 for name, oid, modifier in table.columns
-                if name not in hidden
+                if name not in (*excluded, *known.hidden)
             }
-        excluded = [column.name for column in table.columns if column.name not in types]
         return SourceTable(
             table,
             types,
             {name: fields.get(name, name) for name in types},
-            [*excluded, *table.unpublished],
+            excluded,
+            [name for name in names if name not in excluded],
             "" if definition is None else definition.difference,
         )
+
+    def _is_excluded(self, known: TableState, column: str) -> bool:
+        """True if the user has left out a column, at the capture's last start or before."""
+        assert self._state.identity is not None
+        patterns = self._state.identity.excluded_columns
+        is_named = any(matches(f"{known.name}.{column}", pattern) for pattern in patterns)
+        return is_named or (column in known.hidden and column not in known.doubted)
 
     def _catalog_table(self, known: TableState) -> Table | None:
         name = f"{known.schema}.{known.table}"
@@ -179,7 +189,10 @@ class Source:
             return known.snapshot == "done"
         with database_errors(), reading(self.connection):
             table = self._catalog_table(known)
-        return known.snapshot == "done" and table is not None and table.shape == known.shape
+        if known.snapshot != "done" or table is None:
+            return False
+        # A capture of an earlier release does not store these two.
+        return known.shape in (table.shape, replace(table.shape, schema_xid=0, keys={}))
 
 
 def find_sources(brokers: Brokers, url: str | None) -> tuple[list[Source], list[str]]:

@@ -116,8 +116,12 @@ class Suspects:
 
     def add_round(
         self, name: str, *, copy: Iterable[Row], source: Iterable[Row], is_first: bool
-    ) -> None:
-        """Judge a table by its rows. After the first round, those of `undecided_keys` suffice."""
+    ) -> Counter[int]:
+        """Judge a table by its rows. After the first round, those of `undecided_keys` suffice.
+
+        Return how many more rows each side has for these keys than in the round before.
+        """
+        corrections: Counter[int] = Counter()
         with _file_errors():
             self._file.executescript("DELETE FROM reading; DELETE FROM suspect_reading")
             for side, rows in ((COPY, copy), (SOURCE, source)):
@@ -126,7 +130,11 @@ class Suspects:
                 self._file.execute(FIND_SUSPECTS, [name])
             self._file.execute(KEEP_SUSPECTS, [name])
             for key, before in self._undecided(name):
-                self._judge(name, key, before)
+                now = self._judge(name, key, before)
+                if before is not None:
+                    corrections[COPY] += now.copy.count - before.copy.count
+                    corrections[SOURCE] += now.source.count - before.source.count
+        return corrections
 
     def _undecided(self, name: str) -> Iterator[tuple[str, Both | None]]:
         """Yield page by page, so that the caller may change the table."""
@@ -139,7 +147,7 @@ class Suspects:
             for key, last in page:
                 yield key, last and msgspec.msgpack.decode(last, type=Both)
 
-    def _judge(self, name: str, key: str, before: Both | None) -> None:
+    def _judge(self, name: str, key: str, before: Both | None) -> Both:
         query = "SELECT side, count, digest, version, cells FROM suspect_reading WHERE key = ?"
         sides = {side: Found(*found) for side, *found in self._file.execute(query, [key])}
         now = Both(sides.get(COPY, Found()), sides.get(SOURCE, Found()))
@@ -151,6 +159,7 @@ class Suspects:
                 "UPDATE suspects SET last = ?, verdict = ? WHERE name = ? AND key = ?",
                 [msgspec.msgpack.encode(now), verdict, name, key],
             )
+        return now
 
     def undecided_keys(self, name: str, *, count_max: int) -> list[str]:
         query = "SELECT key FROM suspects WHERE name = ? AND verdict = 'undecided' LIMIT ?"

@@ -99,6 +99,8 @@ class Definition(Struct, frozen=True, kw_only=True):
     # they are, and for a table that is gone. During a first snapshot it is empty, too.
     difference: str = ""
     is_repairing: bool = False  # True if the capture will end the difference without an operator.
+    # True if the difference is only something that the topic leaves out, such as a column.
+    has_right_values: bool = False
     # Where the capture has left the topic, if the status is "removed". Exclusive, by partition.
     final_offsets: dict[int, Offset] = {}
 

@@ -299,7 +299,7 @@ class Copy:
         lost = self._lost_columns(migration)
         has_snapshot = self._has_snapshot(definition, migration) and not lost
         # The old values may not fit the new columns. Only a snapshot can end that.
-        if definition.difference and not migration.only_adds:
+        if definition.difference and not (definition.has_right_values or migration.only_adds):
             return definition.difference
         if definition.is_repairing and (migration.added or not has_snapshot):
             return f"{AWAITS_SNAPSHOT}; {KEEPS_ROWS}"

@@ -23,7 +23,9 @@ from raftlog.codes import Code
 from raftlog.jobs.runtime.health import STUCK_AFTER_S
 from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import Alert, Difference, Link, OnReport, PossibleLoss, WorkReport
+from raftlog.pipeline.assessment import uncaptured
 from raftlog.pipeline.owners import Pipeline
+from raftlog.pipeline.status import JobStatus
 from raftlog.tables.client import TableClient
 from raftlog.text.display import counted, duration_text
 
@@ -140,7 +142,10 @@ class PatternSink:
 
         An error of one table is not raised. The reports have it.
         """
-        self._recall_tables()
+        reports = Pipeline(self._client.brokers).reports
+        for difference in uncaptured(reports, self._pattern):
+            self._warn(str(difference))
+        self._recall_tables(reports)
         self._find_topics()
         if not self._tables:
             if self._until_end:
@@ -180,11 +185,11 @@ class PatternSink:
             for thread in threads:
                 thread.join()
 
-    def _recall_tables(self) -> None:
+    def _recall_tables(self, reports: list[JobStatus]) -> None:
         """Add the tables of the last run. A user can't list a topic whose right was removed."""
         own = published(self._stores.destination)
         visible = self._client.topic_names()
-        jobs = [job for job in Pipeline(self._client.brokers).reports if job.destination == own]
+        jobs = [job for job in reports if job.destination == own]
         for link in (link for job in jobs for link in job.links):
             if link.source in visible or self._has_table(link.source):
                 self._tables[link.source] = _Table(link.source, link, until_end=self._until_end)

@@ -1,0 +1,188 @@
+"""A capture makes no migration fail: with the guide's set-up, or with the SQL that it prints."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from raftlog_cli.commands.docs import read_page
+
+from tests.manual_pages import blocks
+
+from .captures import Pipeline
+
+(SET_UP,) = (text for kind, text in blocks(read_page("copy-a-database")) if kind == "sql")
+COLUMNS = "(id int PRIMARY KEY, n int)"
+ROWS = "INSERT INTO @ VALUES (1, 1), (2, 2)"
+PLAIN = f"CREATE TABLE @ {COLUMNS}; {ROWS}"
+PARTITIONED = (
+    f"CREATE TABLE @ {COLUMNS} PARTITION BY LIST (id); "
+    f"CREATE TABLE @_1 PARTITION OF @ FOR VALUES IN (1, 2); {ROWS}"
+)
+DROP_KEY = "ALTER TABLE @ DROP CONSTRAINT @_pkey"
+UPDATE = "UPDATE @ SET n = n + 10"
+WIDER_KEY = f"{DROP_KEY}; {UPDATE}; ALTER TABLE @ ADD PRIMARY KEY (id, n)"
+ADD_VIRTUAL = "ALTER TABLE @ ADD v int GENERATED ALWAYS AS (id) VIRTUAL"
+SWAP = (
+    "TRUNCATE staging.@; INSERT INTO staging.@ VALUES (7, 7); ALTER TABLE @ SET SCHEMA spare; "
+    "ALTER TABLE staging.@ SET SCHEMA public; ALTER TABLE spare.@ SET SCHEMA staging"
+)
+STAGED = f"{PLAIN}; CREATE SCHEMA spare; CREATE SCHEMA staging; CREATE TABLE staging.@ {COLUMNS}"
+# Each table, with what comes before the set-up, and then the transactions of its migration.
+MIGRATIONS = {
+    "wider_key": [PLAIN, f"BEGIN ISOLATION LEVEL SERIALIZABLE; {WIDER_KEY}; COMMIT"],
+    "renumbered": [
+        PLAIN,
+        f"{DROP_KEY}; UPDATE @ SET id = id + 1; ALTER TABLE @ ADD PRIMARY KEY (id)",
+    ],
+    "key_column": [PLAIN, f"ALTER TABLE @ DROP id; {UPDATE}; ALTER TABLE @ ADD PRIMARY KEY (n)"],
+    "cascaded": [
+        f"CREATE DOMAIN code int; CREATE TABLE @ (id code PRIMARY KEY, n int); {ROWS}",
+        f"DROP DOMAIN code CASCADE; {UPDATE}; ALTER TABLE @ ADD PRIMARY KEY (n)",
+    ],
+    "by_index": [
+        f"{PLAIN}; CREATE UNIQUE INDEX i ON @ (id); ALTER TABLE @ REPLICA IDENTITY USING INDEX i",
+        "DROP INDEX CONCURRENTLY i",
+        UPDATE,
+    ],
+    "no_identity": [PLAIN, f"ALTER TABLE @ REPLICA IDENTITY NOTHING; {UPDATE}"],
+    "deferred_key": [f"CREATE TABLE @ (id int PRIMARY KEY DEFERRABLE, n int); {ROWS}", UPDATE],
+    "dbt_model": [
+        "",
+        "CREATE TABLE @__dbt_tmp AS SELECT 1 id, 1 n; ALTER TABLE @__dbt_tmp RENAME TO @",
+        f"CREATE TEMP TABLE new AS TABLE @; DELETE FROM @ USING new WHERE @.id = new.id; {ROWS}",
+    ],
+    "parted": [
+        PARTITIONED,
+        f"CREATE TABLE @_2 PARTITION OF @ DEFAULT; INSERT INTO @ VALUES (3, 3); {WIDER_KEY}",
+    ],
+    "parted_log": [
+        f"{PARTITIONED}; {DROP_KEY}",
+        f"CREATE TABLE @_2 PARTITION OF @ FOR VALUES IN (3); INSERT INTO @ VALUES (3, 3); {UPDATE}",
+        f"CREATE TABLE @_3 {COLUMNS}; ALTER TABLE @ ATTACH PARTITION @_3 DEFAULT; {UPDATE}",
+        "ALTER TABLE @ DETACH PARTITION @_1; DELETE FROM @_1",
+    ],
+    "loaded": [
+        PLAIN,
+        f'ALTER TABLE ONLY public."@" SET UNLOGGED; {UPDATE}; ALTER TABLE @ SET LOGGED',
+        "DO $$ BEGIN EXECUTE format('alter table %I set unlogged', '@'); END $$",
+        "ALTER TABLE @ SET LOGGED",
+    ],
+    "swapped": [STAGED, SWAP, SWAP],
+    "untouched": [PLAIN, "CREATE INDEX CONCURRENTLY ON @ (n)"],
+}
+VIRTUAL_MIGRATIONS = {
+    "virtual_first": [f"{PARTITIONED}; {ADD_VIRTUAL}", WIDER_KEY, "ALTER TABLE @ DROP v"],
+    "virtual_later": [PARTITIONED, WIDER_KEY, f"{ADD_VIRTUAL}; {UPDATE}", "ALTER TABLE @ DROP v"],
+    "virtual_log": [f"{PLAIN}; {DROP_KEY}", f"{ADD_VIRTUAL}; {UPDATE}", "ALTER TABLE @ DROP v"],
+}
+
+
+@pytest.fixture(scope="module")
+def version(each_version: int) -> int:
+    return each_version
+
+
+def on(table: str, *transactions: str) -> list[str]:
+    return [each.replace("@", table) for each in transactions]
+
+
+def advised_sql(output: str) -> list[str]:
+    return re.findall(r"(?:ALTER|DROP) [^;]*;", output)
+
+
+def set_up(pipeline: Pipeline) -> str:
+    """Run the guide's SQL, and return the capture's user."""
+    name = pipeline.database.name
+    pipeline.database.run(SET_UP.replace("shop", name).replace("cdc", f"{name}_cdc"))
+    return f"{name}_cdc"
+
+
+def has_all_rows(pipeline: Pipeline, table: str) -> bool:
+    if pipeline.definition(table).key:
+        return pipeline.is_equal(table)
+    rows = []
+    for event in pipeline.events(table):
+        if event.op == "t":
+            rows.clear()
+        if event.op in "ud":
+            rows.remove(event.value["before"])
+        if event.op in "rcu":
+            rows.append(event.after)
+    return sorted(tuple(row.values()) for row in rows) == sorted(
+        pipeline.database.run(f"TABLE {table}")
+    )
+
+
+def test_with_the_set_up_each_migration_works_and_is_followed(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    migrations = MIGRATIONS | (VIRTUAL_MIGRATIONS if database.server.version >= 18 else {})
+    app = f"{database.name}_app"
+    database.run(f"CREATE ROLE {app}; ALTER DATABASE {database.name} OWNER TO {app}")
+    for table, (before, *_) in migrations.items():
+        database.run(f"SET ROLE {app}", *on(table, before))
+    user = set_up(pipeline)
+    assert "fail" not in pipeline.capture("*", user=user)
+
+    for table, (_, *transactions) in migrations.items():
+        database.run(f"SET ROLE {app}", *on(table, *transactions))
+    pipeline.capture("*", user=user)
+    assert [table for table in migrations if not has_all_rows(pipeline, table)] == []
+    database.run(*(UPDATE.replace("@", table) for table in migrations))
+    assert "differs" not in pipeline.capture("*", user=user)
+    assert [table for table in migrations if not has_all_rows(pipeline, table)] == []
+    assert [each.value["before"] for each in pipeline.events("untouched")] == [None] * 4
+
+    database.run(*advised_sql(pipeline.command("jobs", "remove", database.name, "--yes")))
+    assert database.run("TABLE pg_event_trigger") == database.run("TABLE pg_publication") == []
+
+
+def test_without_it_the_start_prints_the_sql_for_a_change_of_key(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    tables = {
+        "plain": PLAIN,
+        "parted": PARTITIONED,
+        "by_index": f"{PLAIN}; ALTER TABLE @ REPLICA IDENTITY USING INDEX @_pkey",
+    }
+    if database.server.version >= 18:
+        tables["computed"] = f"{PLAIN}; {ADD_VIRTUAL}"
+    for table, before in tables.items():
+        database.run(*on(table, before))
+    advice = advised_sql(pipeline.capture("*"))
+    assert not database.run("SELECT FROM pg_class WHERE relreplident = 'f'")
+    database.run(*(each for each in advice if "SYSTEM" not in each))
+    for table in tables:
+        database.run(*on(table, WIDER_KEY))
+
+
+def test_a_key_that_is_only_rebuilt_costs_no_snapshot(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(
+        "CREATE TABLE t (id varchar(5) PRIMARY KEY); ALTER TABLE t REPLICA IDENTITY FULL",
+        "INSERT INTO t VALUES ('a')",
+    )
+    assert "migration" not in pipeline.capture("t")
+    for statement in ("REINDEX TABLE CONCURRENTLY t", "ALTER TABLE t ALTER id TYPE varchar(9)"):
+        database.run(statement)
+        pipeline.capture("t")
+    assert pipeline.ops("t") == "r"
+
+
+def test_a_published_schema_shows_swaps_and_can_get_the_set_up(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    generated = ", publish_generated_columns = stored" if database.server.version >= 18 else ""
+    database.run(
+        *on("prices", STAGED),
+        f"CREATE PUBLICATION raftlog_{database.name} FOR TABLES IN SCHEMA public "
+        f"WITH (publish_via_partition_root{generated})",
+    )
+    pipeline.capture("*")
+    # A TRUNCATE would give the table a new file, which shows the swap too.
+    swap = SWAP.replace("TRUNCATE", "DELETE FROM")
+    database.run(*on("prices", swap, swap))
+    advice = advised_sql(pipeline.capture("*"))
+    assert pipeline.is_equal("prices")
+
+    database.run(advice[0], *on("model", *MIGRATIONS["dbt_model"]))
+    assert "fail" not in pipeline.capture("*", user=set_up(pipeline))
+    assert has_all_rows(pipeline, "model")
