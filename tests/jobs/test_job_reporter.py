@@ -1,15 +1,17 @@
-"""A job reports even while each look at its cluster is slow."""
+"""What a job reports, even while each look at its cluster is slow."""
 
 from __future__ import annotations
 
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from raftlog.jobs.runtime import runner
+from raftlog.jobs.runtime.health import Health
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.standby import LOOK_INTERVAL_S, SESSION_S
+from raftlog.jobs.runtime.work import Alert, WorkReport
 
 
 def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,3 +28,11 @@ def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> Non
             reporter.tick(worker)
             now_s += runner.POLL_S
     assert logged
+
+
+def test_a_status_has_the_alerts_of_the_work() -> None:
+    health = Health(now_s=0)
+    health.note_report(WorkReport(warnings=("a note", Alert("act now"))), now_s=0)
+    reporter = runner._Reporter(Job("a", "sink", {}), Mock(), None, print)
+    status = reporter._status(MagicMock(health=health))
+    assert (status.warnings, status.alerts) == (("a note", "act now"), ("act now",))
