@@ -243,7 +243,8 @@ class RecordAdmin(Connected):
         acknowledgement that raises no error, and a followed topic that is missing or created again.
 
         Args:
-            topic: One or more names. A pattern such as `"log*"` stands for its topics.
+            topic: One or more names. A pattern such as `"log*"` stands for the topics that match
+                it at the call.
             partitions: Read only the partitions with these numbers.
             offset: Start at this offset in each partition; -5 means the last five records. An
                 offset outside a partition means its start or its end.
@@ -268,7 +269,8 @@ class RecordAdmin(Connected):
         Raises:
             InvalidArgument: An argument is not valid, or contradicts another one.
             NotFound: A partition does not exist, or without `follow` a topic. The call raises this.
-            Unreachable: From the iterator, if no record arrives for 30 s before the end.
+            Unreachable: From the call if the cluster is down, also with `follow`. From the
+                iterator, if no record arrives for 30 s before the end.
             ClientError: From the iterator, if a record can't be decoded, or a compressed batch has
                 more than 100 MB when it is unpacked. Without a group, also if records are deleted
                 before they are read, or without `follow` if their topic is created again. In a

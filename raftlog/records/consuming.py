@@ -219,7 +219,11 @@ class Consumption:
         self, brokers: Brokers, warn: Callable[[str], None]
     ) -> list[TopicPartition]:
         options = self._options
-        if options.share_group is not None and options.behavior.awaits_shared_topics:
+        if (
+            options.share_group is not None
+            and options.behavior.awaits_shared_topics
+            and not options.follow
+        ):
             return []
         existing = list(self.topics)
         if options.follow:
@@ -249,8 +253,14 @@ class Consumption:
         """Return a reader, which the caller must close. Raises Unreachable."""
         options = self._options
         if options.share_group is not None:
+            missing = set(self.topics) - {key.topic for key in self._partitions}
             return ShareReader(
-                self.session, self.topics, options.share_group, events=events, decode=decode
+                self.session,
+                self.topics,
+                options.share_group,
+                events=events,
+                decode=decode,
+                late_topics=missing if options.follow else (),
             )
         return Reader(
             self.session,

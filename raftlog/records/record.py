@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final, Protocol, TypeAlias, TypeGuard
@@ -24,8 +26,12 @@ class _Model(Protocol):
     def model_dump_json(self) -> str: ...
 
 
+class _Struct(Protocol):
+    __struct_fields__: ClassVar[tuple[str, ...]]
+
+
 Content: TypeAlias = bytes | bytearray | memoryview | str | UUID | None
-Structured: TypeAlias = Mapping[str, Any] | _Dataclass | _Model
+Structured: TypeAlias = Mapping[str, Any] | _Dataclass | _Model | _Struct
 
 PARTITION_MAX: Final = 2**31 - 1
 TIMESTAMP_MS_MAX: Final = 2**63 - 1
@@ -65,9 +71,9 @@ class Record:
         """Create a record. Strings are encoded as UTF-8.
 
         Args:
-            value: Bytes, a string or None. A dict, a dataclass or a pydantic model is encoded as
-                JSON, a model with its aliases. Times in it become strings in ISO 8601. Decimals and
-                UUIDs become strings, too.
+            value: Bytes, a string or None. A dict, a dataclass, a msgspec Struct or a pydantic
+                model is encoded as JSON, a model with its aliases. Times in it become strings in
+                ISO 8601. Decimals, UUIDs and Django's lazy strings become strings, too.
             key: Bytes, a string, a UUID or None.
             headers: A mapping of names to values, or pairs of a name and a value.
             timestamp_ms: Milliseconds since 1970, or a datetime with a time zone. Without it, the
@@ -153,7 +159,10 @@ def record_of(found: Consumed) -> ConsumedRecord:
 def is_structured(value: object) -> TypeGuard[Structured]:
     """True for a value that is encoded as JSON."""
     return not isinstance(value, Record | str | bytes | type) and (
-        isinstance(value, Mapping) or is_dataclass(value) or hasattr(value, "model_dump_json")
+        isinstance(value, Mapping)
+        or is_dataclass(value)
+        or hasattr(value, "model_dump_json")
+        or hasattr(value, "__struct_fields__")
     )
 
 
@@ -171,18 +180,46 @@ def _plain(value: Any) -> object:
         raise TypeError(f"convert the {type(value).__name__} in it to a string or a list")
     if isinstance(value, datetime) and value != value:  # The missing time of pandas.
         return None
-    if type(value) is timedelta:  # pydantic would count in years, which many readers refuse.
-        return msgspec.to_builtins(value)
-    plain = to_jsonable_python(value, by_alias=True)
+    if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ())):
+        return str(value)
+    # pydantic would count a duration in years, which many readers refuse.
+    if type(value) is timedelta or isinstance(value, msgspec.Struct):
+        return msgspec.to_builtins(value, enc_hook=_plain)
+    # `round_trip` writes a Json field as the string that its model reads, but no computed fields.
+    plain = _merged(
+        to_jsonable_python(value, by_alias=True, round_trip=True),
+        to_jsonable_python(value, by_alias=True),
+    )
     if SECRET_MASK in str(plain) and MASKED_SECRET.search(repr(value)):
         raise ValueError("a secret would arrive as asterisks; send its get_secret_value() instead")
     return plain
 
 
+def _merged(first: object, second: object) -> object:
+    """Return `first` with the fields that only `second` has, at any depth."""
+    if isinstance(first, dict) and isinstance(second, dict) and first != second:
+        return second | {name: _merged(part, second.get(name)) for name, part in first.items()}
+    if isinstance(first, list) and isinstance(second, list) and len(first) == len(second):
+        return list(map(_merged, first, second))
+    return first
+
+
+def _all_plain(value: object) -> object:
+    """Apply `_plain` at any depth, and also to keys, for which the module json has no hook."""
+    if isinstance(value, dict):
+        return {_all_plain(key): _all_plain(part) for key, part in value.items()}
+    if isinstance(value, list | tuple):
+        return tuple(map(_all_plain, value))
+    return value if isinstance(value, str | int | float | None) else _all_plain(_plain(value))
+
+
 def _json_of(value: Structured) -> str:
     try:
         # json itself would keep only one value of each field of a form, such as a QueryDict.
-        return json.dumps(_plain(value), ensure_ascii=False, allow_nan=False, default=_plain)
+        plain = _plain(value)
+        with suppress(TypeError):  # Most values have only plain keys, and this is faster.
+            return json.dumps(plain, ensure_ascii=False, allow_nan=False, default=_plain)
+        return json.dumps(_all_plain(plain), ensure_ascii=False, allow_nan=False)
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidArgument(f"the value of a record can't be encoded as JSON: {error}") from None
 

@@ -13,6 +13,7 @@ from datetime import date
 from typing import Any, get_args
 
 import msgspec
+from pydantic_core import SchemaValidator
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
@@ -22,7 +23,6 @@ from raftlog.records.schemas.registry_access import open_registry
 from raftlog.records.text.lines import Consumed
 from raftlog.registry.embedded import EmbeddedRegistry
 
-from . import logger
 from .handlers import Reject
 
 
@@ -80,16 +80,9 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
         return bytes
     if value_type is str and not is_json:
         return bytes.decode
-    if _is_model(value_type):
-        _warn_of_aliases(value_type.__pydantic_core_schema__, known=value_type)
-        return _model_parser(value_type)
     try:
         if _needs_pydantic(value_type):
-            from pydantic import TypeAdapter
-
-            adapter = TypeAdapter(value_type)
-            _warn_of_aliases(adapter.core_schema)
-            return adapter.validate_json
+            return _pydantic_parser(value_type)
         # This finds unsupported types at any depth, for which each job would be rejected.
         msgspec.json.schema(value_type, schema_hook=_require_model)
         # The JSON of a schema has some numbers as strings, such as the int64 of Protobuf.
@@ -100,50 +93,69 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
         ) from None
 
 
-def _one_way_aliases(model: Any) -> dict[str, str]:
-    """Map each name that a model writes but does not read to the name that it reads."""
-    names = {
-        field.serialization_alias or name: field.validation_alias or name
-        for name, field in model.model_fields.items()
-        if isinstance(field.validation_alias, str | None)
-    }
-    return {written: read for written, read in names.items() if written not in names.values()}
+def _pydantic_parser(kind: Any) -> Callable[[bytes], Any]:
+    from pydantic import TypeAdapter
+
+    adapter = TypeAdapter(kind)
+    try:
+        schema = _with_written_names(dict(adapter.core_schema), {})
+        if schema != adapter.core_schema:
+            # By default, pydantic reuses the validator of each model, and ignores the new names.
+            return SchemaValidator(schema, _use_prebuilt=False).validate_json
+    except TypeError as error:
+        raise InvalidArgument(
+            "value_type writes a field under a name that it does not read. Give that field one "
+            f"`alias` for both ways, or use the newest pydantic and no __init__: {error}"
+        ) from None
+    return (
+        kind.model_validate_json
+        if isinstance(kind, type) and hasattr(kind, "model_validate_json")
+        else adapter.validate_json
+    )
 
 
-def _warn_of_aliases(schema: object, known: object = None) -> None:
-    """Name the one-way aliases in a pydantic schema. Only the outermost model gets both names."""
-    if isinstance(schema, dict):
-        schema = list(schema.values())
-    if isinstance(schema, list):
-        for part in schema:
-            _warn_of_aliases(part, known)
-    elif isinstance(schema, type) and _is_model(schema) and schema is not known:
-        for written, read in _one_way_aliases(schema).items():
-            logger.warning(
-                "%s writes %s but reads %s, so jobs may lose that field. Use alias for both ways",
-                schema.__name__,
-                written,
-                read,
-            )
+_nested_parser = functools.lru_cache(_pydantic_parser)
 
 
-def _model_parser(model: Any) -> Callable[[bytes], Any]:
-    """Also accept the names that a model writes but does not read, or fields would get defaults."""
-    renames = _one_way_aliases(model)
+def _with_written_names(schema: Any, config: dict[str, Any]) -> Any:
+    """Return a copy of a core schema in which each field also reads the name that it writes.
 
-    def parse(value: bytes) -> object:
-        if renames:
-            fields = msgspec.json.decode(value, type=dict[str, msgspec.Raw])
-            for written in renames.keys() & fields.keys():
-                fields.setdefault(renames[written], fields.pop(written))
-            value = msgspec.json.encode(fields)
-        return model.model_validate_json(value)
+    Otherwise, one with only `serialization_alias` or `validation_alias` would get its default.
+    `config` belongs to the enclosing model. Raises TypeError.
+    """
+    if type(schema) in (list, tuple):
+        return type(schema)(_with_written_names(part, config) for part in schema)
+    if type(schema) is not dict:
+        return schema
+    config = schema.get("config", config) if "cls" in schema else config
+    copy = {key: _with_written_names(part, config) for key, part in schema.items()}
+    if copy.get("type") in ("model-fields", "typed-dict"):
+        _add_aliases(copy["fields"], config)
+    elif copy.get("type") == "dataclass-args":
+        _add_aliases({field["name"]: field for field in copy["fields"]}, config)
+    elif copy.get("custom_init") is True and copy != schema:
+        raise TypeError(f"{copy['cls'].__name__} has its own __init__")  # It ignores the copy.
+    return copy
 
-    return parse
+
+def _add_aliases(fields: dict[str, Any], config: dict[str, Any]) -> None:
+    paths = {name: _paths(field.get("validation_alias", name)) for name, field in fields.items()}
+    read = [path for choices in paths.values() for path in choices]
+    if config.get("validate_by_name") or config.get("populate_by_name"):
+        read += [[name] for name in fields]
+    for name, field in fields.items():
+        if (written := [field.get("serialization_alias", name)]) not in read:
+            field["validation_alias"] = [*paths[name], written]
+
+
+def _paths(alias: str | list[Any]) -> list[Any]:
+    """Return a name, a path or a list of paths as a list of paths."""
+    path = [alias] if isinstance(alias, str) else alias
+    return path if isinstance(path[0], list) else [path]
 
 
 def _needs_pydantic(kind: object) -> bool:
-    """True for pydantic's dataclasses, and for a union or a list of its types."""
+    """True for pydantic's models and dataclasses, and for a union or a list of its types."""
     return hasattr(kind, "__pydantic_validator__") or any(map(_needs_pydantic, get_args(kind)))
 
 
@@ -156,14 +168,15 @@ def _is_date(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, date)
 
 
-def _require_model(kind: object) -> dict[str, str]:
+def _require_model(kind: Any) -> dict[str, str]:
     if kind is not object and not _is_model(kind) and not _is_date(kind):
         raise TypeError(f"JSON can't be decoded as {kind!r}")
-    _warn_of_aliases(getattr(kind, "__pydantic_core_schema__", None))
+    if _is_model(kind):
+        _nested_parser(kind)  # Raise its errors at the start.
     return {"type": "object"}
 
 
 def _nested_model(kind: Any, value: object) -> object:
     if _is_date(kind):
         return kind.fromisoformat(value)
-    return value if kind is object else kind.model_validate_json(msgspec.json.encode(value))
+    return value if kind is object else _nested_parser(kind)(msgspec.json.encode(value))

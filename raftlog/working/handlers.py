@@ -11,6 +11,7 @@ import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import nullcontext, suppress
+from contextvars import Context, copy_context
 from queue import SimpleQueue
 from typing import Final
 
@@ -158,34 +159,50 @@ class Handlers:
         close_connections(is_thread_ending=True)
 
     def _run(self, job: Job) -> BaseException | None:
-        """Handle the records of a job until one fails, and return its error."""
+        """Handle the records of a job until one fails, and return its error.
+
+        Each record has its own context, so its context variables do not reach the next one.
+        """
         try:
-            while (result := self._call(job)) is None:
+            while (result := (context := copy_context()).run(self._call, job)) is None:
                 if not self._advance(job):
                     return None
             # As the task's result, an error would keep the handler's variables in a cycle.
             errors: list[BaseException] = []
-            awaited = self._run_async(job, result, errors)
+            awaited = self._run_async(job, result, context, errors)
             asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
             return errors.pop() if errors else None
         except BaseException as error:
             return error
 
     async def _run_async(
-        self, job: Job, result: Awaitable[object] | None, errors: list[BaseException]
+        self,
+        job: Job,
+        result: Awaitable[object] | None,
+        context: Context,
+        errors: list[BaseException],
     ) -> None:
         """Continue `_run` in the event loop, without a change of threads for each record."""
         try:
             while True:
                 if result is not None:
-                    async with own_orm_thread() if uses_django() else nullcontext():
-                        await self._await(job, result)
-                if not self._advance(job):
+                    await asyncio.create_task(self._finish(job, result, errors), context=context)
+                if errors or not self._advance(job):
                     return
+                context = copy_context()
                 if self._is_async:
-                    result = self._call(job)
+                    result = context.run(self._call, job)
                 else:
-                    result = await asyncio.to_thread(self._call, job)
+                    result = await asyncio.to_thread(context.run, self._call, job)
+        except BaseException as error:
+            errors.append(error)
+
+    async def _finish(
+        self, job: Job, result: Awaitable[object], errors: list[BaseException]
+    ) -> None:
+        try:
+            async with own_orm_thread() if uses_django() else nullcontext():
+                await self._await(job, result)
         except BaseException as error:
             errors.append(error)
 
@@ -211,8 +228,8 @@ class Handlers:
         try:
             async with asyncio.timeout(left_s) as limit:
                 outcome = await result
-                # It may return work that has not run. Other awaitables are only values: the model
-                # of an ORM can return itself for ever.
+                # If the handler returns a coroutine or a future, await that too. Do not await other
+                # objects: awaiting an ORM's model may return the same model, in an endless loop.
                 while inspect.iscoroutine(outcome) or asyncio.isfuture(outcome):
                     outcome = await outcome
         except TimeoutError as error:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -19,6 +20,8 @@ from raftlog.client.session import Session
 from raftlog.codes import ApiKey
 from raftlog.records.consuming import COMMAND, ConsumeOptions, Consumption
 from raftlog.records.reading import iterator, membership, reader
+from raftlog.records.schemas.conversion import Decoder
+from raftlog.records.text.lines import Consumed
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S, eventually
 
@@ -51,6 +54,7 @@ async def wait_in_vain(records: iterator.RecordIterator) -> None:
         await asyncio.wait_for(anext(records), 0.3)
 
 
+@pytest.mark.filterwarnings("ignore:joining group")
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_late_topic_and_added_partitions_are_read(admin: Admin, kind: str) -> None:
     with pytest.warns(RuntimeWarning, match="topic t does not exist; waiting"):
@@ -231,3 +235,25 @@ def test_a_lost_share_group_does_not_replay_a_topic_that_has_stayed(
             asyncio.run(wait_in_vain(records))
             eventually(lambda: any("no longer exists" in str(each.message) for each in recwarn))
     assert admin.describe_configs("group", "g")[start].value == "latest"
+
+
+@pytest.mark.filterwarnings("ignore:topic .* does not exist")
+def test_a_share_group_reads_a_late_topic_from_its_start_but_no_old_one(admin: Admin) -> None:
+    with closing(admin.consume("t", share_group="g", follow=True)) as records:
+        admin.create_topic("t", partitions=1)
+        admin.produce("t", ["first"])
+        with pytest.warns(RuntimeWarning, match="now has share.auto.offset.reset=earliest"):
+            assert next(records).value == b"first"
+    with pytest.warns(RuntimeWarning, match="may skip a topic's first records"):
+        list(admin.consume(["t", "late"], share_group="h", follow=True, count=0))
+    assert admin.describe_configs("group", "h")["share.auto.offset.reset"].value == "latest"
+
+
+def test_a_redelivery_keeps_the_schemas_but_another_record_at_its_offset_does_not() -> None:
+    forget = mock.Mock()
+    decode = Decoder(mock.Mock(), ["t"], lambda _: set(), warn=None, forget=forget)
+    for offset in (1, 2, 1, 2, 2):
+        decode(Consumed("t", 0, offset, 1000, b"key", None, []))
+    forget.assert_not_called()
+    decode(Consumed("t", 0, 1, 2000, b"key", None, []))
+    forget.assert_called_once()

@@ -165,6 +165,15 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     assert not service.findings()
 
 
+def test_the_letters_of_a_deleted_group_can_be_retried(service: Service) -> None:
+    service.send("a")
+    service.drain(service.note, value_type=int)
+    run_here("groups", "delete", service.name, "--yes", "-b", service.servers)
+    assert service.admin.retry_dead_letters(service.name).count == 1
+    service.drain(service.note)
+    assert service.seen == ["a", "a"]  # The new group also reads the original.
+
+
 def test_no_record_is_skipped_without_its_letter(service: Service, cluster: Cluster) -> None:
     def handle(record: Any) -> None:
         service.note(record)

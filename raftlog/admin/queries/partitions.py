@@ -51,11 +51,6 @@ def parse_partition(text: str, what: str) -> TopicPartition:
     return TopicPartition(topic, numbers[0])
 
 
-def parse_choices(texts: Sequence[str] | None) -> list[Choice]:
-    """Parse several choices. Raises InvalidArgument."""
-    return [parse_choice(text) for text in texts or ()]
-
-
 def parse_numbers(text: str) -> tuple[int, ...]:
     """Parse `0,2-4` to 0, 2, 3, 4: each number once, in the given order. Raises InvalidArgument."""
     numbers: dict[int, None] = {}

@@ -97,8 +97,12 @@ class Retry:
                 f"{key.topic}. With raftlog.work, allow it to read that topic, and restart it"
             )
 
-        if described is not None and described.type != SHARE:
-            self._create(key.topic)  # An ordered worker reads a new topic from its start.
+        reset = config_values(brokers, Resource("group", group))[OFFSET_RESET]
+        # An ordered worker reads a new topic from its start. If its group is gone, a start offset
+        # would create a share group, which that worker can't join.
+        needs_offset = described.type == SHARE if described else reset != "earliest"
+        if not needs_offset:
+            self._create(key.topic)
             return
 
         offset = share_offsets(brokers, [group], is_strict=True)[group].get(key)
@@ -106,7 +110,7 @@ class Retry:
             return  # The group has read this topic before, and continues there.
 
         # Only an empty group accepts a start offset. A running one follows its config.
-        if members and config_values(brokers, Resource("group", group))[OFFSET_RESET] == "latest":
+        if members and reset == "latest":
             raise ClientError(
                 f"group {group} could skip the first jobs in {key.topic}: "
                 f"set its {OFFSET_RESET} to earliest, or stop its workers for this retry"

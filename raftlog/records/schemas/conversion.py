@@ -18,6 +18,7 @@ from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
 
 PARTS: Final[tuple[Part, ...]] = ("key", "value")
 PROBLEMS_REPORTED_MAX: Final = 20  # Each is about another schema.
+RECENT_RECORDS_MAX: Final = 10_000  # A follower recognizes up to this many redeliveries.
 LENGTH: Final = (
     "begins with its own length, which is no part of it if an earlier `raftlog produce` wrote it "
     'with the schema "bytes"'
@@ -52,6 +53,7 @@ class Decoder:
         self._without_subjects = {topic for topic in found if not found[topic]}
         self._forget = forget
         self._last_offsets: dict[tuple[str, int], int] = {}
+        self._recent: set[int] = set()  # The hashes of records.
         self._warn = warn
         self._reported: set[object] = set()
 
@@ -75,8 +77,14 @@ class Decoder:
         return respelled
 
     def _starts_again(self, record: Consumed) -> bool:
-        """Note a record's offset, and return True if it is 0 or has gone back."""
+        """Note a record. Return True if it is new, although its offset is 0 or has gone back."""
         place = record.topic, record.partition
+        mark = hash((place, record.offset, record.timestamp_ms, record.key, record.value))
+        if mark in self._recent:
+            return False
+        self._recent.add(mark)
+        if len(self._recent) > RECENT_RECORDS_MAX:
+            self._recent = {mark}
         last_offset = self._last_offsets.get(place, 0)
         self._last_offsets[place] = record.offset
         return record.offset <= last_offset

@@ -13,9 +13,9 @@ in between.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
@@ -49,8 +49,9 @@ class ShareReader:
         *,
         events: Events,
         decode: Callable[[Consumed], Consumed] | None,
+        late_topics: Collection[str] = (),
     ) -> None:
-        """Join the group. Raises Unreachable."""
+        """Join the group. `late_topics` did not exist at the call. Raises Unreachable."""
         # It imports the whole protocol, which --help does not need.
         from .share_fetcher import ShareFetcher
 
@@ -59,6 +60,11 @@ class ShareReader:
         self._group = group
         self._events = events
         self._decode = decode
+        if late_topics:
+            events.warn(
+                f"joining group {group}, "
+                + self._choose_start(lambda topic: topic.name not in late_topics)
+            )
         self._join = partial(ShareFetcher, session, group, topics, on_outage=events.outage)
         self._fetcher = self._join()
 
@@ -150,10 +156,7 @@ class ShareReader:
                 follow and error.code == Code.GROUP_ID_NOT_FOUND and self._fetcher.was_assigned
             ):
                 raise
-        try:
-            start = self._choose_start()
-        except ClientError as error:
-            start = f"which may skip existing records, because {START} can't be set: {error}"
+        start = self._choose_start(lambda topic: topic.topic_id in self._fetcher.topic_ids)
         self._events.warn(
             f"group {self._group} no longer exists; joining it as a new group, {start}"
         )
@@ -161,22 +164,21 @@ class ShareReader:
         self._fetcher = self._join()
         return None
 
-    def _choose_start(self) -> str:
-        """Let the new group read new topics from their start, and return a clause that says so.
-
-        Raises ClientError.
-        """
-        with Brokers(self._session) as brokers:
-            admin = connect(ConfigAdmin, brokers)
-            ids = {topic.topic_id for topic in brokers.metadata(self._topics).topics}
-            # If only the group was deleted, `earliest` would repeat all records.
-            if (
-                ids & self._fetcher.topic_ids
-                or admin.describe_configs("group", self._group)[START].source == "group"
-            ):
-                return f"which skips existing records unless its {START} is earliest"
-            admin.alter_configs("group", self._group, configs={START: "earliest"})
-        return f"with {START}=earliest, because its topics are new too"
+    def _choose_start(self, is_old: Callable[[Any], bool]) -> str:
+        """Let the group read new topics from their start, and return a clause that says so."""
+        try:
+            with Brokers(self._session) as brokers:
+                admin = connect(ConfigAdmin, brokers)
+                start = admin.describe_configs("group", self._group)[START]
+                if start.source == "group":
+                    return f"with its own {START}={start.value}"
+                # With `earliest`, the group could get all records of an old topic.
+                if any(map(is_old, brokers.metadata(self._topics).topics)):
+                    return f"which may skip a topic's first records unless its {START} is earliest"
+                admin.alter_configs("group", self._group, configs={START: "earliest"})
+        except ClientError as error:
+            return f"which may skip existing records, because {START} can't be set: {error}"
+        return f"which now has {START}=earliest, because its topics are new"
 
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if the leaders have had none for `quiet_s_max`.

@@ -21,7 +21,7 @@ from raftlog.records.text.lines import Consumed
 from raftlog.system.clocks import wall_ns
 
 from .. import logger
-from ..group_setup import NO_LETTERS, GroupSetup, Queue, advice_to_allow
+from ..group_setup import NO_LETTERS, START, GroupSetup, Queue, advice_to_allow
 from ..handlers import failure_of
 
 COMMITS_BY_ID_FROM: Final = 10  # A version of OffsetCommit.
@@ -47,6 +47,14 @@ class OrderedGroup(GroupSetup):
         except NotAuthorized as error:
             # A consumer's rights are enough to start: no record is skipped without a letter.
             logger.warning("a rejected record will hold up its partition: %s. %s", error, RIGHTS)
+        # This outlasts the group, and tells a retry of dead letters not to create a share group.
+        with suppress(NotAuthorized):
+            self._set(
+                group,
+                self.describe_configs("group", group),
+                {START: "earliest"},
+                "a retry may create a share group",
+            )
         return Queue(group, topics, retry_topics)
 
     def write_letter(self, group: str, job: Consumed, attempt: int, error: BaseException) -> None:

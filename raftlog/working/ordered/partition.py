@@ -1,8 +1,11 @@
 """One partition of an ordered worker.
 
-A partition is one long job, which runs in turns. In a turn, a handler's thread takes one record
-after the other, so a quick record costs no switch between threads. Only that thread changes the
-position during a turn, and only the worker's loop between turns.
+Partitions share the handler threads. A partition gets a thread for a short time, called a turn, in
+which the thread handles its records in order. This avoids a thread switch for each record.
+`Handlers` runs each turn as one `Job`.
+
+The position needs no lock: only the handler's thread changes it during a turn, and only the
+worker's loop changes it between turns.
 """
 
 from __future__ import annotations

@@ -10,14 +10,19 @@ import sys
 import threading
 import weakref
 from contextlib import closing
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
+from enum import Enum
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
+import msgspec
 import pydantic
 import pytest
+from django.utils.functional import lazystr
 
 from raftlog import InvalidArgument, Record, Reject
 from raftlog.records.record import record_of
@@ -135,14 +140,107 @@ def test_a_type_that_no_value_could_fit_is_refused(value_type: Any) -> None:
         Decoding(value_type)
 
 
-def test_a_nested_alias_that_would_lose_its_field_is_named(caplog: Any) -> None:
-    Decoding(Refund)
-    Decoding(list[Item])
+class Tree(pydantic.BaseModel, extra="forbid", strict=True):
+    day: date = pydantic.Field(date.min, serialization_alias="Day")
+    size: int = pydantic.Field(0, validation_alias=pydantic.AliasChoices("s", "S"))
+    parts: dict[str, list[Tree | Refund]] = pydantic.Field({}, serialization_alias="Parts")
+    notes: dict[str, int] = {}
+
+
+class Named(pydantic.BaseModel, populate_by_name=True):
+    shop_id: int = pydantic.Field(0, validation_alias="shopId")
+
+
+class Hook(pydantic.BaseModel):
+    body: pydantic.Json[Any]
+
+    @pydantic.computed_field
+    def size(self) -> int:
+        return len(self.body)
+
+
+class Parcel(msgspec.Struct, rename="camel", tag=True):
+    sent_on: dict[UUID, date]
+    refund: Refund
+
+
+@pydantic.dataclasses.dataclass
+class Shelf:
+    count: int = pydantic.Field(0, serialization_alias="n")
+
+
+Color = Enum("Color", {"RED": "red"})
+REFUND = Refund(user_id=1, shopId=2)
+
+
+@pytest.mark.parametrize(
+    ("kind", "data"),
+    [
+        (list[Refund | None], [REFUND, None]),
+        (Tree, Tree(parts={"Day": [Tree(day=date.max, s=3), REFUND]}, notes={"Day": 1})),
+        (Named, Named(shop_id=1)),
+        (Shelf, Shelf(1)),
+        (list[Hook], [Hook(body='{"a": 1}'), Hook(body='"12"')]),
+        (Parcel, Parcel({UUID(int=1): date.max}, REFUND)),
+        (
+            list[dict[UUID, dict[date, dict[Color, int]]]],
+            [{UUID(int=1): {date.max: {Color.RED: 1}}}],
+        ),
+        (str, lazystr("text")),
+    ],
+)
+def test_a_handler_gets_what_was_sent(kind: Any, data: Any, caplog: Any) -> None:
+    job = Decoding(dict[str, kind]).record(consumed(Record({"a": data}).value), 1)
+    assert job.data == {"a": data}
     assert not caplog.text
-    for value_type in (list[Refund], pydantic.create_model("Outer", refund=(Refund, ...))):
-        caplog.clear()
-        Decoding(value_type)
-        assert "Refund writes userId but reads user_id" in caplog.text
+
+
+def test_an_alias_that_would_lose_its_field_is_refused() -> None:
+    class OneWay(pydantic.BaseModel):
+        count: int = pydantic.Field(0, serialization_alias="n")
+
+        def __init__(self, **fields: Any) -> None:
+            super().__init__(**fields)
+
+    class BothWays(OneWay, Named):
+        count: int = pydantic.Field(0, alias="n")
+
+    with pytest.raises(InvalidArgument, match="one `alias` for both ways"):
+        Decoding(OneWay)
+    sent = BothWays(n=1, shop_id=2)
+    assert Decoding(BothWays).record(consumed(Record(sent).value), 1).data == sent
+
+
+def test_computed_fields_and_the_names_of_a_struct_are_sent() -> None:
+    assert Record(Hook(body="[7]")).value == b'{"body": "[7]", "size": 1}'
+    assert Record(Parcel({}, REFUND)).value.startswith(b'{"type": "Parcel", "sentOn": {}')
+
+
+@pytest.mark.parametrize("kind", ["function", "coroutine", "wrapper"])
+def test_each_record_has_its_own_context(kind: str) -> None:
+    class Turn(Job):
+        def advance(self) -> bool:
+            return len(seen) < 3
+
+    def function(_: object) -> None:
+        seen.append(user.get(None))
+        user.set("ann")
+
+    async def coroutine(job: object) -> None:
+        function(job)
+
+    async def wrapped() -> None:
+        assert user.get() == "ann"
+
+    def wrapper(job: object) -> object:
+        function(job)
+        return wrapped()
+
+    user: ContextVar[str] = ContextVar("user")
+    seen: list[str | None] = []
+    handlers = {"function": function, "coroutine": coroutine, "wrapper": wrapper}
+    assert error_of(handlers[kind], Turn) is None
+    assert seen == [None] * 3
 
 
 def test_a_secret_is_not_sent_as_asterisks() -> None:
@@ -155,11 +253,11 @@ def test_a_secret_is_not_sent_as_asterisks() -> None:
     assert Record({"token": login.token.get_secret_value()}).value == b'{"token": "a"}'
 
 
-def error_of(handler: Any) -> Any:
+def error_of(handler: Any, kind: type[Job] = Job) -> Any:
     ended = threading.Event()
     with closing(Handlers(handler, Decoding().record, threads=1, time_limit_s=600)) as handlers:
         handlers.on_end = ended.set
-        handlers.start(Job(consumed(b""), 1))
+        handlers.start(kind(consumed(b""), 1))
         assert ended.wait(WAIT_S)
         ((_, error),) = handlers.take_ended()
     return error
