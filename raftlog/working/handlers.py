@@ -11,7 +11,6 @@ import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import nullcontext, suppress
-from contextvars import Context, copy_context
 from queue import SimpleQueue
 from typing import Final
 
@@ -159,50 +158,34 @@ class Handlers:
         close_connections(is_thread_ending=True)
 
     def _run(self, job: Job) -> BaseException | None:
-        """Handle the records of a job until one fails, and return its error.
-
-        Each record has its own context, so its context variables do not reach the next one.
-        """
+        """Handle the records of a job until one fails, and return its error."""
         try:
-            while (result := (context := copy_context()).run(self._call, job)) is None:
+            while (result := self._call(job)) is None:
                 if not self._advance(job):
                     return None
             # As the task's result, an error would keep the handler's variables in a cycle.
             errors: list[BaseException] = []
-            awaited = self._run_async(job, result, context, errors)
+            awaited = self._run_async(job, result, errors)
             asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
             return errors.pop() if errors else None
         except BaseException as error:
             return error
 
     async def _run_async(
-        self,
-        job: Job,
-        result: Awaitable[object] | None,
-        context: Context,
-        errors: list[BaseException],
+        self, job: Job, result: Awaitable[object] | None, errors: list[BaseException]
     ) -> None:
         """Continue `_run` in the event loop, without a change of threads for each record."""
         try:
             while True:
                 if result is not None:
-                    await asyncio.create_task(self._finish(job, result, errors), context=context)
-                if errors or not self._advance(job):
+                    async with own_orm_thread() if uses_django() else nullcontext():
+                        await self._await(job, result)
+                if not self._advance(job):
                     return
-                context = copy_context()
                 if self._is_async:
-                    result = context.run(self._call, job)
+                    result = self._call(job)
                 else:
-                    result = await asyncio.to_thread(context.run, self._call, job)
-        except BaseException as error:
-            errors.append(error)
-
-    async def _finish(
-        self, job: Job, result: Awaitable[object], errors: list[BaseException]
-    ) -> None:
-        try:
-            async with own_orm_thread() if uses_django() else nullcontext():
-                await self._await(job, result)
+                    result = await asyncio.to_thread(self._call, job)
         except BaseException as error:
             errors.append(error)
 

@@ -10,7 +10,6 @@ import sys
 import threading
 import weakref
 from contextlib import closing
-from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -216,33 +215,6 @@ def test_computed_fields_and_the_names_of_a_struct_are_sent() -> None:
     assert Record(Parcel({}, REFUND)).value.startswith(b'{"type": "Parcel", "sentOn": {}')
 
 
-@pytest.mark.parametrize("kind", ["function", "coroutine", "wrapper"])
-def test_each_record_has_its_own_context(kind: str) -> None:
-    class Turn(Job):
-        def advance(self) -> bool:
-            return len(seen) < 3
-
-    def function(_: object) -> None:
-        seen.append(user.get(None))
-        user.set("ann")
-
-    async def coroutine(job: object) -> None:
-        function(job)
-
-    async def wrapped() -> None:
-        assert user.get() == "ann"
-
-    def wrapper(job: object) -> object:
-        function(job)
-        return wrapped()
-
-    user: ContextVar[str] = ContextVar("user")
-    seen: list[str | None] = []
-    handlers = {"function": function, "coroutine": coroutine, "wrapper": wrapper}
-    assert error_of(handlers[kind], Turn) is None
-    assert seen == [None] * 3
-
-
 def test_a_secret_is_not_sent_as_asterisks() -> None:
     class Login(pydantic.BaseModel):
         token: pydantic.SecretStr
@@ -253,11 +225,11 @@ def test_a_secret_is_not_sent_as_asterisks() -> None:
     assert Record({"token": login.token.get_secret_value()}).value == b'{"token": "a"}'
 
 
-def error_of(handler: Any, kind: type[Job] = Job) -> Any:
+def error_of(handler: Any) -> Any:
     ended = threading.Event()
     with closing(Handlers(handler, Decoding().record, threads=1, time_limit_s=600)) as handlers:
         handlers.on_end = ended.set
-        handlers.start(kind(consumed(b""), 1))
+        handlers.start(Job(consumed(b""), 1))
         assert ended.wait(WAIT_S)
         ((_, error),) = handlers.take_ended()
     return error
