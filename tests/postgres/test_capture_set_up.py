@@ -7,6 +7,8 @@ import re
 import pytest
 from raftlog_cli.commands.docs import read_page
 
+from raftlog.jobs.capture import catalog
+from raftlog.jobs.capture.state import Shape
 from tests.manual_pages import blocks
 
 from .captures import Pipeline
@@ -137,6 +139,28 @@ def test_with_the_set_up_each_migration_works_and_is_followed(pipeline: Pipeline
     assert database.run("TABLE pg_event_trigger") == database.run("TABLE pg_publication") == []
 
 
+def test_a_key_may_be_null_within_a_migration_and_a_schema_may_be_swapped(
+    pipeline: Pipeline,
+) -> None:
+    database = pipeline.database
+    user = set_up(pipeline)
+    database.run(
+        f"CREATE SCHEMA next CREATE TABLE t {COLUMNS}; DROP SCHEMA public",
+        *on("t", f"ALTER SCHEMA next RENAME TO public; {ROWS}"),
+    )
+    pipeline.capture("t", "--format=avro", user=user)
+    database.run(
+        "ALTER TABLE t DROP CONSTRAINT t_pkey, ALTER id DROP NOT NULL; UPDATE t SET id = NULL; "
+        "UPDATE t SET id = n + 1; ALTER TABLE t ADD PRIMARY KEY (id)"
+    )
+    pipeline.capture("t", "--format=avro", user=user)
+    topic = pipeline.topic("t")
+    output = pipeline.command(
+        "sql", "--latest-rows", topic, f'select id from "{topic}" order by id'
+    )
+    assert output.split()[-3:] == ["ID", "2", "3"]
+
+
 def test_without_it_the_start_prints_the_sql_for_a_change_of_key(pipeline: Pipeline) -> None:
     database = pipeline.database
     tables = {
@@ -168,7 +192,9 @@ def test_a_key_that_is_only_rebuilt_costs_no_snapshot(pipeline: Pipeline) -> Non
     assert pipeline.ops("t") == "r"
 
 
-def test_a_published_schema_shows_swaps_and_can_get_the_set_up(pipeline: Pipeline) -> None:
+def test_a_published_schema_shows_swaps_and_can_get_the_set_up(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
     database = pipeline.database
     generated = ", publish_generated_columns = stored" if database.server.version >= 18 else ""
     database.run(
@@ -176,7 +202,11 @@ def test_a_published_schema_shows_swaps_and_can_get_the_set_up(pipeline: Pipelin
         f"CREATE PUBLICATION raftlog_{database.name} FOR TABLES IN SCHEMA public "
         f"WITH (publish_via_partition_root{generated})",
     )
-    pipeline.capture("*")
+    with monkeypatch.context() as earlier_release:  # It stored neither the schema nor the keys.
+        earlier_release.setattr(catalog, "Shape", lambda *fields: Shape(*fields[:8]))
+        pipeline.capture("*")
+    assert "copying" not in pipeline.capture("*")
+
     # A TRUNCATE would give the table a new file, which shows the swap too.
     swap = SWAP.replace("TRUNCATE", "DELETE FROM")
     database.run(*on("prices", swap, swap))

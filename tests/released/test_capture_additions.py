@@ -4,7 +4,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.jobs.capture.state import HiddenColumns, Shape, decode_state
+from raftlog.jobs.capture.state import HiddenColumns, KeyShape, Shape, decode_state
 from raftlog.records.captured.placeholders import LITERALS_HEADER
 
 
@@ -30,6 +30,17 @@ def test_the_toast_tables_of_partitions_and_the_hidden_columns():
     state = decode_state("_capture.shop", first | values_in("capture-additions-2/state.tsv"))
     assert state.tables["public.parts"].shape.toast_oid_of(16410) == 16415
     assert state.hidden_columns == {16385: HiddenColumns(frozenset({"card"}), frozenset({2}))}
+
+
+def test_the_schema_the_key_and_the_omissions_of_a_table():
+    first = values_in("definitions-1/state.tsv")
+    assert (shape_in(first).schema_xid, shape_in(first).keys) == (0, {})
+    state = decode_state("_capture.shop", first | values_in("capture-gaps-1/state.tsv"))
+    orders = state.tables["public.orders"]
+    assert orders.shape.schema_xid == 741
+    assert orders.shape.keys == {orders.oid: KeyShape(16391, 16390)}
+    assert state.identity.excluded_columns == ("public.orders.card",)
+    assert state.definition_of(orders, capture="shop").has_right_values
 
 
 def test_the_header_for_values_that_equal_a_placeholder():

@@ -101,6 +101,7 @@ class AvroEncodings:
 class _Writer:
     def __init__(self, schema_id: int, schema: dict[str, Any]) -> None:
         self.schema_id = schema_id
+        self.fields = [each["name"] for each in schema["fields"]]
         self._prefix = b"\0" + schema_id.to_bytes(4)
         self._schema = fastavro.parse_schema(schema)
 
@@ -127,9 +128,9 @@ class _AvroEncoding:
         self._values = values
         self.value: Callable[[Envelope], bytes] = self._encode_envelope
 
-    def key(self, row: Row) -> bytes:
+    def key(self, row: Row) -> bytes | None:
         assert self._keys is not None
-        return self._keys(row)
+        return None if None in map(row.get, self._keys.fields) else self._keys(row)
 
     def _encode_envelope(self, envelope: Envelope) -> bytes:
         return self._values(asdict(envelope) | {"source": asdict(envelope.source)})

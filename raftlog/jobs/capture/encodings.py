@@ -62,7 +62,7 @@ class Encoding(Protocol):
 
     value: Callable[[Envelope], bytes]
 
-    def key(self, row: Row) -> bytes: ...
+    def key(self, row: Row) -> bytes | None: ...
 
 
 class Encodings(Protocol):

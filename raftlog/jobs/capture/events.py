@@ -289,6 +289,9 @@ class TableEvents:
         partition: int | None = None,
     ) -> list[Record]:
         """Add an event, by default to the partition of its key. Return that partition's records."""
+        if key is None and self.table.key:
+            # Avro's keys have no NULL. A migration has dropped the key, so a snapshot follows.
+            return []
         batch = self._batch
         value = self._encoding.value(
             Envelope(before, after, source, None, op, batch.now_ms, batch.now_us, batch.now_ns)

@@ -157,7 +157,8 @@ class Requirements:
         if keyed := [part for part in parts if part.identity != "f"]:
             yield (
                 "a migration that drops a primary key and then updates rows fails in a published "
-                f"table. To prevent that, at the cost of more WAL, run {_identity_sql(keyed, 'FULL')}"
+                "table. To prevent that, at the cost of more WAL, "
+                f"run {_identity_sql(keyed, 'FULL')}"
             )
         for table in unsuited:
             yield (

@@ -44,7 +44,7 @@ def silent_changes(
     )
     yield from column_changes
     if _may_have_had_duplicates(old, table) and not column_changes:
-        yield SilentChange("its primary key was dropped and added again", removes_keys=True)
+        yield SilentChange("its primary key was dropped and added again")
     if known.truncated_lsn:  # That explains a new file, but not a new TOAST table.
         rewritten = {oid for oid in rewritten if _has_new_toast_table(oid, old, new)}
     if old.toast_oid:
