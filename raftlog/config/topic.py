@@ -310,3 +310,10 @@ def check_together(overrides: Mapping[str, str]) -> None:
         raise InvalidConfig(
             f"conflict topic config setting {min_name} ({min_ms}) > {max_name} ({max_ms})"
         )
+
+
+def keeps_every_key(config_of: Callable[[str], str | None]) -> bool:
+    """True if a topic is compacted and has no retention, like that of a captured table."""
+    policy = config_of("cleanup.policy") or ""
+    is_unlimited = config_of("retention.ms") == config_of("retention.bytes") == "-1"
+    return "compact" in policy and (is_unlimited or "delete" not in policy)

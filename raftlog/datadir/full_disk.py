@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.config.topic import keeps_every_key
 from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.segments import ArchiveName
@@ -312,7 +313,7 @@ def _require_expendable(
             )
         configs = image.topic_configs(topic)
         policy = configs.get("cleanup.policy", "compact" if topic in cleaned else default_policy)
-        if "delete" not in policy:
+        if "delete" not in policy or keeps_every_key(configs.get):
             raise InvalidArgument(
                 f"{topic} is compacted: its oldest records may be the only values of their keys"
             )

@@ -16,7 +16,7 @@ from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
 from .checks.clients import backlog_notes, marker_notes
 from .checks.damage import repair_notes, scrub_notes
-from .checks.jobs import job_notes
+from .checks.jobs import erasure_notes, job_notes
 from .checks.power import power_notes
 from .checks.queues import dead_letter_notes
 from .checks.settings import replication_notes
@@ -87,7 +87,7 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     if "durability" not in ignored:
         notes += power_notes(facts)
     if "jobs" not in ignored:
-        notes += job_notes(facts)
+        notes += [*job_notes(facts), *erasure_notes(facts)]
     if "lost-records" not in ignored:
         notes += marker_notes(facts)
     if "lag" not in ignored:

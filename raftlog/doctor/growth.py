@@ -20,6 +20,7 @@ from raftlog.admin.queries.offsets import (
 )
 from raftlog.client.brokers import Brokers
 from raftlog.config.archive import LIKE_RETENTION
+from raftlog.config.topic import keeps_every_key
 from raftlog.ids import TopicPartition
 
 from .checks.disks import HORIZONS_S
@@ -116,7 +117,7 @@ def growth_of(
     start, end, oldest, *begins = offsets
     record_bytes = size_bytes / max(end.offset - start.offset, 1)
     kept_ms, kept_bytes = kept_on_disk((facts.topic_settings or {}).get(topic, {}))
-    if "delete" not in (facts.topic_setting(topic, "cleanup.policy") or "delete"):
+    if keeps_every_key(lambda name: facts.topic_setting(topic, name)):
         return ()
     found = []
     for (window_s, _), begin in zip(HORIZONS_S, begins, strict=True):

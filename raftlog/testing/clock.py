@@ -79,7 +79,7 @@ class ClusterClock:
 
         Old records and expired offsets are deleted, members without a heartbeat are removed from
         their groups, transactions that took too long are aborted, and delegation tokens expire.
-        Logs are compacted, except for their newest segment, as in Kafka.
+        Logs are compacted, their newest segment only after `max.compaction.lag.ms`.
 
         New records get the advanced time. A timestamp that is more than five minutes away from
         the machine's clock stays as the client has set it. `Cluster.reset` sets the clock back.

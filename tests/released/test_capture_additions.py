@@ -4,7 +4,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.jobs.capture.state import HiddenColumns, KeyShape, Shape, decode_state
+from raftlog.jobs.capture.state import Cut, HiddenColumns, KeyShape, Remains, Shape, decode_state
 from raftlog.records.captured.placeholders import LITERALS_HEADER
 
 
@@ -46,3 +46,12 @@ def test_the_schema_the_key_and_the_omissions_of_a_table():
 def test_the_header_for_values_that_equal_a_placeholder():
     value = values_in("capture-additions-1/header.tsv")[LITERALS_HEADER.encode()]
     assert msgspec.json.decode(value, type=set[str]) == {"note", "tags"}
+
+
+def test_what_a_topic_has_left_to_erase():
+    first = values_in("capture-1/records.tsv")
+    assert decode_state("_capture.shop", first).remains == {}
+    state = decode_state("_capture.shop", first | values_in("capture-erasure-1/state.tsv"))
+    assert state.remains == {
+        "shop.public.orders": Remains((Cut(1000, {0: 7}),), 2000, 3000, 900, 1)
+    }

@@ -180,14 +180,17 @@ class CompactionFilter:
         now_ms: int,
         delete_retention_ms: int,
         may_purge: bool = True,
+        start_offset: Offset = 0,
     ) -> None:
         """`is_last_of_producer` is `ProducerStates.is_last`. `now_ms` is wall time.
 
         Without `may_purge`, tombstones and markers are kept even after their delete horizon,
-        because another replica may still need them.
+        because another replica may still need them. The records below `start_offset` are removed.
         """
         # True if a delete horizon has passed, but `may_purge` did not allow the removal.
         self.has_postponed = False
+        self.next_horizon_ms: int | None = None  # The earliest one of the tombstones that stay.
+        self._start_offset = start_offset
         self._may_purge = may_purge
         self.transactions = TransactionTracker()
         self.aborted: list[AbortedTransaction] = []
@@ -250,6 +253,9 @@ class CompactionFilter:
             return without_records(header) if must_stay else None
 
         horizon_ms = self._new_delete_horizon_ms(header, kept)
+        due_ms = horizon_ms or header.delete_horizon_ms
+        if due_ms is not None and (horizon_ms or due_ms > self._now_ms):
+            self.next_horizon_ms = min(self.next_horizon_ms or due_ms, due_ms)
         if len(kept) == header.record_count and horizon_ms is None:
             return batch
         return with_records(header, content, kept, delete_horizon_ms=horizon_ms)
@@ -303,6 +309,7 @@ class CompactionFilter:
                 record.key is not None
                 and (record.has_value or tombstones_stay)
                 and record.offset >= last_of(record.key)
+                and record.offset >= self._start_offset
             ):
                 kept.append(record)
             if count % RECORDS_PER_SLICE == 0:

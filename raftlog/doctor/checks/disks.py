@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from raftlog.config.topic import keeps_every_key
 from raftlog.text.display import duration_text, size_text
 from raftlog.text.shell import shell_command, with_options
 
@@ -110,8 +111,8 @@ def _shrinking(facts: Facts, topic: str) -> tuple[Fix, ...]:
     def command(name: str, *options: str) -> str:
         return shell_command("raftlog", "topics", name, *with_options([topic], *options))
 
-    if "delete" not in (facts.topic_setting(topic, "cleanup.policy") or "delete"):
-        return ()  # It has no retention, and refuses `delete-records`.
+    if keeps_every_key(lambda name: facts.topic_setting(topic, name)):
+        return ()  # Its oldest records may be the only values of their keys.
     if facts.is_tiered(topic):
         return (
             Fix(

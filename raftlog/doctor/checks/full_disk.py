@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from raftlog.config.topic import keeps_every_key
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Directory, Facts
@@ -15,8 +16,7 @@ def fixes_while_stopped(facts: Facts, disk: Sequence[Directory], topic: str) -> 
     if any(directory.host for directory in disk):  # These brokers have answered, so they run.
         return ()
     place = next((directory for directory in disk if directory.largest == topic), disk[0])
-    policy = facts.topic_setting(topic, "cleanup.policy") or "delete"
-    is_refused = "delete" not in policy
+    is_refused = keeps_every_key(lambda name: facts.topic_setting(topic, name))
     command = shell_command(
         "raftlog", "disk", "free", *with_options([place.path, "TOPIC" if is_refused else topic])
     )

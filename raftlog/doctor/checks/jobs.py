@@ -12,6 +12,13 @@ from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
 from raftlog.pipeline.positions import is_near
 from raftlog.pipeline.status import LIVE_STATES, JobState, JobStatus
+from raftlog.records.captured.erasure import (
+    HISTORY,
+    PERIOD,
+    alter_command,
+    erasure_configs,
+    period_ms_of,
+)
 from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
 
@@ -177,6 +184,20 @@ def job_notes(facts: Facts) -> list[str]:
         for warning in job.warnings
         if job.kind != "capture" and warning not in job.alerts
     ]
+
+
+def erasure_notes(facts: Facts) -> Iterator[str]:
+    """Yield a note for each captured topic that has no erasure period."""
+    links = [link for job in facts.jobs or () if job.kind == "capture" for link in job.links]
+    for topic in sorted({link.target for link in links} & set(facts.topic_settings or ())):
+        own = {name: facts.topic_setting(topic, name) or "" for name in (PERIOD, HISTORY)}
+        policy = facts.topic_setting(topic, "cleanup.policy") or ""
+        if own[PERIOD] and (period_ms_of(own) is None or "delete" not in policy):
+            alter = alter_command(topic, erasure_configs(own, has_key="compact" in policy))
+            yield (
+                f"topic {topic} and its copies may keep what the database has deleted "
+                f"(`raftlog docs capture`, under Erasure); to erase that in time, run: {alter}"
+            )
 
 
 def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:

@@ -65,6 +65,8 @@ TOPIC_SETTINGS: Final = (
     "retention.ms",
     "retention.bytes",
     "segment.ms",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
     "segment.bytes",
     "min.insync.replicas",
     "unclean.leader.election.enable",

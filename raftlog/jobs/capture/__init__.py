@@ -14,6 +14,7 @@ Running:
     descriptions.py    keeps the columns and the snapshot in the definition of each table
     rereads.py         when a table is read again after a migration
     large_values.py    reads the large values that an UPDATE has not sent
+    erasure.py         removes the deleted values that compaction would keep
     progress.py        reports the lag, errors and warnings
     requests.py        `raftlog jobs snapshot`
     removal.py         `raftlog jobs remove`

@@ -18,10 +18,12 @@ from .checks import primary_of, requirements_of
 from .continuity import check_publication
 from .database import Database, Survey
 from .encodings import Encodings
+from .erasure import Eraser
 from .options import CaptureOptions
 from .pgoutput import Lsn
 from .progress import Progress
 from .requirements import partition_warnings, server_warnings
+from .rereads import Rereads
 from .snapshot import Step
 from .start import Starter
 from .state import Position
@@ -67,6 +69,7 @@ class Attempt:
             self._writer.batch,
             progress.say,
         )
+        self._eraser = Eraser(options, brokers, self._writer, Rereads(database, waits=False))
         self._writer.repeat_definitions()
 
     def close(self) -> None:
@@ -146,7 +149,9 @@ class Attempt:
                 publication_xmin=publication.xmin,
                 publication_owner_oid=publication.owner_oid,
             )
-        pending = self._tables.review(survey)
+        self._tables.review(survey)
+        unerased = list(self._eraser.review(survey))
+        pending = self._tables.pending(survey)
         self._writer.commit()
         if self._stream is not None:
             self._stream.forget_tables()
@@ -168,6 +173,7 @@ class Attempt:
         self._progress.warnings = [
             *(f"a snapshot waits for {each} to end" for each in awaited if each and pending),
             *(f"{name}: {differing[name].difference}" for name in repairs),
+            *unerased,
             *server_warnings(server),
             *(text for name, text in problems if name not in (*options.tables, *repairs, *reasons)),
             *partition_warnings(survey, server),

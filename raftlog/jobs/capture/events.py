@@ -52,6 +52,10 @@ class Batch:
         self.records: defaultdict[tuple[str, int], list[Record]] = defaultdict(list)
         self.size_bytes = 0
         self.gaps: list[Gap] = []
+        # For erasure.py: the index of the last `t` in each partition of a topic, and the topics
+        # that get an event with values which its row no longer has.
+        self.truncations: dict[str, list[int]] = {}
+        self.stale_topics: set[str] = set()
         # The time of capture that new events get, in the three units of an envelope.
         self.now_ms = self.now_us = self.now_ns = 0
 
@@ -66,6 +70,8 @@ class Batch:
 
     def clear(self) -> None:
         self.records.clear()
+        self.truncations.clear()
+        self.stale_topics.clear()
         self.size_bytes = 0
 
 
@@ -163,7 +169,10 @@ class TableEvents:
         if self._suspects or PLACEHOLDER in after.values():  # This saves most events a call.
             headers = self._with_literals(headers, after, lacking)
         key = self._key_of(after)
-        old_key = key if before is None else self._key_of(before)
+        old_key = key
+        if before is not None and key is not None:
+            old_key = self._key_of(before)
+            self._batch.stale_topics.add(self.table.topic)
         if old_key == key:
             old_row = before if change.is_old_whole else None
             op = "c" if change.is_insert else "u"
@@ -231,6 +240,9 @@ class TableEvents:
         headers = self._headers
         if snapshot_number is not None:
             headers = [*headers, (SNAPSHOT_HEADER, b"%d" % snapshot_number)]
+        self._batch.truncations[self.table.topic] = [
+            len(self._batch.records[each]) for each in self._places
+        ]
         for partition in range(len(self._places)):
             self._add(key, "t", None, None, source, headers, partition)
 

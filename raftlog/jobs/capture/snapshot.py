@@ -16,10 +16,10 @@ from psycopg import errors, sql
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Unreachable
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.records.captured.erasure import alter_command
 from raftlog.records.captured.values import Values, parse_copy_line
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
-from raftlog.text.shell import shell_command
 
 from .catalog import Table
 from .connections import Connection, reason_of
@@ -33,7 +33,7 @@ from .pgoutput import Lsn
 from .progress import Progress
 from .state import TableState
 from .tables import FollowedTables
-from .topics import KEYED_CONFIGS, ensure_event_topic, topic_problem
+from .topics import ensure_event_topic, event_configs, topic_problem
 from .writer import Writer
 
 # The changes of all tables wait during a step, and the database keeps old rows for it.
@@ -229,7 +229,7 @@ def _after_last_key(table: Table, known: TableState) -> sql.Composable:
         return sql.SQL("")
     columns = [sql.Identifier(name) for name in known.key]
     order = sql.SQL(" ORDER BY {}").format(sql.SQL(", ").join(columns))
-    if known.last_key is None:
+    if not known.last_key:
         return order
     last = table.typed_key(map(sql.Literal, known.last_key))
     return sql.SQL(" WHERE ({}) > ({})").format(table.typed_key(columns), last) + order
@@ -237,8 +237,7 @@ def _after_last_key(table: Table, known: TableState) -> sql.Composable:
 
 def _advise_compaction(table: str, topic: str) -> str:
     """The user decides, because compaction removes the earlier events, which have no key."""
-    configs = [word for name, value in KEYED_CONFIGS.items() for word in ("-c", f"{name}={value}")]
-    alter = shell_command("raftlog", "topics", "alter", *configs, names=[topic])
+    alter = alter_command(topic, event_configs({}, has_key=True))
     return (
         f"{table} now has a key, but its topic is not compacted, so retention will delete rows "
         f"that queries and new copies need; to keep the newest row of each key, run: {alter}"

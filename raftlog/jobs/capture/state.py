@@ -25,12 +25,14 @@ from raftlog.records.captured.definitions import (
     Status,
     version_for,
 )
+from raftlog.records.captured.erasure import DAY_MS
 from raftlog.records.captured.values import Format
 
 from .options import distinct_topic, usual_topic
 from .pgoutput import Lsn, Transaction
 
 VERSION: Final = 1
+CUTS_MAX: Final = 30  # For one topic. They only add up if it has a long erasure period, or none.
 WARNINGS_MAX: Final = 3  # For one table. They all have the same fix.
 
 
@@ -135,7 +137,8 @@ class TableState(Struct, frozen=True):
     topic: TopicName
     is_followed: bool = False
     snapshot: Literal["requested", "running", "done"] = "done"
-    last_key: tuple[str, ...] | None = None  # A running snapshot continues after this row.
+    # A running snapshot continues after this row, or at the first one if it is empty.
+    last_key: tuple[str, ...] | None = None
     oid: int = 0
     membership_oid: int = 0  # Its row in `pg_publication_rel`.
     key: tuple[str, ...] = ()
@@ -180,6 +183,39 @@ class LastRecord(Struct, frozen=True):
     is_tombstone: bool = False
 
 
+class Cut(Struct, frozen=True):
+    """The offsets of a `t` or a snapshot, by partition. The table needs no earlier record."""
+
+    time_ms: int
+    offsets: dict[int, Offset]
+
+
+class Remains(Struct, frozen=True):
+    """What a topic still has of deleted data. A time of 0 means never. See erasure.py."""
+
+    cuts: tuple[Cut, ...] = ()  # The last one of each day, in order.
+    stale_ms: int = 0  # Since when the newest events of rows may have stale values.
+    gone_ms: int = 0  # When the table was dropped or renamed.
+    snapshot: int = 0  # The number of the snapshot at the last review.
+    absent_count: int = 0  # The number of dropped and hidden columns at the last review.
+
+    @property
+    def oldest_ms(self) -> int:
+        times_ms = (self.stale_ms, self.gone_ms, *(cut.time_ms for cut in self.cuts))
+        return min(filter(None, times_ms), default=0)
+
+    def with_cut(self, new: Cut) -> Remains:
+        # An earlier cut with a higher offset is from before the topic has lost records.
+        earlier = [
+            cut
+            for cut in self.cuts[:CUTS_MAX]
+            if cut.time_ms // DAY_MS < new.time_ms // DAY_MS
+            and all(offset <= new.offsets.get(n, -1) for n, offset in cut.offsets.items())
+        ]
+        later = [cut for cut in self.cuts if cut.time_ms > new.time_ms]
+        return msgspec.structs.replace(self, cuts=(*earlier, new, *later))
+
+
 @dataclass
 class State:
     """The state of a capture.
@@ -193,6 +229,7 @@ class State:
     last_records: dict[TopicName, dict[int, LastRecord]] = field(default_factory=dict)
     # By the OID of the table, because another table can take over its name and its `TableState`.
     hidden_columns: dict[int, HiddenColumns] = field(default_factory=dict)
+    remains: dict[TopicName, Remains] = field(default_factory=dict)
 
     def records(self) -> dict[str, Any]:
         return {
@@ -201,6 +238,7 @@ class State:
             "hidden_columns": self.hidden_columns,
             **{f"table/{name}": table for name, table in self.tables.items()},
             **{f"last/{topic}": last for topic, last in self.last_records.items()},
+            **{f"remains/{topic}": each for topic, each in self.remains.items()},
         }
 
     def topic_of(self, name: str, *, prefix: str) -> TopicName:
@@ -215,6 +253,9 @@ class State:
 
     def change_table(self, name: str, **changes: Any) -> None:
         self.tables[name] = msgspec.structs.replace(self.tables[name], **changes)
+
+    def change_remains(self, topic: TopicName, **changes: Any) -> None:
+        self.remains[topic] = msgspec.structs.replace(self.remains.get(topic, Remains()), **changes)
 
     def forget_oids(self) -> None:
         """Call this on another server, where the same OIDs may belong to other tables."""
@@ -299,5 +340,7 @@ def _decode_into(state: State, key: str, value: bytes) -> None:
         state.hidden_columns = msgspec.json.decode(value, type=dict[int, HiddenColumns])
     elif kind == "table":
         state.tables[name] = msgspec.json.decode(value, type=TableState)
+    elif kind == "remains":
+        state.remains[name] = msgspec.json.decode(value, type=Remains)
     elif kind == "last":
         state.last_records[name] = msgspec.json.decode(value, type=dict[int, LastRecord])

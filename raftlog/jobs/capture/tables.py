@@ -17,8 +17,8 @@ from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
 from raftlog.pipeline.links import NOT_CAPTURED
+from raftlog.records.captured.erasure import alter_command, erasure_configs
 from raftlog.records.delivery_problems import why_key_needed
-from raftlog.text.shell import shell_command
 
 from .catalog import Table, Types
 from .column_names import UNKNOWN, ambiguous_names, awaits_survey, former_names, numbers_by_name
@@ -115,8 +115,8 @@ class FollowedTables:
         is_same = table is not None and (table.root.oid, table.root.key) == (known.oid, known.key)
         return table if is_same else None
 
-    def review(self, survey: Survey) -> list[Table]:
-        """Return the tables that need a snapshot. The stream must be at the survey's LSN."""
+    def review(self, survey: Survey) -> None:
+        """Compare the tables with a survey. The stream must be at the survey's LSN."""
         self.note_survey(survey)
         self.problems = self._requirements.problems(survey)
         self._remember_hidden_columns(survey)
@@ -128,6 +128,9 @@ class FollowedTables:
         self._protect_application(survey)
         self._refuse_shared_topics(survey)
         self._refuse_compacted_topics(survey)
+
+    def pending(self, survey: Survey) -> list[Table]:
+        """Judge the tables after a review, and return those that need a snapshot."""
         pending = [
             table
             for name, table in survey.tables.items()
@@ -185,9 +188,7 @@ class FollowedTables:
                 continue
             topic = self._state.topic_of(name, prefix=self._options.prefix)
             if why_key_needed(self._session, topic):
-                alter = shell_command(
-                    "raftlog", "topics", "alter", "--config", "cleanup.policy=delete", names=[topic]
-                )
+                alter = alter_command(topic, erasure_configs({}, has_key=False))
                 self.problems[name] = (
                     f"{name}: it has no key, but its topic is compacted; give it a primary key, "
                     f"or run: {alter}"
@@ -416,6 +417,7 @@ class FollowedTables:
             names = remembered(self._state, begun.oid, table.shape)
             begun = with_doubted(self._options, begun, names)
         self._state.tables[table.name] = begun
+        self._state.change_remains(begun.topic, stale_ms=0)
         events = self._events(table.name, table.columns)
         self._state.change_table(table.name, key_form=events.key_form)
         self._rereads.forget(table.name)

@@ -52,7 +52,7 @@ def judge_followed(
         why = "it is too large for that to happen unasked"
         if not follows_migrations:
             why = "with --follow-migrations, that happens by itself"
-        command = _snapshot_command(options, known)
+        command = snapshot_command(options, known)
         return Verdict(difference=f"{causes}. To copy it again: {command} ({why})")
 
     doubted = [
@@ -64,7 +64,7 @@ def judge_followed(
         return Verdict(
             difference=f"the column {doubted[0]} is left out, because it may be an excluded one. "
             "If it is, give --exclude-column for it. "
-            f"If it is not, run: {_snapshot_command(options, known)}"
+            f"If it is not, run: {snapshot_command(options, known)}"
         )
     if causes:
         return Verdict(difference=f"{causes}. The capture will copy it again", is_repairing=True)
@@ -107,5 +107,5 @@ def judge_unfollowed(known: TableState, survey: Survey, *, problem: str | None) 
     return Verdict("stopped", NEEDS_SNAPSHOT, is_repairing=True)
 
 
-def _snapshot_command(options: CaptureOptions, known: TableState) -> str:
+def snapshot_command(options: CaptureOptions, known: TableState) -> str:
     return shell_command("raftlog", "jobs", "snapshot", names=[options.name, known.name])

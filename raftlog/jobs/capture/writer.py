@@ -27,7 +27,7 @@ from raftlog.records.captured.definitions import (
 from raftlog.records.sending.producers import QUEUE_KIB_MAX
 
 from .events import BATCH_BYTES_MAX, Batch, Record
-from .state import LastRecord, TableState, state_partition
+from .state import Cut, LastRecord, Remains, TableState, state_partition
 from .topics import checksum_of, partition_problem, read_state
 
 if TYPE_CHECKING:
@@ -96,8 +96,10 @@ class Writer:
             return 0
         count = sum(map(len, self.batch.records.values()))
         with self._writer.transaction() as self._produce:
-            for key, offset in self._send_batch(count).items():
+            last_offsets = self._send_batch(count)
+            for key, offset in last_offsets.items():
                 self._note_end(key, offset)
+            self._note_remains(last_offsets)
             self._end_snapshots()
             records = self.state.records()
             for name, value in records.items():
@@ -188,6 +190,19 @@ class Writer:
             self._check_start(key, offset + 1 - len(records), last_records.get(key.partition))
         last = _last_record(records[-1], offset)
         state.last_records[key.topic] = {**last_records, key.partition: last}
+
+    def _note_remains(self, last_offsets: dict[TopicPartition, Offset]) -> None:
+        batch = self.batch
+        remains = self.state.remains
+        for topic in batch.stale_topics:
+            stale_ms = remains.get(topic, Remains()).stale_ms or batch.now_ms
+            self.state.change_remains(topic, stale_ms=stale_ms)
+        for topic, indexes in batch.truncations.items():
+            offsets = {
+                n: last_offsets[TopicPartition(topic, n)] + 1 - len(batch.records[topic, n]) + index
+                for n, index in enumerate(indexes)
+            }
+            remains[topic] = remains.get(topic, Remains()).with_cut(Cut(batch.now_ms, offsets))
 
     def _check_start(self, key: TopicPartition, start: Offset, last: LastRecord | None) -> None:
         """Raise Unreachable unless the new records follow the last committed one."""

@@ -19,6 +19,7 @@ from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTrunca
 from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
+from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT
 from raftlog.records.reading.reader import Events
 from raftlog.records.sending.partitioners import choose_partitioner
 from raftlog.records.text.lines import Headers, Record
@@ -258,6 +259,8 @@ class Target(Output):
                 has_windows=has_windows or self.is_view,
                 has_own_times=self.has_own_times,
             )
+            if self.is_view:  # Its rows must not outlive those of a captured table.
+                configs[PERIOD] = str(PERIOD_MS_DEFAULT)
             target_topic.create(self._client, self._name, len(source.offsets), configs, self._say)
             target_topic.allow_any_timestamp(self._client, self._name)
             if self.has_own_times:

@@ -98,6 +98,8 @@ class LossGuard:
         A first copy moves on, as if it had begun a little later. A snapshot is needed whole.
         """
         cursor = self._cursor
+        if self._copy:
+            self._copy.skip_erased()
         losses = self._confirmed(cursor.removed_unread())
         is_first_copy = self._output.layout.origin is None and all(
             loss.resume_offset <= cursor.first_ends.get(n, 0) for n, loss in losses.items()

@@ -206,6 +206,8 @@ class Sink:
         if output.options.repairs and output.errors.state is not None:
             self._builder.repair()
         self._review()
+        if self._copy:
+            self._copy.erase_if_due()
         return True
 
     def _create(self) -> bool:

@@ -2,6 +2,7 @@
 
 definitions.py        PURE: the definition of each table, which travels in a side topic
 definition_reader.py  reads the definitions, for sinks and queries
+erasure.py            PURE: the configs with which deleted data leaves topics and copies
 values.py             PURE: converts the text of values
 placeholders.py       PURE: recognizes the placeholder for a large value
 """

@@ -29,6 +29,7 @@ from raftlog.storage.compaction.compaction_round import (
     LogToClean,
     NoRoom,
     assess,
+    has_lag_limit,
 )
 from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
@@ -75,6 +76,8 @@ class LogCleaner:
         # Logs that have kept tombstones or markers because they could not be purged yet. They get a
         # round as soon as purging is allowed, even without new records.
         self._postponed: set[Log] = set()
+        # The log start offset at the last round of each log, and its next delete horizon.
+        self._last_rounds: dict[Log, tuple[Offset, int]] = {}
         self.current: Log | None = None  # The log that is being compacted.
         self._uncleanable: set[Log] = set()
         # For each log whose copy had no room: when that was, and how much was free.
@@ -157,6 +160,7 @@ class LogCleaner:
         present = set(self._logs.logs.values())
         self._uncleanable &= present
         self._postponed &= present
+        self._last_rounds = {log: last for log, last in self._last_rounds.items() if log in present}
         for log in self._without_room.keys() - present:
             del self._without_room[log]
 
@@ -188,6 +192,8 @@ class LogCleaner:
             return None
         if log.compaction_limit is not None:
             stable_offset = min(stable_offset, log.compaction_limit)
+        if has_lag_limit(log):
+            self._roll_if_overdue(log)
         plan = await assess(
             log,
             cleaned_offset=self._logs.cleaned_offsets.get(name, log.log_start_offset),
@@ -201,7 +207,28 @@ class LogCleaner:
         is_due = plan.dirty_bytes > 0 and (
             is_full or plan.is_overdue or plan.ratio > log.config.min_cleanable_dirty_ratio
         )
+        is_due = is_due or (has_lag_limit(log) and self._has_deleted_records(log, plan))
         return plan if is_due or (plan.may_purge and log in self._postponed) else None
+
+    def _roll_if_overdue(self, log: Log) -> None:
+        """Close the active segment of a quiet log, which no append does."""
+        active = log.segments.active
+        now_ms = self._environment.clock.wall_ms()
+        age_ms = now_ms - (active.roll_timestamp_ms() or active.created_ms)
+        # A producer of old timestamps must not get a new segment after each round.
+        is_new = now_ms - active.created_ms < self._settings.log_cleaner_backoff_ms
+        if age_ms > log.config.max_compaction_lag_ms and not is_new:
+            log.roll()
+
+    def _has_deleted_records(self, log: Log, plan: LogToClean) -> bool:
+        """True if the clean part may have expired tombstones, or records below the log's start.
+
+        That is unknown after a restart, so each log then gets one round.
+        """
+        start_offset, horizon_ms = self._last_rounds.get(log, (0, 0))
+        now_ms = self._environment.clock.trusted_wall_ms(log.config.delete_retention_ms)
+        has_new_start = log.log_start_offset > max(start_offset, log.segments.bases[0])
+        return plan.clean_bytes > 0 and (has_new_start or horizon_ms <= now_ms)
 
     def _waits_for_room(self, log: Log) -> bool:
         """True after `NoRoom`, until the pause is over or the free space has doubled."""
@@ -232,7 +259,9 @@ class LogCleaner:
         )
         self._without_room.pop(log, None)
         await self._checkpoint_committed(name)
+        start_offset = log.log_start_offset
         clean_offset = await compaction.run()
+        self._last_rounds[log] = (start_offset, compaction.next_horizon_ms or INT64_MAX)
         if compaction.has_postponed:
             self._postponed.add(log)
         else:

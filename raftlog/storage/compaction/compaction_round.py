@@ -82,6 +82,11 @@ class LogToClean(Struct, frozen=True, kw_only=True):
         return self.dirty_bytes / total_bytes if total_bytes else 0.0
 
 
+def has_lag_limit(log: Log) -> bool:
+    """True if deleted records must leave the log's files in time, even if it gets no new ones."""
+    return log.config.max_compaction_lag_ms < INT64_MAX
+
+
 async def assess(
     log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now_ms: int, may_purge: bool = True
 ) -> LogToClean:
@@ -104,7 +109,7 @@ async def assess(
             continue
         if segment_end > stable_offset:
             break
-        if config.min_compaction_lag_ms > 0 or config.max_compaction_lag_ms < INT64_MAX:
+        if config.min_compaction_lag_ms > 0 or has_lag_limit(log):
             try:
                 await segment.load_ages()
             except StorageError as error:
@@ -168,6 +173,7 @@ class CompactionRound:
         self._is_purging = False  # The segment that is being filled may lack tombstones or markers.
         # True if the round has kept tombstones or markers only because it may not purge.
         self.has_postponed = False
+        self.next_horizon_ms: int | None = None  # When the next tombstone may be removed.
         self.bytes_before = 0
         self.bytes_after = 0
 
@@ -203,10 +209,12 @@ class CompactionRound:
                 now_ms=now_ms,
                 delete_retention_ms=self._log.config.delete_retention_ms + delay_ms,
                 may_purge=self._plan.may_purge,
+                start_offset=self._log.log_start_offset if has_lag_limit(self._log) else 0,
             )
             for group in self._groups():
                 await self._rewrite(group, batch_filter)
             self.has_postponed = batch_filter.has_postponed
+            self.next_horizon_ms = batch_filter.next_horizon_ms
             await self._join()
         return self._keys.end_offset
 

@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
+from tests.file_contents import contents_of
 from tests.waiting import eventually
 
 from ..database import checker
@@ -221,6 +222,77 @@ def new_copy_from_an_old_topic(world: DatabaseWorld) -> None:
     assert not differences, "; ".join(differences)
 
 
+def change_of_key(world: DatabaseWorld) -> None:
+    """One transaction drops the primary key, fills another column, and makes that the key."""
+    world.health.set_causes(DIFFERS)
+    world.sql(
+        f"CREATE TABLE quiet_flags ({ID}, name text)",
+        "ALTER TABLE quiet_flags REPLICA IDENTITY FULL",
+        "INSERT INTO quiet_flags (id) SELECT generate_series(1, 100)",
+    )
+    world.settle()
+    with world.under_load(DIFFERS):
+        world.sql(
+            "ALTER TABLE quiet_flags DROP CONSTRAINT quiet_flags_pkey; "
+            "UPDATE quiet_flags SET name = 'flag' || id; "
+            "ALTER TABLE quiet_flags ADD PRIMARY KEY (name)",
+            "UPDATE quiet_flags SET name = upper(name) WHERE id % 3 = 0",
+        )
+    world.settle_and_verify()
+
+
+def backfill_with_random_keys(world: DatabaseWorld) -> None:
+    """One UPDATE changes all rows, in another order than that of the lakes' files."""
+    world.health.set_causes(DIFFERS)
+    world.sql(
+        "CREATE TABLE quiet_tokens (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), uses integer)",
+        f"INSERT INTO quiet_tokens (uses) SELECT generate_series(1, {BACKFILL_ROWS})",
+    )
+    world.settle()
+    with world.under_load():
+        world.sql("UPDATE quiet_tokens SET uses = -uses")
+    world.settle()
+    world.sql("TRUNCATE quiet_tokens")  # Each later event compares all rows.
+
+
+def erasure(world: DatabaseWorld) -> None:
+    """A member asks to be erased, and the table gets no more changes. Days take seconds."""
+    table = "quiet_members"
+    topic = f"{SOURCE}.public.{table}"
+    world.health.set_causes(DIFFERS)
+    world.sql(
+        f"CREATE TABLE {table} (mail text PRIMARY KEY)",
+        f"INSERT INTO {table} VALUES ('erase-me'), ('keep-me')",
+    )
+    world.settle()
+    world.sql(f"DELETE FROM {table} WHERE mail = 'erase-me'")
+    world.settle()
+
+    def traces() -> list[Path]:
+        places = [each for each in world.directory.rglob(f"*{table}*") if each.is_dir()]
+        return [path for path, content in contents_of(*places) if b"erase-me" in content]
+
+    assert traces()
+    world.health.set_causes(JOBS_ARE_DOWN)
+    world.stop_jobs()
+    world.cluster.run(
+        "raftlog topics alter --config min.compaction.lag.ms=0 --config max.compaction.lag.ms=1 "
+        "--config delete.retention.ms=1000",
+        topic,
+    )
+    DeltaTable(world.directory / "delta" / table).alter.set_table_properties(
+        {"delta.deletedFileRetentionDuration": "interval 0 seconds"}
+    )
+    with (
+        SqlCatalog("raftlog", uri=f"sqlite:///{world.directory}/iceberg/catalog.db") as catalog,
+        catalog.load_table(("default", table)).transaction() as transaction,
+    ):
+        transaction.set_properties({"history.expire.max-snapshot-age-ms": "1"})
+    world.start_jobs()  # A sink erases at its start, and then once an hour.
+    eventually(lambda: not traces(), "the erasure", ignoring=FileNotFoundError)
+    world.cluster.run("raftlog topics alter --config delete.retention.ms=86400000", topic)
+
+
 def planted_difference(world: DatabaseWorld) -> None:
     """Another program changes one value in each copy. `jobs verify` finds it, and nothing else."""
     with world.under_load(), _planted(world):
@@ -265,5 +337,8 @@ EVENTS: Final[list[DatabaseEvent]] = [
     pooler,
     restarts,
     new_copy_from_an_old_topic,
+    change_of_key,
+    backfill_with_random_keys,
+    erasure,
     planted_difference,
 ]

@@ -23,6 +23,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import NotAuthorized
+from raftlog.config.topic import keeps_every_key
 from raftlog.tables.changes.change import DELETE, TRUNCATE, Change, RowId
 from raftlog.tables.changes.keyless import KeylessRows
 from raftlog.tables.changes.parsing import ChangeParser, are_events
@@ -122,6 +123,15 @@ class UnresolvedRecords:
 
     def row_ids(self) -> set[RowId]:
         return {(number, key) for number, each in self._partitions.items() for key in each.records}
+
+    def record_ids(self, starts: dict[int, int]) -> set[tuple[int, int]]:
+        """Return the partitions and offsets of the unresolved records from `starts` on."""
+        return {
+            (number, offset)
+            for number, partition in self._partitions.items()
+            for offset in partition.offsets()
+            if offset >= starts.get(number, 0)
+        }
 
     def to_retry(self) -> set[tuple[int, int]]:
         """Return the partitions and offsets of the records that the sink may try again."""
@@ -237,7 +247,7 @@ class UnresolvedRecords:
 
     def _is_only_compacted(self, topic: Topic) -> bool:
         try:
-            return self._client.topic_configs(topic.name).get("cleanup.policy") == "compact"
+            return keeps_every_key(self._client.topic_configs(topic.name).get)
         except NotAuthorized:
             return False
 

@@ -7,5 +7,6 @@ following.py       keeps a table with upserts equal to its source, through migra
 migrations.py      the layout that a definition asks for, and the way from one to the next
 rebuilding.py      fills a stage, which then replaces the table
 lake_stage.py      the stage of Delta and Iceberg
+erasure.py         removes deleted values from old files and bad records
 lacking_values.py  finds the rows that lack a large value
 """

@@ -17,6 +17,7 @@ definition, builder.py chooses the columns.
 
 from __future__ import annotations
 
+import time
 from contextlib import nullcontext
 from typing import Any, Final
 
@@ -43,12 +44,14 @@ from ..output import Output
 from ..stores.layout import Layout
 from ..turns import Turn
 from .builder import ChangeBuilder
+from .erasure import erase
 from .migrations import Migration, defined_layout, migration_between
 from .rebuilding import NewerRecord, Rebuild
 
 # The sinks of one process share a look at the definitions for this long.
 DEFINITION_AGE_S_MAX: Final = 1.0
 LONG_REBUILD_RECORDS_MIN: Final = 50_000  # Fewer take about as long as a turn of a pattern.
+ERASE_INTERVAL_S: Final = 3600.0
 GONE: Final = ("dropped", "renamed")
 AWAITS_DEFINITION: Final = "the source has changed, and the capture has not described that yet"
 AWAITS_SNAPSHOT: Final = "the snapshot of the source is not complete yet"
@@ -68,6 +71,7 @@ class Copy:
     # The last definition, and the layout, that needed no change.
     _followed: tuple[Definition, Layout] | None = None
     _wait: str | None = None  # Why the sink does not read on.
+    _erase_due_s = 0.0
     _has_other_producer = False  # True if another program continues a removed capture's topic.
     _is_captured = False  # True once a record has shown that the topic should have a definition.
 
@@ -194,6 +198,21 @@ class Copy:
                 self.table.lacking.update(self._output.changes_layout, self.unresolved.row_ids)
             else:
                 self.table.lacking.reason = None
+
+    def erase_if_due(self) -> None:
+        """Call this after `review`. Raises Overtaken."""
+        if time.monotonic() >= self._erase_due_s:
+            definition = self.builder.definition
+            starts = definition.snapshot.start_offsets if definition and not self._wait else {}
+            erase(self._output, self.unresolved.record_ids(starts))
+            self._erase_due_s = time.monotonic() + ERASE_INTERVAL_S
+
+    def skip_erased(self) -> None:
+        """Skip the unread records that the capture has deleted, because a `t` follows them."""
+        definition = self.builder.definition
+        if definition and has_whole_snapshot(definition, self._cursor.topic):
+            for partition, loss in self._cursor.removed_unread().items():
+                self._cursor.seek(partition, loss.resume_offset)
 
     # --- starting ---
 

@@ -599,6 +599,8 @@ class IcebergStore(LakeStore):
         return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}
 
     def _tidy(self) -> None:
+        if self._table.current_snapshot() is None:
+            return
         io = self._table.io
         for tasks, rows in self._small_files():
             with (
@@ -610,7 +612,11 @@ class IcebergStore(LakeStore):
                 metadata = transaction.table_metadata
                 for file in _dataframe_to_data_files(metadata, rows, io, merge.commit_uuid):
                     merge.append_data_file(file)
-        expired = expire_snapshots(self._table, now_ms=wall_ms())
+        if self.erasure_period_ms and self._table.current_snapshot().summary["deleted-data-files"]:
+            # That snapshot has the bounds of the files that it removed, so an empty one follows.
+            with self._transaction() as transaction:
+                _Merge(transaction, io, {OFFSETS_PROPERTY: self._offsets_text()}).commit()
+        expired = expire_snapshots(self._table, now_ms=wall_ms(), period_ms=self.erasure_period_ms)
         self._flush()  # A power cut must not bring back snapshots whose files are deleted.
         delete_files(self._table, expired)
 

@@ -22,14 +22,15 @@ AGE_PROPERTY: Final = "history.expire.max-snapshot-age-ms"
 GC_PROPERTY: Final = "gc.enabled"  # It is false if other tables may share the files.
 
 
-def expire_snapshots(table: Any, *, now_ms: int) -> list[Any]:
+def expire_snapshots(table: Any, *, now_ms: int, period_ms: int | None = None) -> list[Any]:
     """Expire the ancestors of the current snapshot that no branch or tag keeps, and return them.
 
+    The minimum number of snapshots keeps none for longer than `period_ms`.
     Raises CommitFailedException if a branch or a tag has moved meanwhile.
     """
     table.refresh()
     references = table.refs()
-    kept = {each for ref in references.values() for each in _kept_by(ref, table, now_ms)}
+    kept = {each for ref in references.values() for each in _kept_by(ref, table, now_ms, period_ms)}
     history = ancestors_of(table.current_snapshot(), table.metadata)
     old = [snapshot for snapshot in history if snapshot.snapshot_id not in kept]
     if old:
@@ -45,7 +46,7 @@ def expire_snapshots(table: Any, *, now_ms: int) -> list[Any]:
     return old
 
 
-def _kept_by(reference: Any, table: Any, now_ms: int) -> Iterator[int]:
+def _kept_by(reference: Any, table: Any, now_ms: int, period_ms: int | None) -> Iterator[int]:
     """Yield the ids of the snapshots that a tag or a branch keeps."""
     yield reference.snapshot_id
     if reference.snapshot_ref_type != SnapshotRefType.BRANCH:
@@ -57,7 +58,8 @@ def _kept_by(reference: Any, table: Any, now_ms: int) -> Iterator[int]:
     head = table.snapshot_by_id(reference.snapshot_id)
     for index, snapshot in enumerate(ancestors_of(head, table.metadata)):
         # The age counts from the next commit, because a query may have begun just before that.
-        if index >= count and (not age_ms or now_ms - replaced_ms >= age_ms):
+        is_overdue = period_ms is not None and now_ms - replaced_ms >= period_ms
+        if (index >= count or is_overdue) and (not age_ms or now_ms - replaced_ms >= age_ms):
             return
         yield snapshot.snapshot_id
         replaced_ms = snapshot.timestamp_ms

@@ -161,6 +161,7 @@ class Store(ABC):
         self.moved: Moved | None = None  # Set if the last commit was for one of them.
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
+        self.erasure_period_ms: int | None = None  # See changes/erasure.py.
         self._are_files_checked = False
         self._commits = 0
         self._other_topics: dict[Any, Any] = {}  # The offsets of the earlier topics of its name.
@@ -342,19 +343,19 @@ class Store(ABC):
     def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg stores it
         """Store that a loss was accepted, so that the next start does not stop at it."""
 
-    def tidy(self, warn: Callable[[str], None]) -> None:
+    def tidy(self, warn: Callable[[str], None], *, is_due: bool = False) -> None:
         """Merge small files from time to time, and delete files that were replaced long ago.
 
-        Call it after a commit. A failure loses nothing, so it is only a warning.
+        Call it after a commit, or with `is_due`. A failure loses nothing, so it is only a warning.
         """
         try:
-            if self._commits % TIDY_COMMITS == 0:
+            if is_due or self._commits % TIDY_COMMITS == 0:
                 with self._errors(), suppress(*self.CONFLICTS):
                     self._tidy()
                     self._flush()
         except ClientError as error:
             warn(f"small files were not merged, or replaced ones not deleted: {error}")
-        self._commits += 1
+        self._commits += not is_due
 
     def offsets_from(self, topic_id: str, *, partition: int, start: int) -> pa.Array:
         """Return the offsets of the rows of one partition in a table of bad records."""

@@ -1,0 +1,164 @@
+"""What the database has deleted leaves all files of the cluster and the lakes within 30 days."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from raftlog import Admin
+from raftlog.jobs.capture.topics import event_configs
+from raftlog.jobs.sink.stores import delta
+from raftlog.testing import Cluster
+from tests.file_contents import contents_of
+from tests.tables.lakes import FORMATS, Lake
+
+from .captures import Pipeline
+
+# Each has its own table. `gone` stands for a value that names the table.
+PLAIN = "CREATE TABLE t (id text PRIMARY KEY, mail text, credit numeric(4,2)); "
+KEPT = "INSERT INTO t VALUES ('kept', 'a', 1), "
+DELETIONS = {
+    "deleted": (
+        PLAIN + KEPT + "('gone', 'gone', 1), ('b', 'gone', 1)",
+        "DELETE FROM t WHERE id = 'gone'; UPDATE t SET mail = 'b'",
+    ),
+    "keyless": (
+        "CREATE TABLE t (id text); ALTER TABLE t REPLICA IDENTITY FULL; "
+        "INSERT INTO t VALUES ('kept'), ('gone')",
+        "DELETE FROM t WHERE id = 'gone'",
+    ),
+    "bad": (PLAIN + KEPT + "('gone', 'gone', 'NaN')", "DELETE FROM t WHERE id = 'gone'"),
+    "overwritten": (
+        PLAIN + KEPT + "('gone', 'gone', 1); ALTER TABLE t REPLICA IDENTITY FULL",
+        "UPDATE t SET id = 'b' WHERE id = 'gone'; UPDATE t SET mail = 'b'",
+    ),
+    "truncated": (PLAIN + KEPT + "('gone', 'gone', 1)", "TRUNCATE t; " + KEPT + "('b', 'b', 1)"),
+    "column": (PLAIN + KEPT + "('b', 'gone', 1)", "ALTER TABLE t DROP mail"),
+    "partition": (
+        "CREATE TABLE t (id text PRIMARY KEY) PARTITION BY LIST (id); "
+        "CREATE TABLE a PARTITION OF t FOR VALUES IN ('kept'); "
+        "CREATE TABLE b PARTITION OF t DEFAULT; INSERT INTO t VALUES ('kept'), ('gone')",
+        "DROP TABLE b",
+    ),
+    "dropped": (PLAIN + KEPT + "('gone', 'gone', 1)", "DROP TABLE t"),
+}
+
+
+@pytest.fixture
+def pass_days(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    real_ns = time.time_ns
+    clock = cluster.clock.of_nodes
+    jobs_time = SimpleNamespace(**vars(time))
+    jobs_time.time_ns = lambda: real_ns() + clock.ahead_ms * 10**6
+    jobs_time.time = lambda: jobs_time.time_ns() / 1e9
+    for name, module in list(sys.modules.items()):
+        if name.startswith(("raftlog.jobs.", "pyiceberg.")) and vars(module).get("time") is time:
+            monkeypatch.setattr(module, "time", jobs_time)
+    # Delta's library has its own clock.
+    monkeypatch.setattr(delta, "wall_ms", lambda: real_ns() // 10**6)
+    for properties in (delta.PROPERTIES, delta.UPSERT_PROPERTIES):
+        monkeypatch.setitem(properties, delta.RETENTION_PROPERTY, "interval 0 seconds")
+
+    def advance(days: float) -> None:
+        cluster.clock.advance(days=days)
+        cluster.clock.advance(minutes=10)  # For the files of deleted segments.
+
+    return advance
+
+
+@pytest.mark.long
+def test_deleted_values_leave_all_files(
+    pipeline: Pipeline, cluster: Cluster, pass_days: Callable[[float], None], tmp_path: Path
+) -> None:
+    def change(step: int) -> None:
+        for name, statements in DELETIONS.items():
+            statement = re.sub(r"\bt\b", f"t_{name}", statements[step])
+            pipeline.database.run(statement.replace("gone", f"gone-{name}"))
+
+    def run_jobs(status: int = 0) -> None:
+        pipeline.capture("public.*")
+        for form in FORMATS:
+            options = (f"--{form}", str(tmp_path / form), "--upsert", "--until-end")
+            pipeline.command("sink", pipeline.topic("*"), *options, status=status)
+        topic = pipeline.topic("t_deleted")
+        view = ("--latest-rows", topic, "--key", "id", "--into", "mails", "--until-end")
+        pipeline.command("sql", f'select id, mail from "{topic}"', *view)
+
+    def traces(directory: Path) -> dict[str, Path]:
+        pattern = re.compile(f"gone-({'|'.join(DELETIONS)})".encode())
+        found = contents_of(directory)
+        return {name.decode(): path for path, content in found for name in pattern.findall(content)}
+
+    places = [Path(cluster.directory), *(tmp_path / form for form in FORMATS)]
+    change(0)
+    run_jobs(status=1)  # Because of the bad record.
+    change(1)
+    assert all(traces(place).keys() == DELETIONS.keys() for place in places)
+    for _ in range(3):
+        run_jobs()
+        pass_days(9.5)
+    assert [traces(place) for place in places] == [{}, {}, {}]
+
+    for name in DELETIONS:
+        table = f"t_{name}"
+        assert name in ("dropped", "keyless") or "kept" in str(pipeline.events(table))
+        ids = [] if name == "dropped" else pipeline.database.run(f"SELECT id FROM {table}")
+        for form in FORMATS:
+            assert set(zip(Lake(form, tmp_path / form / table).column("id"))) == set(ids)
+
+
+def test_doctor_has_the_command_for_a_topic_of_an_earlier_release(
+    pipeline: Pipeline, cluster: Cluster, pass_days: Callable[[float], None]
+) -> None:
+    def notes() -> list[str]:
+        with Admin(cluster.bootstrap_servers) as admin:
+            return [each for each in admin.diagnose().notes if pipeline.topic("t ") in each]
+
+    cluster.create_topic(pipeline.topic("t"), config={"cleanup.policy": "compact"})
+    for statement in (PLAIN + KEPT + "('gone', 'a', 1)", "DELETE FROM t WHERE id = 'gone'"):
+        pipeline.database.run(statement)
+        pipeline.capture("t")
+    pass_days(30)
+    assert pipeline.ops("t") == "rrd-"
+    (note,) = notes()
+    pipeline.command(*shlex.split(note.partition("run: raftlog")[2]))
+    pass_days(1)
+    pass_days(2)
+    assert (pipeline.ops("t"), notes()) == ("r", [])
+
+
+def test_the_configs_of_the_user_never_expire_current_rows() -> None:
+    own = {"retention.ms": "1000", "min.compaction.lag.ms": str(10**10)}
+    keyed = event_configs(own, has_key=True)
+    assert keyed["retention.ms"] == "-1"
+    assert int(keyed["max.compaction.lag.ms"]) > 10**10
+    assert event_configs(own, has_key=False)["retention.ms"] == "1000"
+
+
+def test_late_copies_continue_at_a_truncation(
+    pipeline: Pipeline, pass_days: Callable[[float], None], tmp_path: Path
+) -> None:
+    def copied_ids(name: str) -> set[str]:
+        lake = Lake("delta", tmp_path / name)
+        said = pipeline.command(
+            "sink", pipeline.topic("t"), *lake.option, "--upsert", "--until-end"
+        )
+        assert "by retention" not in said
+        return set(lake.column("id"))
+
+    pipeline.database.run(PLAIN + KEPT + "('a', 'a', 1)")
+    pipeline.capture("t", "--partitions", "2")
+    assert copied_ids("late") == {"kept", "a"}
+    pipeline.database.run("UPDATE t SET mail = ''; TRUNCATE t; " + KEPT + "('b', 'b', 1)")
+    pipeline.capture("t")
+    pass_days(10)
+    pipeline.capture("t")
+    assert sorted(pipeline.ops("t")) == list("cctt")
+    assert copied_ids("late") == copied_ids("new") == {"kept", "b"}
