@@ -127,15 +127,6 @@ class Protobuf:
         return base64.b64encode(file.SerializePartialToString()).decode()
 
 
-def compiled_protobuf(files: Mapping[str, str]) -> Sequence[FileDescriptorProto]:
-    """Compile stored schemas. The last one is the main schema, and the others are its references.
-
-    Each file comes after those that it imports. Raises ValueError.
-    """
-    *references, (_, text) = files.items()
-    return Protobuf(text, dict(references), is_new=False).files
-
-
 class _Linked:
     """A schema and its imports, with the full names of types and the values of options."""
 
