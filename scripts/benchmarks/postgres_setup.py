@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -71,6 +71,15 @@ class Program:
         return peak_memory_bytes(self.process.pid) / MEBIBYTE
 
 
+@contextmanager
+def running(command: Sequence[str], log: Path) -> Iterator[Program]:
+    process = start_process(command, log)
+    try:
+        yield Program(process, log)
+    finally:
+        kill_processes([process])
+
+
 class Shop:
     """A new database. A row in `marks` follows each backlog, and shows when that has arrived."""
 
@@ -110,14 +119,8 @@ class Shop:
                 lambda: any(each.key() == mark for each in reader.consume(100, 0))
             )
 
-    @contextmanager
-    def running(self, name: str, command: Sequence[str]) -> Iterator[Program]:
-        log = self.directory / f"{name}.log"
-        process = start_process(command, log)
-        try:
-            yield Program(process, log)
-        finally:
-            kill_processes([process])
+    def running(self, name: str, command: Sequence[str]) -> AbstractContextManager[Program]:
+        return running(command, self.directory / f"{name}.log")
 
     @contextmanager
     def capture(self, prefix: str = DATABASE) -> Iterator[tuple[Program, float]]:

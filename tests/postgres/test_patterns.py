@@ -287,7 +287,7 @@ def test_large_rebuilds_hold_up_no_other_table(
 
     monkeypatch.setattr(Rebuild, "_fill", fill_slowly)
     monkeypatch.setattr("raftlog.jobs.sink.progress.REPORT_INTERVAL_S", 0)
-    monkeypatch.setattr(following, "LONG_REBUILD_RECORDS_MIN", 1)
+    monkeypatch.setattr(following, "LONG_TURN_RECORDS_MIN", 1)
     source.run(*(f"ALTER TABLE app.{table} ALTER n TYPE bigint USING 5" for table in "abcd"))
     source.run("UPDATE app.e SET n = 2")
     pipeline.capture(*capturing)

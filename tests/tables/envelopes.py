@@ -19,6 +19,7 @@ def change(
     columns: dict[str, str] | None = COLUMNS,
     ts_us: int = 1,
     literals: str | None = None,
+    source: dict[str, Any] | None = None,
     **values: Any,
 ) -> Record:
     """Return an envelope. Without `columns`, it is Debezium's own, without a schema."""
@@ -27,7 +28,7 @@ def change(
     no_key = "{}" if op == "t" and columns else None
     headers = {"raftlog.columns": json.dumps(columns)} if columns else {}
     return Record(
-        rows | {"source": {}, "op": op, "ts_us": ts_us},
+        rows | {"source": source or {}, "op": op, "ts_us": ts_us},
         key=no_key if key is None else json.dumps({"id": key}),
         headers=headers | ({"raftlog.literals": literals} if literals else {}),
         partition=partition,

@@ -10,7 +10,7 @@ import pyarrow as pa
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
-from raftlog.jobs.sink.stores.delta import DeltaStore
+from raftlog.jobs.sink.stores.delta import AWKWARD_PATH, DeltaStore
 from raftlog.jobs.sink.stores.iceberg import IcebergStore
 from tests.in_process import run_here
 
@@ -33,8 +33,11 @@ class Lake:
 
     def open(self) -> Any:
         if self.form == "delta":
+            if AWKWARD_PATH.search(root := self.path.as_posix()):
+                return DeltaTable("opendal+fs:///", storage_options={"opendal.root": root})
             return DeltaTable(self.path)
-        return SqlCatalog("raftlog", uri=f"sqlite:///{self.path.parent / 'catalog.db'}").load_table(
+        catalog = str(self.path.parent / "catalog.db").replace("%", "%25")
+        return SqlCatalog("raftlog", uri=f"sqlite:///{catalog}").load_table(
             ("default", self.path.name)
         )
 

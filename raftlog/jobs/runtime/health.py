@@ -39,6 +39,8 @@ class Health:
         if has_delivered or report.lag_records == 0 or report.is_idle:
             self._progress_s = now_s
             self._is_failing = False
+        elif report.staged_count > self._report.staged_count:
+            self._progress_s = now_s
         if report.error is not None:
             self._last_error = report.error
             self._is_failing = True

@@ -66,6 +66,7 @@ class WorkReport:
     # Each report has all that hold now. The work finds them again after a restart.
     differences: tuple[Difference, ...] = ()
     links: tuple[Link, ...] = ()  # Also those of parts that have stopped.
+    staged_count: int = 0  # The records that wait on the disk for one large commit.
 
 
 OnReport: TypeAlias = Callable[[WorkReport], object]

@@ -15,7 +15,7 @@ rules keep it true:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sized
 from contextlib import contextmanager
 from functools import cache, partial
 from typing import Any, Final
@@ -189,6 +189,7 @@ class Output:
         self.parts: list[Any] = []
         self._bad: list[pa.RecordBatch] = []
         self._size_bytes = 0
+        self.progress.staged_count = 0
 
     def add(self, part: object, size_bytes: int) -> None:
         self.parts.append(part)
@@ -197,6 +198,12 @@ class Output:
     def add_bad(self, rows: pa.RecordBatch) -> None:
         self._bad.append(rows)
         self._size_bytes += rows.nbytes
+
+    def keep_staged(self, stage: Sized) -> None:
+        """Replace the parts with a stage that has them on the disk."""
+        self.parts = [stage]
+        self._size_bytes = sum(rows.nbytes for rows in self._bad)
+        self.progress.staged_count = len(stage)
 
     # --- committing ---
 
@@ -224,9 +231,13 @@ class Output:
             {n: last for n, last in ahead.items() if last.offset >= cursor.offsets.get(n, 0)},
         )
 
+    @property
+    def is_full(self) -> bool:
+        size_bytes_max = BUFFER_BYTES // self.options.buffer_count
+        return self._size_bytes >= size_bytes_max or len(self.parts) >= BATCHES_MAX
+
     def commit_if_full(self) -> None:
-        is_full = self._size_bytes >= BUFFER_BYTES // self.options.buffer_count
-        if is_full or len(self.parts) >= BATCHES_MAX:
+        if self.is_full:
             self.commit()
 
     def commit(self) -> None:

@@ -26,6 +26,7 @@ class Progress:
         self.link = link
         self.on_report: OnReport = lambda _report: None
         self.copied_count = 0
+        self.staged_count = 0
         self.error: str | None = None  # The error that is being retried.
         self.is_idle = False  # True between a successful step and the next step.
         self.read_s: float | None = None  # All that the topic had then is buffered or committed.
@@ -69,6 +70,7 @@ class Progress:
         self.on_report(
             WorkReport(
                 copied_count=self.copied_count,
+                staged_count=self.staged_count,
                 lag_records=lag_records,
                 lag_s=None if self.delivered_s is None else now_s - self.delivered_s,
                 is_idle=self.is_idle,

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from threading import Semaphore
 from typing import Final
 
@@ -60,7 +60,7 @@ class Sink:
         self._cursor = Cursor(client, topic, events, until_end=options.until_end)
         self.output = output = Output(self._cursor, store, options, report)
         self._builder: AppendBuilder | ChangeBuilder
-        self._copy = self._conflicts = None
+        self._copy = self._conflicts = self._lake = None
         if store.FORMAT == "postgres":
             # These need psycopg, which the sink of a lake may lack.
             from .postgres.conflicts import Conflicts
@@ -72,7 +72,8 @@ class Sink:
                 self._copy = Copy(output, self._builder)
                 self._conflicts = Conflicts(output, self._copy, table)
         elif options.upserts:
-            self._builder = ChangeBuilder(output, LakeTable(output))
+            self._lake = LakeTable(output)
+            self._builder = ChangeBuilder(output, self._lake)
             self._copy = Copy(output, self._builder)
         else:
             self._builder = AppendBuilder(output)
@@ -123,7 +124,8 @@ class Sink:
         Work that can't be divided like that needs one of the `long_turns`.
         """
         self._turn = Turn(duration_s, long_turns)
-        return self.run(is_stopped, report)
+        with closing(self._turn):
+            return self.run(is_stopped, report)
 
     @property
     def awaits_other_tables(self) -> bool:
@@ -162,7 +164,9 @@ class Sink:
         self._report_lag()
 
     def _pause(self) -> None:
-        if self._turn.is_limited:
+        if self._lake and self._lake.awaited is not None:
+            self._turn.prolong()
+        elif self._turn.is_limited:
             raise TurnOver
         self._cursor.events.polling()
         time.sleep(min(PAUSE_S, self.output.options.interval_s))
@@ -199,7 +203,9 @@ class Sink:
                 and output.store.state.offsets == self._cursor.offsets
             ):
                 output.progress.delivered_s = started_s
-        if output.options.until_end or self._turn.is_limited or time.monotonic() >= output.due_s:
+        is_due = self._turn.is_limited or time.monotonic() >= output.due_s
+        is_delayed = is_due and self._lake and self._lake.delays_commit()
+        if output.options.until_end or (is_due and not is_delayed):
             output.commit()
             output.refresh()
             output.lag_group.publish(self._cursor.topic, output.store.state)
@@ -254,13 +260,15 @@ class Sink:
             self._conflicts.wait_if_held()
 
     def _scan(self, held: Mapping[int, int]) -> bool:
-        """Buffer the unread records, and commit whenever the buffer is full.
+        """Buffer the unread records, and commit or stage them whenever the buffer is full.
 
         Return False if the scan must start again, because new columns have changed the size of
         chunks or the offsets were rewound.
         """
         self._guard.check_unread()
         unread = self._cursor.unread(held, self.output.repeated_ends or {})
+        if self._lake:
+            self._lake.make_room(count_of(unread), self._turn)
         with self._cursor.chunks(unread, *self._builder.chunk_limits) as chunks:
             for raw, covered in chunks:
                 is_next = self._guard.check_chunk(
@@ -271,6 +279,8 @@ class Sink:
                 if not self.output.options.upserts:
                     self._versions.check(self._cursor.topic.name, raw)
                 self._cursor.advance(raw, covered)
+                if self._lake:
+                    self._lake.note_chunk(len(raw))
                 self.output.commit_if_full()
                 # An early commit would make smaller files.
                 if self._turn.is_over and not self.output.parts:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from threading import Semaphore
+from typing import Final
 
 from raftlog.jobs.runtime.work import Stopped
+
+LONG_TURN_RECORDS_MIN: Final = 50_000  # Fewer take about as long as a usual turn.
 
 
 class TurnOver(Stopped):
@@ -25,6 +26,7 @@ class Turn:
     ) -> None:
         self._end_s = None if duration_s is None else time.monotonic() + duration_s
         self._long_turns = long_turns or Semaphore()
+        self._is_long = False
 
     @property
     def is_limited(self) -> bool:
@@ -34,12 +36,12 @@ class Turn:
     def is_over(self) -> bool:
         return self._end_s is not None and time.monotonic() >= self._end_s
 
-    @contextmanager
-    def long(self) -> Iterator[None]:
-        """End the turn at once if other sinks have all the long turns."""
-        if not self._long_turns.acquire(blocking=False):
+    def prolong(self) -> None:
+        """Make it a long turn. End it at once if other sinks have all of those."""
+        self._is_long = self._is_long or self._long_turns.acquire(blocking=False)
+        if not self._is_long:
             raise TurnOver
-        try:
-            yield
-        finally:
+
+    def close(self) -> None:
+        if self._is_long:
             self._long_turns.release()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import lru_cache, partial
@@ -183,6 +183,27 @@ def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
     for field, values in zip(OWN_COLUMNS, own, strict=True):
         columns[field.name] = pa.array(values, field.type)
     return pa.table(columns)
+
+
+def changes_of(
+    rows: pa.Table, layout: ChangeLayout, placeholder_counts: Sequence[int]
+) -> Iterator[Change]:
+    """Reverse `table_of`. The counts tell how many of a row's lacking values are not misfits."""
+    fields = {column.name: column.field for column in layout.columns}
+    times_us = rows[TIMESTAMP].cast(pa.int64()).to_pylist()
+    values = rows.drop_columns(TIMESTAMP).to_pylist()
+    for row, time_us, count in zip(values, times_us, placeholder_counts, strict=True):
+        lacking = tuple(fields.get(name, name) for name in row[UNAVAILABLE] or ())
+        yield Change(
+            row[PARTITION],
+            row[OFFSET],
+            NO_TIME if time_us is None else time_us // 1000,
+            row[KEY],
+            row={field: row[name] for name, field in fields.items()},
+            unavailable=lacking[:count],
+            event_us=row[EVENT_US],
+            misfits=lacking[count:],
+        )
 
 
 def retyped(values: pa.ChunkedArray, column: Column) -> pa.Array:

@@ -96,6 +96,7 @@ class ChangeParser:
         self.decodes_keys: bool | None = None
         # The number of each field's column, if the rows need keys. See keyless.py.
         self.keyless_columns: Mapping[str, int] = {}
+        self._last_source: object = None
         self._client = client
         self._topic = topic
         self._registry_url = registry_url
@@ -273,8 +274,17 @@ class ChangeParser:
         if value.keys() >= {"op", "source", "before", "after"}:
             envelope = msgspec.convert(value | {"source": Raw()}, Envelope)
             self._take_envelope(change, envelope, header, schema.root)
+            self._last_source = value["source"]
         else:
             self._take_plain(change, value, schema.root)
+
+    def last_commit_time(self) -> object:
+        """Return `source.ts_ms` of the last envelope, or None. A transaction's events share it."""
+        source = self._last_source
+        if isinstance(source, Raw):
+            with suppress(ValueError, RecursionError):
+                source = ANY_JSON.decode(source)
+        return source.get("ts_ms") if isinstance(source, dict) else None
 
     def _read_json(self, change: Change, data: bytes, header: bytes | None) -> None:
         schema = None
@@ -331,6 +341,7 @@ class ChangeParser:
     ) -> None:
         op = change.op = envelope.op
         change.event_us = envelope.ts_us
+        self._last_source = envelope.source
         if op == TRUNCATE:  # It has no row, so no problem of its columns may hold it back.
             return
         row = envelope.before if op == DELETE else envelope.after

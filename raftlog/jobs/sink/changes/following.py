@@ -18,7 +18,6 @@ definition, builder.py chooses the columns.
 from __future__ import annotations
 
 import time
-from contextlib import nullcontext
 from typing import Any, Final
 
 import msgspec
@@ -42,7 +41,7 @@ from ..bad_records.errors_table import retire_bad_records
 from ..bad_records.unresolved import UnresolvedRecords
 from ..output import Output
 from ..stores.layout import Layout
-from ..turns import Turn
+from ..turns import LONG_TURN_RECORDS_MIN, Turn
 from .builder import ChangeBuilder
 from .erasure import erase
 from .migrations import Migration, defined_layout, migration_between
@@ -50,7 +49,6 @@ from .rebuilding import NewerRecord, Rebuild
 
 # The sinks of one process share a look at the definitions for this long.
 DEFINITION_AGE_S_MAX: Final = 1.0
-LONG_REBUILD_RECORDS_MIN: Final = 50_000  # Fewer take about as long as a turn of a pattern.
 ERASE_INTERVAL_S: Final = 3600.0
 GONE: Final = ("dropped", "renamed")
 AWAITS_DEFINITION: Final = "the source has changed, and the capture has not described that yet"
@@ -397,18 +395,19 @@ class Copy:
         self._wait = IS_REBUILDING
         starts = self._starts_of(definition) if definition else self._cursor.starts()
         record_count = sum(kept.stop - starts[n] for n, kept in self._cursor.topic.offsets.items())
-        with turn.long() if record_count >= LONG_REBUILD_RECORDS_MIN else nullcontext():
-            if is_partial := definition is not None and not has_whole_snapshot(
-                definition, self._cursor.topic
-            ):
-                self._output.report_loss(f"{self._cursor.topic.name}: {IS_PARTIAL}")
-            try:
-                Rebuild(self._output, self.builder).run(
-                    _with_origin(layout, is_partial=is_partial), starts
-                )
-            except NewerRecord:
-                self._outdated = definition
-                raise
+        if record_count >= LONG_TURN_RECORDS_MIN:
+            turn.prolong()
+        if is_partial := definition is not None and not has_whole_snapshot(
+            definition, self._cursor.topic
+        ):
+            self._output.report_loss(f"{self._cursor.topic.name}: {IS_PARTIAL}")
+        try:
+            Rebuild(self._output, self.builder).run(
+                _with_origin(layout, is_partial=is_partial), starts
+            )
+        except NewerRecord:
+            self._outdated = definition
+            raise
 
 
 def _lacks_definition(topic: str) -> str:

@@ -3,64 +3,62 @@
 Neither library can mark single rows as deleted, so a commit rewrites each file that has a
 changed row. To keep that cheap, files are small and sorted by key, and the sink remembers the range
 of each file's keys. It reads the keys of a file only if a changed key is in that range.
+
+With scattered keys, each commit writes the whole table. So a full buffer moves to a stage, and a
+commit that is due waits for the rest of a large transaction of the source.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import ClientError
-from raftlog.tables.changes.arrow_rows import arrow_type, convert_rows, retyped, table_of
-from raftlog.tables.changes.change import (
-    DELETE,
-    Change,
-    NetChanges,
-    RowId,
-    completed,
+from raftlog.tables.changes.arrow_rows import (
+    arrow_type,
+    changes_of,
+    convert_rows,
+    retyped,
+    table_of,
 )
+from raftlog.tables.changes.change import DELETE, Change, RowId, completed
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.tables.changes.open_decimals import too_narrow, widened
 from raftlog.tables.columns import KEY, PARTITION
 from raftlog.tables.formats.null_words import without_null_words
 
-from ..stores.store import DataFile, LakeStore, Replacement
-from .lake_stage import LakeStage
+from ..stores.store import DataFile, LakeStore, Replacement, joined
+from ..turns import LONG_TURN_RECORDS_MIN, Turn
+from .lake_stage import LakeStage, ranks_of
 from .migrations import Migration
 from .table import ChangeTable, Stage
 
-FILE_ROWS_MAX: Final = 100_000
-LENGTH_DIGITS: Final = 10
-
-
-class KeyRange(NamedTuple):
-    """The first and the last key of a file, in the form of `_ranks`."""
-
-    first: str
-    last: str
-
-
-def _ranks(keys: pa.Array) -> pa.Array:
-    """Return texts that sort short keys first, so that increasing numbers stay together."""
-    lengths = pc.utf8_lpad(pc.binary_length(keys).cast(pa.string()), LENGTH_DIGITS, "0")
-    return pc.binary_join_element_wise(lengths, keys, "")
+FILE_BYTES: Final = 8 * 2**20  # In memory.
+# With this many changes for each row of the table, a commit costs less than reading them did.
+CHANGES_PER_ROW_MAX: Final = 2
+LARGE_TRANSACTION_RECORDS_MIN: Final = 1000
+TRANSACTION_PAUSE_S_MAX: Final = 5.0  # No event marks the end of a transaction, but a pause does.
 
 
 class LakeTable(ChangeTable):
+    _transaction: object = None  # When the source has committed the last record that was read.
+    _record_count = 0  # The size of the chunks that have ended in that transaction.
+    _read_s = 0.0
+    awaited: object = None  # The transaction for which a commit waits.
+
     @property
     def _store(self) -> LakeStore:
         return cast(LakeStore, self._output.store)
 
     @cached_property
-    def _ranges(self) -> dict[str, KeyRange]:
-        """The key range of each file, by its path. It stays valid, because files never change."""
+    def _ranges(self) -> dict[str, tuple[str, str]]:
+        """The first and the last rank of the keys in each file, by its path. Files never change."""
         return {}
 
     def prepare(
@@ -89,10 +87,10 @@ class LakeTable(ChangeTable):
 
     def _values_of(self, column: Column, stage: Stage | None) -> Iterator[list[Any]]:
         if isinstance(stage, LakeStage):
-            return (rows[column.name].to_pylist() for rows in stage.tables())
+            return (rows[column.name].to_pylist() for rows, _, _ in stage.parts())
         return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
 
-    def new_stage(self, migration: Migration) -> LakeStage:
+    def new_stage(self, migration: Migration | None) -> LakeStage:
         return LakeStage(self._store, lambda: self._output.changes_layout, migration)
 
     def existing(self, names: Iterable[str]) -> set[str]:
@@ -167,31 +165,76 @@ class LakeTable(ChangeTable):
                 rows = rows.set_column(index, name, retyped(values, column))
         return rows
 
-    def _commit_changes(self, changes: list[Change]) -> None:
-        net = NetChanges(changes, horizon=self._output.changes_layout.horizon)
-        schema = table_of([], self._output.changes_layout).schema
-        self._store.replace_files(self._output.state(), schema, partial(self._replacement, net))
+    # --- collecting a backlog ---
 
-    def _replacement(self, net: NetChanges, files: Sequence[DataFile]) -> Replacement:
+    def make_room(self, record_count: int, turn: Turn) -> None:
+        """Call it before reading. A turn can't end while changes are staged."""
+        if (
+            record_count >= LONG_TURN_RECORDS_MIN
+            and self._store.row_count() >= LONG_TURN_RECORDS_MIN
+        ):
+            turn.prolong()
+
+    def note_chunk(self, record_count: int) -> None:
+        """Call it after a chunk was buffered."""
+        if self._output.is_full and self._is_worth_collecting:
+            with self._output.writing():
+                self._output.keep_staged(self._staged(self._output.parts))
+        if (transaction := self.parser.last_commit_time()) != self._transaction:
+            self._transaction = transaction
+            self._record_count = 0
+        self._record_count += record_count
+        self._read_s = time.monotonic()
+
+    def delays_commit(self) -> bool:
+        """True if a large transaction is still arriving. A commit waits for only one."""
+        is_arriving = (
+            self._record_count >= LARGE_TRANSACTION_RECORDS_MIN
+            and time.monotonic() < self._read_s + TRANSACTION_PAUSE_S_MAX
+            and self.awaited in (None, self._transaction)
+        )
+        self.awaited = self._transaction if is_arriving and self._is_worth_collecting else None
+        return self.awaited is not None
+
+    @property
+    def _is_worth_collecting(self) -> bool:
+        change_count = sum(map(len, self._output.parts))
+        return 0 < change_count < CHANGES_PER_ROW_MAX * self._store.row_count()
+
+    def _staged(self, parts: list[Any]) -> LakeStage:
+        """Move buffered parts into a stage. The first part may be that stage."""
+        has_stage = parts and isinstance(parts[0], LakeStage)
+        stage: LakeStage = parts.pop(0) if has_stage else self.new_stage(None)
+        while parts:
+            stage.add(parts.pop(0))
+        return stage
+
+    # --- committing changes ---
+
+    def commit_parts(self, parts: list[Any]) -> int:
+        schema = table_of([], self._output.changes_layout).schema
+        stage = self._staged(parts)
+        self._store.replace_files(self._output.state(), schema, partial(self._replacement, stage))
+        return len(stage)
+
+    def _replacement(self, stage: LakeStage, files: Sequence[DataFile]) -> Replacement:
         """Find the files that have rows which these changes remove or replace."""
         for path in self._ranges.keys() - {file.path for file in files}:
             del self._ranges[path]
-        changed = _Changed(net)
         removed = []
         for file in files:
-            known = self._ranges.get(file.path)
-            if not changed.may_touch(known):
+            if not stage.may_touch(self._ranges.get(file.path)):
                 continue
             ids = self._ids_of(file.read([self._partition_name, KEY, EVENT_US]))
             if len(ids):
-                extremes = pc.min_max(_ranks(ids[KEY])).as_py()
-                self._ranges[file.path] = KeyRange(extremes["min"], extremes["max"])
-            is_gone = changed.gone_among(ids)
-            changed.note_staying(ids.filter(~is_gone))
+                extremes = pc.min_max(ranks_of(ids[KEY])).as_py()
+                self._ranges[file.path] = extremes["min"], extremes["max"]
+            is_gone, split_key = stage.gone_among(ids)
+            self._note_split_key(split_key)
             if is_gone.any():
-                removed.append((file, is_gone.all()))
-        self._note_split_key(changed.split_key)
-        return Replacement([file for file, _ in removed], self._new_files(changed, removed))
+                removed.append((file, pa.array(~is_gone)))
+        self._note_split_key(stage.split_key())
+        return Replacement([file for file, _ in removed], self._new_files(stage, removed))
 
     @property
     def _partition_name(self) -> str:
@@ -202,109 +245,38 @@ class LakeTable(ChangeTable):
         return ids.rename_columns([PARTITION, KEY, EVENT_US])
 
     def _new_files(
-        self, changed: _Changed, removed: Sequence[tuple[DataFile, bool]]
+        self, stage: LakeStage, removed: Sequence[tuple[DataFile, pa.BooleanArray]]
     ) -> Iterator[pa.Table]:
         """Yield the rows that stay of each file, and then the new rows."""
-        rows = dict(changed.net.rows)
-        lacking = [key for (_, key), change in rows.items() if change.unavailable]
-        own = self._own_columns(table_of([], self._output.changes_layout).schema) if rows else []
-        own_parts = []
-        for file, is_all_gone in removed:
-            if is_all_gone and not lacking and not own:
+        layout = self._output.changes_layout
+        own = self._own_columns(table_of([], layout).schema)
+        lacking = [each.name for each in layout.columns if each.field in stage.unavailable]
+        inherited = [*own, *map(self._store.column_name, lacking)]
+        stage.forget_replaced()  # An earlier attempt may have seen other files.
+        for file, is_staying in removed:
+            if not is_staying.true_count and not inherited:
                 continue
             old = file.read(None)
-            if lacking:
-                is_kept = ~changed.truncated_among(self._ids_of(old))
-                earlier = old.filter(is_kept & np.asarray(pc.is_in(old[KEY], pa.array(lacking))))
-                self._complete(rows, changed.net, earlier)
-            if own:
-                updated = old.filter(changed.updated_among(self._ids_of(old)))
-                own_parts.append(updated.select([self._partition_name, KEY, *own]))
-            staying = old.filter(~changed.gone_among(self._ids_of(old)))
-            if len(staying):
-                yield staying
+            if inherited:
+                stage.keep_replaced(self._ids_of(old), old.select(inherited).combine_chunks())
+            if is_staying.true_count:
+                yield old.filter(is_staying)
 
-        if any(change.unavailable for change in rows.values()):
-            self._note_lacking_value()
-        new = table_of(list(rows.values()), self._output.changes_layout)
-        new = new.rename_columns(list(map(self._store.column_name, new.column_names)))
-        if own_parts:
-            new = self._with_own_values(new, pa.concat_tables(own_parts), own)
-        yield from _in_files(new)
+        for rows in joined(self._new_rows(stage, own), FILE_BYTES):
+            yield rows.take(pc.sort_indices(ranks_of(rows[KEY])))
 
-    def _with_own_values(self, new: pa.Table, old: pa.Table, names: Sequence[str]) -> pa.Table:
-        """Give new rows the user's own values from the rows that they replace."""
-        new_ids, old_ids = (_joined(each[self._partition_name], each[KEY]) for each in (new, old))
-        places = pc.index_in(new_ids, old_ids)
-        for name in names:
-            new = new.append_column(name, old[name].take(places))
-        return new
-
-    def _complete(
-        self, rows: dict[tuple[int, str], Change], net: NetChanges, earlier: pa.Table
-    ) -> None:
-        """Give new rows the values that they lack, from the rows that they replace."""
-        columns = self._output.changes_layout.columns
-        for old in earlier.to_pylist():
-            row_id = (old[self._partition_name], old[KEY])
-            if row_id in rows and row_id not in net.deleted:
-                values = {
-                    each.field: old.get(self._store.column_name(each.name)) for each in columns
-                }
-                rows[row_id] = completed(rows[row_id], values)
-
-
-def _in_files(rows: pa.Table) -> Iterator[pa.Table]:
-    if len(rows):
-        rows = rows.take(pc.sort_indices(_ranks(rows[KEY])))
-    for start in range(0, len(rows), FILE_ROWS_MAX):
-        yield rows.slice(start, FILE_ROWS_MAX)
-
-
-class _Changed:
-    """Finds the rows that net changes remove or replace, by their partitions and keys."""
-
-    def __init__(self, net: NetChanges) -> None:
-        self.net = net
-        row_ids = [*net.deleted, *net.rows]
-        keys = pa.array([key for _, key in row_ids], pa.string())
-        self._ranks = _ranks(keys).sort().to_pylist()
-        self._ids = _joined(pa.array([partition for partition, _ in row_ids], pa.int32()), keys)
-        self._new_keys = pa.array([key for _, key in net.rows], pa.string())
-        counts = self._new_keys.value_counts()
-        repeated = counts.field("values").filter(pc.greater(counts.field("counts"), 1))
-        self.split_key: str | None = repeated[0].as_py() if len(repeated) else None
-
-    def may_touch(self, keys: KeyRange | None) -> bool:
-        if self.net.truncated:
-            return True
-        index = 0 if keys is None else bisect_left(self._ranks, keys.first)
-        return index < len(self._ranks) and (keys is None or self._ranks[index] <= keys.last)
-
-    def truncated_among(self, ids: pa.Table) -> np.ndarray:
-        is_truncated = np.isin(ids[PARTITION].to_numpy(), list(self.net.truncated))
-        time_us, partition = self.net.truncated_before
-        if time_us:
-            is_older = pc.less(ids[EVENT_US], time_us).fill_null(False)
-            is_truncated |= np.asarray(is_older) & (ids[PARTITION].to_numpy() != partition)
-        return is_truncated
-
-    def gone_among(self, ids: pa.Table) -> np.ndarray:
-        is_changed = pc.is_in(_joined(ids[PARTITION], ids[KEY]), self._ids)
-        return np.asarray(self.truncated_among(ids) | np.asarray(is_changed))
-
-    def updated_among(self, ids: pa.Table) -> np.ndarray:
-        """Tell which rows are replaced, without a delete or a truncation in between."""
-        deleted = pa.array([f"{number}:{key}" for number, key in self.net.deleted], pa.string())
-        is_deleted = np.asarray(pc.is_in(_joined(ids[PARTITION], ids[KEY]), deleted))
-        return np.asarray(self.gone_among(ids) & ~self.truncated_among(ids) & ~is_deleted)
-
-    def note_staying(self, ids: pa.Table) -> None:
-        """Look for a row that stays although another partition has a new row with its key."""
-        if self.split_key is None:
-            split = ids[KEY].filter(pc.is_in(ids[KEY], self._new_keys))
-            self.split_key = split[0].as_py() if len(split) else None
-
-
-def _joined(partitions: pa.Array, keys: pa.Array) -> pa.Array:
-    return pc.binary_join_element_wise(partitions.cast(pa.string()), keys, ":")
+    def _new_rows(self, stage: LakeStage, own: Sequence[str]) -> Iterator[pa.Table]:
+        """Yield the staged rows, with the values that they take from the rows that they replace."""
+        layout = self._output.changes_layout
+        names = {each.field: self._store.column_name(each.name) for each in layout.columns}
+        for new, placeholder_counts, old in stage.parts():
+            if any(placeholder_counts):
+                changes = list(changes_of(new, layout, placeholder_counts))
+                for index, row in enumerate(old.to_pylist()):
+                    earlier = {field: row.get(name) for field, name in names.items()}
+                    changes[index] = completed(changes[index], earlier)
+                if any(change.unavailable for change in changes):
+                    self._note_lacking_value()
+                new = table_of(changes, layout)
+            columns = {self._store.column_name(name): new[name] for name in new.column_names}
+            yield pa.table(columns | {name: old[name] for name in own if len(old)})

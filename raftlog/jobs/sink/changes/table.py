@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import chain
 from typing import Any, ClassVar, Protocol
 
 import pyarrow as pa
@@ -62,8 +61,8 @@ class ChangeTable(ABC):
         """Create the table, or give it the columns of the layout. Raises Overtaken."""
 
     @abstractmethod
-    def _commit_changes(self, changes: list[Change]) -> None:
-        """Apply changes. Raises Overtaken."""
+    def commit_parts(self, parts: list[Any]) -> int:
+        """Apply buffered parts, and return the number of good records. Raises Overtaken."""
 
     @abstractmethod
     def commit_empty(self) -> None:
@@ -97,12 +96,6 @@ class ChangeTable(ABC):
                 f"{self._output.store.place}: the source now has a column {name}, which would "
                 "overwrite the values in your own column of that name; rename or drop yours"
             )
-
-    def commit_parts(self, parts: list[Any]) -> int:
-        """Apply buffered parts, and return the number of good records. Raises Overtaken."""
-        changes = list(chain.from_iterable(parts))
-        self._commit_changes(changes)
-        return len([change for change in changes if change.error is None])
 
     def take_whole(self, raw: pa.RecordBatch) -> bool:
         """Buffer records on a fast path, or return False if they must be parsed into changes."""

@@ -134,7 +134,7 @@ class PatternSink:
         self._waiting: SimpleQueue[_Turn | None] = SimpleQueue()
         self._finished: SimpleQueue[_Table] = SimpleQueue()
         self._must_stop = threading.Event()
-        # A rebuild is one commit, however large the table is. One thread stays free of that.
+        # A rebuild or a backlog is one commit, however large it is. One thread stays free of that.
         self._long_turns = threading.Semaphore(THREAD_COUNT - 1)
 
     def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
@@ -261,6 +261,7 @@ class PatternSink:
         warnings = [text for table in tables for text in table.report.warnings]
         return WorkReport(
             copied_count=self._forgotten_count + sum(copied_counts),
+            staged_count=sum(table.report.staged_count for table in tables),
             lag_records=sum(known_lags) if is_lag_known else None,
             lag_s=now_s - min(times_s) if times_s and len(times_s) == len(tables) else None,
             is_idle=self._error is None and not any(table.has_turn for table in working),

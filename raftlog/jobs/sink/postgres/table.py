@@ -113,7 +113,9 @@ class PostgresTable(ChangeTable):
             with suppress(_NeedsChanges):
                 self.store.write(self._output.state(), partial(self._write_converted, parts))
                 return sum(len(part.raw) for part in parts)
-        return super().commit_parts(list(map(self._changes_of, parts)))
+        changes = [change for part in parts for change in self._changes_of(part)]
+        self.store.write(self._output.state(), partial(self._write, changes))
+        return len([change for change in changes if change.error is None])
 
     def _changes_of(self, part: _Converted | list[Change]) -> list[Change]:
         if not isinstance(part, _Converted):
@@ -212,9 +214,6 @@ class PostgresTable(ChangeTable):
     def advice_for_emptying(self) -> str | None:
         with self.store.transaction():
             return advice_for_emptying(self.store)
-
-    def _commit_changes(self, changes: list[Change]) -> None:
-        self.store.write(self._output.state(), partial(self._write, changes))
 
     def _write(self, changes: list[Change]) -> None:
         if not changes:

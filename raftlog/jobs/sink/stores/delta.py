@@ -35,6 +35,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
+import time
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -66,12 +68,13 @@ from .delta_damage import (
     LAST_CHECKPOINT,
     TXN_COUNT,
     VERSION_PATTERN,
+    actions_of,
     commit_name,
     describe_damage,
     refuse_cut_commit,
 )
 from .flushing import flush_files, is_incomplete, make_directory
-from .layout import Layout
+from .layout import Layout, leaves_of
 from .store import (
     ERRORS_SUFFIX,
     HISTORY_S,
@@ -111,6 +114,10 @@ UPSERT_PROPERTIES: Final = {RETENTION_PROPERTY: f"interval {HISTORY_S} seconds"}
 CHECKPOINT_PROPERTY: Final = "delta.checkpointInterval"
 CHECKPOINT_VERSIONS: Final = 100  # The library's default.
 LOCAL_TIME_FEATURE: Final = "timestampNtz"  # A table needs it for timestamps without a time zone.
+# The library's usual file system decodes such a path twice, or panics. OpenDAL's takes any path.
+AWKWARD_PATH: Final = re.compile(r"%[0-9a-fA-F]{2}|[][^|\\]")
+EMPTY_COMMIT_S_MAX: Final = 10.0  # An older empty commit was left by a crash.
+POLL_S: Final = 0.01
 
 
 class DeltaStore(LakeStore):
@@ -127,6 +134,9 @@ class DeltaStore(LakeStore):
         self._directory = self._local
         if place.startswith("file://"):
             self._directory = Path(url2pathname(urlsplit(place).path))
+        self._address: dict[str, Any] = {"table_uri": place, "storage_options": None}
+        if self._directory and AWKWARD_PATH.search(root := self._directory.resolve().as_posix()):
+            self._address.update(table_uri="opendal+fs:///", storage_options={"opendal.root": root})
         self._table: Any = None
         self._file_system: Any = None  # The file system that `_files` used last.
         # The bytes that the rows of small files need in memory, by path. Files never change.
@@ -137,7 +147,6 @@ class DeltaStore(LakeStore):
         self._flushed: tuple[str, int] | None = None
         # The table id and the checkpoint for which `_delete_forgotten_files` has run.
         self._swept: tuple[str, int] | None = None
-        # The offsets of the other topics that the table has, by the hashes of their ids.
 
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         return DeltaStore(self.place + suffix)
@@ -149,7 +158,7 @@ class DeltaStore(LakeStore):
             self._remove_empty_files()
             refuse_cut_commit(self._directory / LOG_DIRECTORY)
         try:
-            self._table = table = DeltaTable(self.place)
+            self._table = table = DeltaTable(**self._address, version=self._written_version())
         except TableNotFoundError:
             return None
         except DeltaError:
@@ -199,6 +208,23 @@ class DeltaStore(LakeStore):
         self._known = loaded
         return state
 
+    def _written_version(self) -> int | None:
+        """Return the version to load, or None for the newest.
+
+        OpenDAL creates a commit exclusively, but writes it only afterwards. If another sink loaded
+        it in between, that sink would miss its offsets.
+        """
+        if self._directory is None or self._address["storage_options"] is None:
+            return None
+        commit = max(self._directory.glob(f"{LOG_DIRECTORY}/{VERSION_PATTERN}.json"), default=None)
+        while (
+            commit
+            and not commit.stat().st_size
+            and abs(time.time() - commit.stat().st_mtime) < EMPTY_COMMIT_S_MAX
+        ):
+            time.sleep(POLL_S)
+        return int(commit.stem) if commit else None
+
     def _remove_empty_files(self) -> None:
         """Remove a checkpoint or a first commit that a power cut has left empty.
 
@@ -219,14 +245,17 @@ class DeltaStore(LakeStore):
                 f"{self.place}: removed {empty[0].name}, which was empty, as after a power cut"
             )
 
+    def _file_sizes(self) -> dict[str, int]:
+        actions = pa.table(self._table.get_add_actions()).select(["path", "size_bytes"])
+        return {unquote(each["path"]): each["size_bytes"] for each in actions.to_pylist()}
+
     def _incomplete_file(self) -> IncompleteFile | None:
         if self._directory is None:
             return None
-        actions = pa.table(self._table.get_add_actions()).select(["path", "size_bytes"])
         sizes = {
-            self._directory / unquote(action["path"]): action["size_bytes"]
-            for action in actions.to_pylist()
-            if ":/" not in action["path"]  # Other programs may add files elsewhere, by their URLs.
+            self._directory / path: size_bytes
+            for path, size_bytes in self._file_sizes().items()
+            if ":/" not in path  # Other programs may add files elsewhere, by their URLs.
         }
         incomplete = {path for path, size_bytes in sizes.items() if is_incomplete(path, size_bytes)}
         if not incomplete:
@@ -270,7 +299,9 @@ class DeltaStore(LakeStore):
                 version = str(commit.get("operationParameters", {}).get("version"))
                 with suppress(DeltaError):
                     if version.isdigit():
-                        return self._before_restore(DeltaTable(self.place, version=int(version)))
+                        return self._before_restore(
+                            DeltaTable(**self._address, version=int(version))
+                        )
                 raise ValueError(
                     "the table was restored to a time, or to a version that has expired; "
                     "restore it by the number of a version"
@@ -295,8 +326,8 @@ class DeltaStore(LakeStore):
             make_directory(self._directory)
         try:
             self._table = DeltaTable.create(
-                self.place,
-                schema,
+                **self._address,
+                schema=schema,
                 partition_by=columns or None,
                 configuration=properties,
                 commit_properties=offsets,
@@ -379,7 +410,12 @@ class DeltaStore(LakeStore):
             schema = schema.set(schema.get_field_index(OFFSET), marked)
         parts = (rows.cast(schema) for rows in parts)
         if state.layout.changes:
-            self._overwrite_files(state, schema if has_new_layout else self._schema(), parts)
+            self._files()  # It refuses a table whose files only the library can write.
+            added = self._write_files(joined(parts, UPSERT_ROWS_BYTES))
+            self._allow_types(schema)
+            self._commit_actions(
+                state, added, "overwrite", schema if has_new_layout else self._schema()
+            )
         else:
             batches = (batch for rows in parts for batch in rows.to_batches())
             write_deltalake(
@@ -397,20 +433,13 @@ class DeltaStore(LakeStore):
             with suppress(CommitFailedError):
                 self._set_layout(state)
 
-    def _overwrite_files(self, state: State, schema: pa.Schema, parts: Iterator[pa.Table]) -> None:
-        """Overwrite a table with upserts. No reader sees the new files before the commit."""
-        self._files()  # It refuses a table whose files only the library can write.
-        added = self._write_files(joined(parts, UPSERT_ROWS_BYTES))
-        self._allow_types(schema)
-        self._commit_actions(state, added, "overwrite", schema)
-
     def _allow_types(self, schema: pa.Schema) -> None:
         """Give the table the feature that these columns need, in a commit that changes no row.
 
         The library would commit the columns without it, and could then no longer read the table.
         """
         has_feature = LOCAL_TIME_FEATURE in (self._table.protocol().reader_features or ())
-        if not has_feature and _has_local_time(pa.struct(schema)):
+        if not has_feature and str(pa.timestamp("us")) in leaves_of(pa.struct(schema)).values():
             self._table.alter.add_feature(
                 TableFeatures.TimestampWithoutTimezone,
                 allow_protocol_versions_increase=True,
@@ -440,8 +469,9 @@ class DeltaStore(LakeStore):
         self, state: State, replacement: Replacement, *, changes_rows: bool = True
     ) -> None:
         """Without `changes_rows`, streaming readers skip the commit."""
+        sizes = self._file_sizes()  # The change feed needs them to read the removed files.
         removed = [
-            RemoveAction(quote(file.path, safe="/="), changes_rows, wall_ms())
+            RemoveAction(quote(file.path, safe="/="), changes_rows, wall_ms(), sizes[file.path], {})
             for file in replacement.removed
         ]
         added = self._write_files(replacement.added, changes_rows=changes_rows)
@@ -528,9 +558,11 @@ class DeltaStore(LakeStore):
     def _tidy(self) -> None:
         assert self.state is not None
         file_bytes = UPSERT_FILE_BYTES if self.state.layout.changes else FILE_BYTES
-        files = pa.table(self._table.get_add_actions())
-        is_small = files["size_bytes"].to_numpy() < SMALL_FILE_SHARE * file_bytes
-        small = {unquote(path) for path in files["path"].filter(is_small).to_pylist()}
+        small = {
+            path
+            for path, size in self._file_sizes().items()
+            if size < SMALL_FILE_SHARE * file_bytes
+        }
         if len(small) >= SMALL_FILES_MIN and not self._maps_columns:
             if self.state.layout.changes:
                 self._merge(self.state, [file for file in self._files() if file.path in small])
@@ -566,14 +598,14 @@ class DeltaStore(LakeStore):
             return
         self._swept = metadata.id, checkpoint
         try:
-            before = DeltaTable(self.place, version=checkpoint - 1)
+            before = DeltaTable(**self._address, version=checkpoint - 1)
         except DeltaError:  # That part of the log has expired.
             return
         retention = metadata.configuration.get(RETENTION_PROPERTY)
         if before.metadata().configuration.get(RETENTION_PROPERTY) != retention:
             return  # The owner may want to keep them longer now.
         if expired := set(before.vacuum(dry_run=True)):
-            storage = DeltaStorageHandler(self._table.table_uri)
+            storage = DeltaStorageHandler(self._table.table_uri, self._address["storage_options"])
             # A RESTORE may have brought some of them back.
             for path in expired.intersection(self._table.vacuum(dry_run=True, full=True)):
                 with suppress(FileNotFoundError):
@@ -587,21 +619,10 @@ class DeltaStore(LakeStore):
 
 def _files_added_by(commit: Path) -> Iterator[Path]:
     """Yield the data files of a local commit."""
-    try:
-        lines = commit.read_bytes().splitlines()
-    except FileNotFoundError:  # It has expired.
-        return
-    for action in map(json.loads, filter(None, lines)):
+    for action in actions_of(commit) or ():  # It may have expired.
         added = action.get("add") or action.get("cdc")
         if added is not None:
             yield commit.parent.parent / unquote(added["path"])
-
-
-def _has_local_time(kind: pa.DataType) -> bool:
-    """True if a type is or contains a timestamp without a time zone."""
-    if pa.types.is_timestamp(kind):
-        return kind.tz is None
-    return any(_has_local_time(kind.field(index).type) for index in range(kind.num_fields))
 
 
 def _packed(value: int, offset: int) -> int:

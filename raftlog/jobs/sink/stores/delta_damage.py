@@ -52,7 +52,7 @@ def refuse_cut_commit(log: Path) -> None:
     The library would read its rows without their offsets, and the sink would copy them again.
     """
     for commit in _commits_after_checkpoint(log):
-        if _is_cut(_actions_of(commit) or []):
+        if _is_cut(actions_of(commit) or []):
             raise ValueError(_describe_commit(commit))
 
 
@@ -102,7 +102,7 @@ def _last_checkpoint(log: Path) -> int:
 
 def _is_commit(path: Path) -> bool:
     """Return whether a commit can be read. Any but the first one may be empty."""
-    actions = _actions_of(path)
+    actions = actions_of(path)
     if actions is None:
         return False
     return _version_of(path) > 0 or any("metaData" in action for action in actions)
@@ -121,7 +121,7 @@ def _is_cut(actions: list[Any]) -> bool:
     return any(found[kind] < count for kind, count in expected.items())
 
 
-def _actions_of(commit: Path) -> list[Any] | None:
+def actions_of(commit: Path) -> list[Any] | None:
     """Return None if the commit is missing or unreadable."""
     try:
         return [json.loads(line) for line in commit.read_bytes().splitlines() if line]

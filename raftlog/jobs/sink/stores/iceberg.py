@@ -8,6 +8,7 @@ have expired.
 from __future__ import annotations
 
 import json
+import uuid
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -162,6 +163,14 @@ class _Overwrite(_OverwriteFiles):  # type: ignore[misc]
         operation = Operation.APPEND if is_first else Operation.OVERWRITE
         super().__init__(operation, transaction, io, snapshot_properties=properties)
 
+    def replace(self, tasks: Iterable[Any], parts: Iterable[pa.Table]) -> None:
+        for task in tasks:
+            self.delete_data_file(task.file)
+        for rows in parts:
+            for file in _dataframe_to_data_files(self._transaction.table_metadata, rows, self._io):
+                self.append_data_file(file)
+        self.commit()
+
     def _existing_manifests(self) -> list[Any]:
         """Leave out manifests of only removed files. pyiceberg keeps one more per commit."""
         manifests = super()._existing_manifests()
@@ -225,7 +234,6 @@ class IcebergStore(LakeStore):
         self._table: Any = None
         # One of the rows of the sink's last commit with rows. See `_check_row`.
         self._last_row: Row | None = None
-        # The offsets of the other topics that the table has, by their ids.
         self._accepted: str | None = None  # A value for ACCEPTED_PROPERTY that is not stored yet.
         # The snapshot id and the offsets for which `_check_row` has already run.
         self._checked: tuple[int | None, str] | None = None
@@ -279,6 +287,8 @@ class IcebergStore(LakeStore):
                 f"the catalog beside it has this table at {table.location()}; "
                 "an Iceberg table can't be copied or moved"
             )
+        if self.on_recovery is not None:  # A crash or another program leaves the hint behind.
+            self._write_version_hint()
         return self._read_state(topic_id)
 
     def _load_table(self) -> Any:
@@ -320,6 +330,17 @@ class IcebergStore(LakeStore):
         """
         if self._local is not None:
             files.sync_directory(self._local.parent)
+        self._write_version_hint()
+
+    def _write_version_hint(self) -> None:
+        """Name the current metadata file for readers without the catalog, such as DuckDB."""
+        hint = self._directory / "metadata" / "version-hint.text"
+        version = Path(self._table.metadata_location).name.removesuffix(".metadata.json").encode()
+        if self._local is not None and not (hint.exists() and hint.read_bytes() == version):
+            temporary = hint.with_name(f".{uuid.uuid4()}.tmp")
+            with FlushedFile(temporary) as file:
+                file.write(version)
+            files.patiently(temporary.replace, hint)
 
     def _read_state(self, topic_id: str) -> State:
         """Return the state of the loaded table for this topic."""
@@ -527,14 +548,8 @@ class IcebergStore(LakeStore):
         with self._transaction() as transaction:
             _replace_columns(transaction, old, schema)
             offsets = self._set_state(transaction, state, last_row)
-            with _Overwrite(transaction, self._table.io, offsets) as overwrite:
-                for task in tasks:
-                    overwrite.delete_data_file(task.file)
-                for rows in joined(parts, BUFFER_BYTES // 2):
-                    for file in _dataframe_to_data_files(
-                        transaction.table_metadata, rows, self._table.io
-                    ):
-                        overwrite.append_data_file(file)
+            overwrite = _Overwrite(transaction, self._table.io, offsets)
+            overwrite.replace(tasks, joined(parts, BUFFER_BYTES // 2))
 
     def _files(self) -> list[DataFile]:
         schema = self._schema()
@@ -603,15 +618,10 @@ class IcebergStore(LakeStore):
             return
         io = self._table.io
         for tasks, rows in self._small_files():
-            with (
-                self._transaction() as transaction,
-                _Merge(transaction, io, {OFFSETS_PROPERTY: self._offsets_text()}) as merge,
-            ):
-                for task in tasks:
-                    merge.delete_data_file(task.file)
-                metadata = transaction.table_metadata
-                for file in _dataframe_to_data_files(metadata, rows, io, merge.commit_uuid):
-                    merge.append_data_file(file)
+            with self._transaction() as transaction:
+                _Merge(transaction, io, {OFFSETS_PROPERTY: self._offsets_text()}).replace(
+                    tasks, [rows]
+                )
         if self.erasure_period_ms and self._table.current_snapshot().summary["deleted-data-files"]:
             # That snapshot has the bounds of the files that it removed, so an empty one follows.
             with self._transaction() as transaction:
@@ -627,15 +637,16 @@ class IcebergStore(LakeStore):
         """
         table = self._table
         # pyiceberg can't list the files of a table with equality deletes.
-        if int(table.current_snapshot().summary["total-equality-deletes"] or 0):
+        if (
+            int(table.current_snapshot().summary["total-equality-deletes"] or 0)
+            or len(table.specs()) > 1
+        ):
             return
         small = [
             task
             for task in table.scan().plan_files()
             if task.file.file_size_in_bytes < SMALL_FILE_BYTES and not task.delete_files
         ]
-        if len(table.specs()) > 1:
-            return
         by_partition = defaultdict(list)
         for task in small:
             by_partition[repr(task.file.partition)].append(task)
@@ -645,11 +656,9 @@ class IcebergStore(LakeStore):
 
     def _groups_of(self, small: list[Any]) -> Iterator[tuple[list[Any], pa.Table]]:
         """Group the files with the fewest rows first. Each group fits into BUFFER_BYTES."""
-        table = self._table
-        scan = ArrowScan(table.metadata, table.io, table.schema(), AlwaysTrue())
         group = []
         for task in sorted(small, key=lambda task: task.file.record_count)[:MERGED_FILES_MAX]:
-            rows = scan.to_table([task]).cast(self._schema())
+            (rows,) = self._read([task], self._schema())
             if rows.nbytes > BUFFER_BYTES // 2:
                 break
             group.append((task, rows))

@@ -583,11 +583,11 @@ def joined(parts: Iterable[pa.Table], size_bytes: int) -> Iterator[pa.Table]:
         group.append(rows)
         group_bytes += rows.nbytes
         if group_bytes >= size_bytes:
-            yield pa.concat_tables(group)
+            yield pa.concat_tables(group, promote_options="default")
             group = []
             group_bytes = 0
     if group:
-        yield pa.concat_tables(group)
+        yield pa.concat_tables(group, promote_options="default")
 
 
 def padded(rows: pa.Table, schema: pa.Schema) -> pa.Table:
