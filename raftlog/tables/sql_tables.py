@@ -103,7 +103,8 @@ def topics_named(given: Sequence[str], topics: Sequence[str], read: Sequence[str
     found = [(topics_among([[name]], topics) or [name])[0] for name in given]
     if unused := set(found) - set(read):
         raise InvalidArgument(
-            f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic"
+            f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic "
+            "that exists and that you may see"
         )
     return found
 

@@ -20,7 +20,7 @@ HEADER_FUNCTION: Final = "raftlog_header"
 # The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named
 # `_headers` keeps DuckDB's meaning.
 HEADER_MACRO: Final = f"""
-    create macro {HEADER_FUNCTION}(headers struct(key varchar, value blob)[], name)
+    create or replace macro {HEADER_FUNCTION}(headers struct(key varchar, value blob)[], name)
     as list_transform(
         list_filter(headers, lambda header: header.key = name),
         lambda header: coalesce(try(decode(header.value)), header.value::varchar)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +11,9 @@ import pytest
 
 import raftlog
 from raftlog import Admin, ClientError, NotAuthorized, Record
+from raftlog.jobs.query.checks import problems_of
+from raftlog.jobs.query.options import Options
+from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.tables.envelopes import change
 from tests.tables.test_commands import run
@@ -102,3 +106,17 @@ def test_a_copy_warns_if_it_may_not_read_the_definitions(admin: Admin, tmp_path:
         view = f'select count(*) n from "{topic}"', "--latest-rows", topic, "--into", table
         _, notes = run("sql", *view, "--until-end")
         assert ("without READ on shop._definitions" in notes) == (table == "captured")
+
+
+def test_the_missing_rights_of_a_lookup_are_named(admin: Admin) -> None:
+    admin.create_topic("teams", partitions=1)
+    admin.produce("teams", ['{"n": 0, "team": "sales"}'])
+    admin.create_acls("other", operations="read", topics="teams")
+    query = "select team from plain join teams using (n)"
+    follow = "sql", query, "--latest", "teams", "--follow", "--until-end"
+    assert "that you may see" in " ".join(run(*follow, status=2)[1].split())
+    admin.create_acls("*", operations="read", topics="teams")
+    assert "sales" in run(*follow)[0]
+    with TableClient(os.environ["KAFKA_BOOTSTRAP_SERVERS"], timeout_s=30) as client:
+        (problem,) = problems_of(client, Options(text=query, target="out", latest=("teams",)))
+    assert "DESCRIBE_CONFIGS on the topic plain and teams" in problem

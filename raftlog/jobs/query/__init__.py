@@ -16,7 +16,7 @@ options.py       what the user has asked for
 steps.py         reads new records, computes their rows, and commits
 query.py         runs the query over some records
 syntax.py        PURE: finds the clocks, file functions and unnamed columns of a query
-own_columns.py   lets a named `_timestamp` or `_key` win over that of a `*`
+own_columns.py   chooses among the `_timestamp` or `_key` of the query, the source and the tables
 plans.py         PURE: refuses a query whose answer would depend on the size of a step
 source.py        decodes the records of the source, and notices when they need other types
 source_types.py  chooses the first types, and stores them
@@ -24,7 +24,7 @@ widening.py      finds the types that also hold new records
 uses.py          asks DuckDB what the query does with a field
 windows.py       keeps the records of recent windows, and reads those of the others again
 grid.py          PURE: where windows begin, in a time zone
-redo.py          divides the windows of a changed query into steps
+redo.py          computes the windows of a changed query again
 window_index.py  finds the records of a window in a topic
 retention.py     tells what retention will take, and estimates what it has taken
 view.py          a query of tables alone, which is one window

@@ -48,7 +48,7 @@ def problems_of(client: TableClient, options: Options) -> list[str]:
         try:
             _try_start(client, query, options, signals)
         except NotAuthorized as error:
-            return [f"{error}. {rights_text(query.topic, options.target)}"]
+            return [f"{error}. {rights_text(' and '.join(query.wanted_by_topic), options.target)}"]
     return []
 
 

@@ -1,29 +1,28 @@
 """Keeps the rows of a topic in memory, and up to date: the source of a view, or a lookup.
 
-The rows are those that the ordinary query would read now. So if the topic loses records that were
-read, or a migration changes its table, they are simply read again.
+The rows are those that the ordinary query would read now, but each key has only one. So if the
+topic loses records that were read, or a migration changes its table, they are simply read again.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import closing, suppress
-from dataclasses import replace
 from functools import cache
-from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from raftlog.client.errors import NotAuthorized
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition, places_text
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
-from raftlog.tables.changes.change import split_key_warning
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
-from raftlog.tables.changes.newer_records import has_captured_records
+from raftlog.tables.changes.newer_records import has_captured_records, has_newer_records
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION
 from raftlog.tables.last_records import last_records_of
@@ -33,13 +32,10 @@ from raftlog.text.display import counted, size_text
 
 from .losses import Losses
 from .options import BEYOND_MEMORY, Options
-from .output import Output
 from .position import Facts, Position
 from .query import Query
 from .step_header import dropped_by_query
 from .table_rows import ROW_ID, ChangedRows, LatestRecords
-
-KEY_CHECK_S: Final = 60.0  # To compare all keys takes too long for each step.
 
 
 class LiveTable:
@@ -51,23 +47,25 @@ class LiveTable:
         self.topic = client.find(name)
         self.read_count = 0
         self.version = 0  # It grows whenever the rows may have changed.
-        self._checked_version = 0
-        self._check_s = 0.0
+        self._newer: list[pa.RecordBatch] = []  # Events that the definition does not describe yet.
         self._client = client
         self._query = query
         self._options = options
         self._events = events
         self._warn_once = cache(events.warn)
         self._has_changes = name.lower() in map(str.lower, options.latest_rows)
-        # A loss only makes it read the rows again, so none is accepted or noted in the target.
-        nowhere = Output()
-        nowhere.retention = Retention.of(client.topic_configs(name))
-        if nowhere.retention.records_ms is not None:
+        try:
+            self._retention = Retention.of(client.topic_configs(name))
+        except NotAuthorized:
+            if options.target:
+                raise
+            self._retention = Retention()  # --follow needs no right to see configs.
+        if self._retention.records_ms is not None:
             events.warn(
                 f"retention deletes the old records of {name}, and their rows then leave the "
                 "table; cleanup.policy=compact keeps them"
             )
-        self._losses = Losses(client, replace(options, accepts_loss=False), nowhere, events.warn)
+        self._losses = Losses(client, options, None, events.warn)
         self.definition = checked_definition(client, self.topic, events.warn)
         self._reset()
         self._scanner = Scanner(client.session(), self.topic, events)
@@ -99,13 +97,7 @@ class LiveTable:
             return None
         if not definition.snapshot.is_read_at(self.position.offsets):
             return f"the snapshot of {definition.name}"
-        checked = definition.checked_offsets
-        is_newer = any(at >= checked.get(n, 0) for n, at in self.content.undescribed.items())
-        return (
-            f"the new columns of {definition.name}"
-            if is_newer and definition.status == "followed"
-            else None
-        )
+        return f"the new columns of {definition.name}" if self._newer else None
 
     @property
     def problem(self) -> str | None:
@@ -135,16 +127,24 @@ class LiveTable:
                     break
             except ReadAgain:
                 self._rewind()
-        if len(self.topic.offsets) > 1 and self.definition is None:
-            self._check_keys()
+        known = self.definition
+        self._newer = [raw for raw in self._newer if known and has_newer_records(raw, known)]
 
-    def _check_keys(self) -> None:
-        if self.version == self._checked_version or time.monotonic() < self._check_s:
+    def _merge_partitions(self, read_before: Mapping[int, int]) -> None:
+        """Leave one row for each key. A capture sees to that itself."""
+        if len(self.topic.offsets) == 1 or self.definition or self._query.has_word(PARTITION):
             return
-        self._checked_version = self.version
-        self._check_s = time.monotonic() + KEY_CHECK_S
-        if key := self.content.split_key():
-            self._warn_once(split_key_warning(self.topic.name, key))
+        if self.content.keep_newest(pc.invert(self._is_before(read_before))):
+            self._warn_once(
+                f"{self.topic.name}: a key is in more than one partition, so its record with the "
+                f"latest timestamp counts. A query that names {PARTITION} gets a row for each"
+            )
+
+    def _is_before(self, offsets: Mapping[int, int]) -> pa.ChunkedArray:
+        """Return for each row whether its record is before these offsets."""
+        table = self.content.table
+        limits = np.array([offsets.get(number, 0) for number in sorted(self.topic.offsets)])
+        return pc.less(table[OFFSET], limits[table[PARTITION].to_numpy()])
 
     def _reset(self) -> None:
         kind = ChangedRows if self._has_changes else LatestRecords
@@ -154,6 +154,7 @@ class LiveTable:
 
     def _rewind(self) -> None:
         """Begin at the latest snapshot. Earlier events may have outdated keys and types."""
+        self._newer = []
         firsts = self.definition.snapshot.start_offsets if self.definition else {}
         starts = {
             number: min(max(kept.start, firsts.get(number, 0)), kept.stop)
@@ -180,6 +181,8 @@ class LiveTable:
                 self.read_count += len(raw)
                 lasts |= last_records_of(raw)
                 self._check_size(bytes_max)
+        self._merge_partitions(before.offsets)
+        self.content.deletes.clear()
         ends = {number: each.stop for number, each in unread.items()}
         found = {number: self._scanner.epoch_before(number, end) for number, end in ends.items()}
         epochs = {**before.epochs, **{n: each for n, each in found.items() if each is not None}}
@@ -187,7 +190,7 @@ class LiveTable:
         # Compaction may have removed a key's record in favour of one after these offsets.
         is_whole = not self._scanner.is_compacted(unread)
         with suppress(PossibleLoss):
-            self._losses.after_reading(before, self.topic, unread)
+            self._losses.after_reading(before, self.topic, unread, self._retention)
             self._losses.check_new_epochs(before, self.topic, epochs)
             return self._keeps_definition() and is_whole
         self._reset()
@@ -196,6 +199,8 @@ class LiveTable:
     def _apply(self, raw: pa.RecordBatch) -> None:
         content = self.content
         content.apply(raw)
+        if self._has_changes and self.definition and has_newer_records(raw, self.definition):
+            self._newer.append(raw.drop_columns(["key", "value"]))
         is_denied = not self.definition and self._client.definitions.is_denied(self.topic.name)
         if is_denied and has_captured_records(raw):
             self._warn_once(
@@ -221,9 +226,7 @@ class LiveTable:
         except PossibleLoss as loss:
             self._events.gap(str(loss))  # The next start finds out what that means.
         if any(topic.offsets[n].start > kept.start for n, kept in self.topic.offsets.items()):
-            starts = np.array([kept.start for _, kept in sorted(topic.offsets.items())])
-            table = self.content.table
-            self.content.remove(pc.less(table[OFFSET], starts[table[PARTITION].to_numpy()]))
+            self.content.remove(self._is_before({n: at.start for n, at in topic.offsets.items()}))
             self.version += 1
         self.topic = topic
 

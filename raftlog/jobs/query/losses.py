@@ -8,7 +8,7 @@ from typing import Final
 
 from raftlog.ids import TopicPartition
 from raftlog.jobs.runtime.work import PossiblyStale, PossiblyTruncated, stop_at
-from raftlog.pipeline.positions import Loss, Reason, Source, check, is_same_topic
+from raftlog.pipeline.positions import Loss, Reason, Retention, Source, check, is_same_topic
 from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import tails_of
 from raftlog.tables.scan import Offsets, Scanner, Topic
@@ -22,10 +22,17 @@ ADVICE: Final = "Choose another target, or continue with --accept-loss"
 
 
 class Losses:
-    """The methods return the position to continue at. They raise PossibleLoss and ClientError."""
+    """The methods return the position to continue at. They raise PossibleLoss and ClientError.
+
+    A table has no `output`. It accepts no loss, because it can read its rows again.
+    """
 
     def __init__(
-        self, client: TableClient, options: Options, output: Output, warn: Callable[[str], None]
+        self,
+        client: TableClient,
+        options: Options,
+        output: Output | None,
+        warn: Callable[[str], None],
     ) -> None:
         # After the first start, a partition that ends too early is more likely a stale answer.
         self._has_begun = False
@@ -58,12 +65,12 @@ class Losses:
         self._has_begun = True
         return self._checked(position, (_source(topic, number) for number in topic.offsets))
 
-    def after_reading(self, position: Position, topic: Topic, read: Offsets) -> Position:
+    def after_reading(
+        self, position: Position, topic: Topic, read: Offsets, retention: Retention
+    ) -> Position:
         """Check whether compaction has removed deletes among the offsets of the last scan."""
         sources = (
-            _source(topic, number)._replace(
-                retention=self._output.retention, is_unread_compacted=True
-            )
+            _source(topic, number)._replace(retention=retention, is_unread_compacted=True)
             for number, each in read.items()
             if each.start and self._scanner.is_compacted({number: each})
         )
@@ -107,7 +114,7 @@ class Losses:
         if loss.reason is Reason.RECREATED:
             target = self._options.target
             raise stop_at(loss, new_target_advice(target) if target else "Start the query again")
-        if not (is_accepted or is_late_start):
+        if self._output is None or not (is_accepted or is_late_start):
             raise stop_at(loss, ADVICE)
         self._warn(f"{loss.problem}; continuing after this loss")
         if loss.reason not in (Reason.DELETED, Reason.MISSED_DELETES):

@@ -1,14 +1,22 @@
-"""Lets a column that a query names `_timestamp` or `_key` take the place of the one of a `*`."""
+"""Chooses a row's `_timestamp` or `_key`: a named one first, and then that of the source's `*`."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
 import duckdb
+import pyarrow as pa
 
+from raftlog.tables.columns import KEY, OF_RECORD
 from raftlog.tables.sql_tables import tables_in
 from raftlog.tables.sql_text import Edit, Token, edited, tokens_of
+
+BEFORE: Final = "raftlog_before"
+AFTER: Final = "raftlog_after"
+SURPLUS: Final = "raftlog_surplus"  # The names of the columns to leave out begin with this.
 
 
 def with_own_column(database: duckdb.DuckDBPyConnection, text: str, column: str) -> str:
@@ -38,3 +46,51 @@ def _exclusion(tokens: Sequence[Token], start: int, column: str) -> Edit:
     first = following[1]
     text = f"({column}, " if first.text == "(" else f"({column}, {first.text})"
     return Edit(first.start, first.end, text)
+
+
+def starred_positions(
+    database: duckdb.DuckDBPyConnection, text: str, tables: Mapping[str, pa.Table]
+) -> set[int]:
+    """Return where the result has columns such as `_key` that a star has taken from the tables.
+
+    It binds the query with a mark on both sides of each. Only a star takes the marks along.
+    """
+    try:
+        for name, rows in tables.items():
+            database.register(name, _with_marks(rows))
+        names = database.sql(text).columns
+    except duckdb.Error:  # As in a union of a star and a list.
+        return set()
+    finally:
+        for name, rows in tables.items():
+            database.register(name, rows)
+    unmarked = [n for n, name in enumerate(names) if not name.startswith((BEFORE, AFTER))]
+    return {position for position, n in enumerate(unmarked) if names[n - 1].startswith(BEFORE)}
+
+
+def _with_marks(rows: pa.Table) -> pa.Table:
+    for name in set(OF_RECORD).intersection(rows.column_names):
+        index = rows.schema.get_field_index(name)
+        rows = rows.add_column(index + 1, AFTER + name, rows[name])
+        rows = rows.add_column(index, BEFORE + name, rows[name])
+    return rows
+
+
+def with_surplus(
+    names: Sequence[str], of_source: set[int], of_tables: set[int], asked: Collection[str]
+) -> list[str]:
+    """Give each name such as `_key` to one column, and rename those of the tables to SURPLUS.
+
+    The sets are `starred_positions`. The source's column wins, unless the query `asked` for one.
+    """
+    renamed: dict[int, str] = {}
+    for column in OF_RECORD:
+        # A subquery numbers the names that it repeats.
+        alike = {n for n, name in enumerate(names) if re.fullmatch(rf"{column}([_:]\d+)*", name)}
+        if alike & of_source and column not in asked:
+            kept = {min(alike & of_source)}
+        else:
+            # After `using (_key)` or `* replace`, the only one may be in the table's place.
+            kept = alike - of_tables or set(sorted(alike)[:1] if column in (KEY, *asked) else ())
+        renamed |= dict.fromkeys(alike - kept, SURPLUS) | dict.fromkeys(sorted(kept)[:1], column)
+    return [renamed.get(n, name) for n, name in enumerate(names)]

@@ -43,11 +43,11 @@ from raftlog.tables.sql_uses import name_in_query
 from raftlog.tables.usual_types import UsualType
 
 from . import syntax
-from .file_versions import QUIET_S, versions_of
+from .file_versions import QUIET_S, SHORT_QUIET_S, is_overwritten, is_unfinished, versions_of
 from .grid import HOUR_MS
 from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
-from .own_columns import with_own_column
+from .own_columns import SURPLUS, starred_positions, with_own_column, with_surplus
 from .plans import check_per_record, may_reorder, refuse_null_words
 
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
@@ -269,9 +269,11 @@ class Query:
     def _load_files(self) -> None:
         with tempfile.TemporaryDirectory(dir=self._folder) as folder:
             self._views = self._read_files(self._topics, Path(folder))
+
+    def _text_with_views(self) -> str:
         views = {view.file: str(view) for view in self._views}
         text = rewritten(self._database, self._options.text, self._tables, (), views)
-        self._unbound = sql_text.without_ending(text)
+        return sql_text.without_ending(text)
 
     def _plans(self) -> dict[str, str]:
         """Return DuckDB's plans, in which only `topic` is an Arrow table."""
@@ -317,7 +319,7 @@ class Query:
         with _own_errors():
             self._text = converted_text(
                 self._database,
-                self._unbound,
+                self._text_with_views(),
                 usual_types,
                 register,
                 self._tables.uses,
@@ -336,11 +338,10 @@ class Query:
                 check_per_record(plan, self.topic)
                 if may_reorder(plan):
                     self._keep_order(columns)
-            names = distinct(map(sql_text.as_written, result.columns))
             # The limit keeps it from running. Without records, `1 // count(*)` would fail.
             kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
+            names = distinct(map(sql_text.as_written, self._with_surplus(result.columns, columns)))
             self.schema = pa.schema(zip(names, kinds, strict=True))
-            surplus = self._surplus_columns(result.columns)
             self._check_names()
             self._warn_of_zone(columns)
             for view in self._views:
@@ -349,18 +350,23 @@ class Query:
             if self._keeps_times and TIMESTAMP not in self.schema.names:
                 self._select_timestamp(columns)
         self._selected = self.schema
-        self.schema = pa.schema(each for each in self._selected if each.name not in surplus)
+        self.schema = pa.schema(each for each in self._selected if SURPLUS not in each.name)
         self._columns = columns
         self.is_bound = True
 
-    def _surplus_columns(self, selected: Sequence[str]) -> set[str]:
-        """Return the names of those such as a second `_key`, which a star takes from a table."""
-        unasked = set(OF_RECORD) - syntax.selected_names(self._tables.nodes)
-        return {
-            name
-            for original, name in zip(selected, self.schema.names, strict=True)
-            if self.tables and original in unasked and name not in (original, *self._options.key)
-        }
+    def _with_surplus(self, names: list[str], columns: pa.Schema) -> list[str]:
+        """A row gets the key and the time of the stream, or in a view those of the first table."""
+        nodes = self._tables.nodes
+        if not (self.tables and syntax.has_star(nodes)):
+            return names
+        defined = {each for each in OF_RECORD if syntax.defines(nodes, each)}
+        source = self._table_rows if self.is_view else {self.topic: empty_table(columns)}
+        return with_surplus(
+            names,
+            of_source=starred_positions(self._database, self._text, source),
+            of_tables=starred_positions(self._database, self._text, self._table_rows),
+            asked=syntax.selected_names(nodes) | defined,
+        )
 
     def plan_with(self, columns: pa.Schema) -> Plan | None:
         """Return the plan for other columns of the topic, or None if the query fails with them."""
@@ -454,7 +460,7 @@ class Query:
         )
 
     def _check_names(self) -> None:
-        names = self.schema.names
+        names = [name for name in self.schema.names if SURPLUS not in name]
         has_windows = self._options.window_ms is not None
         if has_windows and WINDOW_START in map(str.lower, names):
             raise InvalidArgument(
@@ -511,28 +517,36 @@ class Query:
 
     def refresh_files(self) -> bool:
         """Read the files again if one has changed, and return True. A bad one changes nothing."""
-        if not self.is_bound or (versions := versions_of(self._files)) == self._file_versions:
+        if not self.is_bound or (seen := versions_of(self._files)) == self._file_versions:
             return False
         # With half of a file, a join would drop records for good.
         pause(QUIET_S, self._on_wait)
-        if versions_of(self._files) != versions:
-            self.file_problem = "a file is being written, so the query keeps its earlier rows"
+        versions = versions_of(self._files)
+        if is_unfinished(seen, versions):
+            self.file_problem = (
+                "a file is being written, so the query keeps its earlier rows; "
+                "if it never stops growing, replace it by renaming"
+            )
             return False
+        earlier_views = self._views
+        earlier_schema = self.schema
         self._file_versions = versions
-        views, unbound, schema = self._views, self._unbound, self.schema
         self._database.begin()
         try:
             with _own_errors():
                 self._load_files()
                 self.bind(self._columns)
+            pause(SHORT_QUIET_S, self._on_wait)
+            if is_overwritten(versions, versions_of(self._files)):
+                raise ClientError("it was written while it was read; replace it by renaming")
             self._database.commit()
             self.file_problem = None
         except ClientError as error:
             self._database.rollback()
-            self._views, self._unbound = views, unbound
+            self._views = earlier_views
             self.bind(self._columns)
             self.file_problem = f"a file has changed, but the query keeps its earlier rows: {error}"
-        self.is_bound = self.schema == schema
+        self.is_bound = self.schema == earlier_schema
         return True
 
     def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:

@@ -31,7 +31,7 @@ from raftlog.tables.table import TopicTable
 from .options import Options
 from .output import Reasons
 from .query import Query
-from .source_types import SourceTypes, dropped_columns
+from .source_types import SourceTypes, captured_columns, dropped_columns
 from .step_header import dropped_by_query
 from .uses import Uses
 from .widening import Widening
@@ -99,6 +99,11 @@ class Source:
             if (name,) not in (self.types.gone or ()) and self._uses.names(fields, (name,))
             if not (self.is_text or (name,) in self._declared.places)
         ]
+        self._named_columns = [
+            place
+            for place in captured_columns(fields).difference(self.types.gone or ())
+            if self._uses.names(fields, place)
+        ]
         as_json = (place for place, each in simple_types(fields) if each == JSON)
         passed_on = {place for place in as_json if not self._uses.names(fields, place)}
         # The target's readers must guess the types of these fields.
@@ -164,7 +169,7 @@ class Source:
             index = raw.schema.get_field_index("key")
             raw = raw.set_column(index, "key", pa.nulls(len(raw), pa.binary()))
         rows = self._table.decoded(raw)
-        self._check_gone(dropped_columns(self._client, self._topic.name, raw, self.types.fields))
+        self._check_gone(dropped_columns(self._client, self._topic.name, raw, self._named_columns))
         dropped = dropped_by_query(self._client, self._topic.name, raw, self._named)
         self._check_gone((name,) for name in dropped)
         if len(surprising := self._surprising(raw, rows)):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Final, NamedTuple
 
@@ -16,6 +16,7 @@ import msgspec
 import pyarrow as pa
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.tables.changes.newer_records import has_newer_records, records_by_columns
 from raftlog.tables.client import NO_REGISTRY, TableClient
@@ -28,6 +29,7 @@ from raftlog.tables.table import Cut
 
 from .options import Options
 from .query import Query
+from .step_header import tail_of
 
 TYPES_BYTES_MAX: Final = 3600  # Kafka takes 4,096 bytes of metadata with an offset.
 CAPTURED_ROWS: Final = ("before", "after")  # The fields of a captured table's events.
@@ -107,7 +109,8 @@ def choose_types(
     forms["key"] = Form(not keys.has_schemas, keys.has_schemas)
     if forms["value"].is_whole:
         return SourceTypes(key, kind, forms, frozenset(), frozenset()).text
-    gone = {at for raw in captured for at in dropped_columns(client, topic.name, raw, kind)}
+    named = [place for place in captured_columns(kind) if query.has_word(place[1])]
+    gone = {at for raw in captured for at in dropped_columns(client, topic.name, raw, named)}
     gone |= values.removed() | {(*each.outer, each.old) for each in values.renamings()}
     undecided = undecided_in(declared.of_values().over(values.fields()), values)
     for place, _ in simple_types(kind):
@@ -139,15 +142,31 @@ def undecided_in(kind: Type, survey: Survey) -> Places:
     return survey.undecided(kind) | {place for place, each in simple_types(kind) if each == UNKNOWN}
 
 
+def captured_columns(kind: Type) -> set[Place]:
+    """Return the fields of change events that are columns of their table."""
+    return {(row, name) for row in CAPTURED_ROWS for name in parts_of(type_at(kind, (row,)))}
+
+
 def dropped_columns(
-    client: TableClient, topic: str, raw: pa.RecordBatch, kind: Type
+    client: TableClient, topic: str, raw: pa.RecordBatch, places: Collection[Place]
 ) -> Iterator[Place]:
-    """Yield the fields that these events lack because their captured table has lost the column."""
+    """Yield the places that these events lack because their captured table has lost the column."""
     for columns, events in records_by_columns(raw):
-        known = {(row, name) for row in CAPTURED_ROWS for name in parts_of(type_at(kind, (row,)))}
-        lacking = {place for place in known if place[1] not in columns}
-        definition = client.definitions.of(topic) if lacking else None
-        if definition is not None and not has_newer_records(events, definition):
+        if lacking := [place for place in places if place[1] not in columns]:
             # An old event also lacks the columns that were added later.
-            lacking -= {(row, each.field) for row in CAPTURED_ROWS for each in definition.columns}
-        yield from lacking
+            present = _present_columns(client, topic, events)
+            yield from (place for place in lacking if place[1] not in present)
+
+
+def _present_columns(client: TableClient, topic: str, events: pa.RecordBatch) -> Collection[str]:
+    """Return the columns of the definition, or else those of the topic's newest event."""
+    definition = client.definitions.of(topic)
+    if definition is not None and not has_newer_records(events, definition):
+        return [each.field for each in definition.columns]
+    by_age = {
+        (alike["timestamp_ms"][n].as_py(), alike["offset"][n].as_py()): columns
+        for raw in (events[-1:], *tail_of(client, topic, Events()).records)
+        for columns, alike in records_by_columns(raw)
+        for n in range(len(alike))
+    }
+    return by_age[max(by_age)]

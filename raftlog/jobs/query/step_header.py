@@ -81,8 +81,9 @@ def dropped_by_query(
 
 def _lacking_in_newest(batches: list[pa.RecordBatch], names: Iterable[str]) -> set[str]:
     raw = pa.concat_batches(each.select(["value", "headers"]) for each in batches)
+    raw = raw.filter(raw["value"].is_valid())  # The last step may have only deleted rows.
     steps = _steps_of(raw)
-    newest = raw.filter(pc.and_(steps == steps.max(), raw["value"].is_valid()))[:1]
+    newest = raw.filter(steps == steps.max(initial=0))[:1]
     # Text that a query has passed on has no types, and may be JSON with optional fields.
     if len(newest) and (header := last_headers(newest, TYPES_HEADER)[0]) is not None:
         with suppress(ValueError, AttributeError):

@@ -30,7 +30,7 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import last_records_of
 from raftlog.tables.scan import Chunk, Offsets, Scanner, Topic, count_of
 from raftlog.tables.versions import VersionsWarning
-from raftlog.text.display import counted, iso_time
+from raftlog.text.display import counted
 
 from .grid import Grid
 from .lookups import Lookups
@@ -39,7 +39,7 @@ from .options import Options, group_of, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
-from .redo import redo_steps
+from .redo import redo
 from .source import Source, Widened
 from .source_types import TYPES_BYTES_MAX, choose_types
 from .view import View
@@ -267,8 +267,16 @@ class ContinuousQuery:
         # The first commit tells a fenced instance that it was replaced. It takes no records, so
         # that it comes before that instance starts again and fences this one.
         self._step(topic, {number: each[:0] for number, each in unread.items()})
-        if self._windows is not None and self._position.facts.redo_ms is not None:
-            self._redo(self._windows, topic, self._position.facts.redo_ms)
+        if self._windows is not None and (since_ms := self._position.facts.redo_ms) is not None:
+            read = {n: range(topic.offsets[n].start, each.start) for n, each in unread.items()}
+            redo(
+                self._windows,
+                self._scanner,
+                read,
+                since_ms,
+                commit=self._commit_redone,
+                warn=self._signals.warn,
+            )
         commit_s = time.monotonic() + IDLE_COMMIT_S
         while True:
             began_s = time.monotonic()
@@ -294,30 +302,11 @@ class ContinuousQuery:
                 pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
             self._signals.polling()
 
-    def _redo(self, windows: Windows, topic: Topic, since_ms: int) -> None:
-        """Compute the windows of a changed query again, from the records before the position."""
-        read = {n: range(topic.offsets[n].start, at.start) for n, at in self._unread(topic).items()}
-        has_begun = False
-        for starts_ms, next_ms in redo_steps(self._scanner, read, windows.grid, since_ms):
-            topic = self._find()
-            windows.redo(starts_ms)
-            self._position = self._position.with_facts(redo_ms=next_ms)
-            self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
-            self._retries.note_progress()
-            if kept := set(starts_ms) - set(windows.redone):
-                self._signals.warn(
-                    f"retention has cut {counted(len(kept), 'window')} up to "
-                    f"{iso_time(max(kept))}, whose rows stay those of the earlier query"
-                )
-            if windows.redone and not has_begun:
-                has_begun = True
-                verb = "continues" if since_ms else "begins"
-                self._signals.warn(
-                    f"the change {verb} with the window {iso_time(windows.redone[0])}"
-                )
-        windows.redo(())
-        if not has_begun:
-            self._signals.warn("no whole window is left, so the change begins with the next one")
+    def _commit_redone(self, next_ms: int | None) -> None:
+        self._position = self._position.with_facts(redo_ms=next_ms)
+        topic = self._find()
+        self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
+        self._retries.note_progress()
 
     def _follow_view(self, lookups: Lookups) -> None:
         view = self._view = View(self._query, lookups, self._output, self._options, self._signals)
@@ -390,7 +379,9 @@ class ContinuousQuery:
                 is_full = size_bytes >= STEP_BYTES_MAX or row_count >= STEP_ROWS_MAX
                 if is_full or time.monotonic() >= end_s:
                     break
-        facts = self._losses.after_reading(self._position, topic, read).facts
+        facts = self._losses.after_reading(
+            self._position, topic, read, self._output.retention
+        ).facts
         self._losses.check_new_epochs(self._position, topic, epochs)
         if self._windows is not None:
             reasons |= self._windows.compute(topic, read, batches)

@@ -1,7 +1,8 @@
 """Applies records to the rows of a table, as `--latest` and `--latest-rows` read them.
 
 The rows are in Arrow, with only the columns that the query may use. No types are stored: each start
-reads the whole topic, and so does a record that changes the type of such a column.
+reads the whole topic, and so does a record that changes the type of such a column. So the types
+are those of an ordinary query. A stream can't read everything again, and needs `Widening` instead.
 """
 
 from __future__ import annotations
@@ -19,13 +20,22 @@ from raftlog.records.captured.definitions import Definition
 from raftlog.records.schemas.declared_types import Place
 from raftlog.tables.changes.arrow_rows import convert_rows, table_of
 from raftlog.tables.changes.captured import by_field, columns_of
-from raftlog.tables.changes.change import NO_HORIZON, PLAIN, Change, NetChanges, RowId, completed
+from raftlog.tables.changes.change import (
+    DELETE,
+    NO_HORIZON,
+    PLAIN,
+    TOMBSTONE,
+    Change,
+    NetChanges,
+    RowId,
+    completed,
+)
 from raftlog.tables.changes.layout import EVENT_US, ChangeLayout, Naming, declared_kinds
 from raftlog.tables.changes.null_word_rows import clear_null_words
 from raftlog.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
 from raftlog.tables.changes.parsing import ChangeParser, horizon_after, obstacle
 from raftlog.tables.client import TableClient
-from raftlog.tables.columns import ERROR, OFFSET, PARTITION
+from raftlog.tables.columns import ERROR, OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.decoding import null_word_warner
 from raftlog.tables.formats.places import new_places
 from raftlog.tables.late_values import ReadAgain
@@ -38,7 +48,8 @@ from .options import Options
 from .query import Query
 
 ROW_ID: Final = "raftlog row"  # The column with the partition and the key.
-ALWAYS_KEPT: Final = (PARTITION, OFFSET, ERROR, EVENT_US)
+ALWAYS_KEPT: Final = (PARTITION, OFFSET, TIMESTAMP, ERROR, EVENT_US)
+VERSIONS: Final = pa.schema({ROW_ID: pa.binary(), TIMESTAMP: pa.timestamp("ms", "UTC")})
 PARTS_MAX: Final = 100  # DuckDB is slow with many small parts.
 
 
@@ -55,8 +66,7 @@ class TableRows:
     ) -> None:
         self.table = pa.table({})
         self.usual_types: Mapping[Place, UsualType] = {}
-        # The last offsets of events whose columns are not those of the definition, by partition.
-        self.undescribed: dict[int, int] = {}
+        self.deletes: list[pa.Table] = []  # The VERSIONS that `keep_newest` needs besides the rows.
         self.gone: set[str] = set()  # The columns that only earlier records have.
         self._client = client
         self._topic = topic
@@ -84,12 +94,21 @@ class TableRows:
             rows = pa.concat_tables([self.table, rows])
         self.table = rows.combine_chunks() if rows[ROW_ID].num_chunks > PARTS_MAX else rows
 
-    def split_key(self) -> str | None:
-        """Return a key that has rows in several partitions."""
-        ids = self.table[ROW_ID].drop_null().cast(pa.binary())
-        counts = pc.value_counts(pc.list_element(pc.split_pattern(ids, " ", max_splits=1), 1))
-        keys = counts.field("values").filter(pc.greater(counts.field("counts"), 1))
-        return keys[0].as_py().decode(errors="backslashreplace") if len(keys) else None
+    def keep_newest(self, is_new: pa.ChunkedArray) -> int:
+        """Remove each row whose key has a later record in another partition. Return their count.
+
+        It compares only the keys of the new rows and of the `deletes`.
+        """
+        rows = self.table.select(VERSIONS.names).cast(VERSIONS)
+        changed = pa.concat_tables([rows.filter(is_new), *self.deletes])
+        rows = rows.filter(pc.is_in(_keys_of(rows), _keys_of(changed), skip_nulls=True))
+        # Among equal times, a row wins over a delete, and each start chooses the same row.
+        versions = pa.concat_tables([rows.sort_by([(ROW_ID, "descending")]), *self.deletes])
+        versions = versions.sort_by([(TIMESTAMP, "descending")])
+        newest = versions[ROW_ID].take(pc.index_in(_keys_of(rows), _keys_of(versions)))
+        outdated = rows.filter(pc.not_equal(rows[ROW_ID], newest))
+        self.remove(pc.is_in(self.table[ROW_ID].cast(pa.binary()), outdated[ROW_ID]))
+        return len(outdated)
 
     def remove(self, is_removed: pa.ChunkedArray) -> None:
         if pc.any(is_removed).as_py():
@@ -118,6 +137,8 @@ class LatestRecords(TableRows):
         if len(superseded) and self._decoded(superseded, is_superseded=True).schema != rows.schema:
             rows = self._decoded(latest)
         self._replace(ids, pa.Table.from_batches([rows]), latest[ROW_ID])
+        versions = pa.table([ids, raw["timestamp_ms"]], schema=VERSIONS)
+        self.deletes.append(versions.filter(pc.invert(is_row)))
 
     def _decoded(self, raw: pa.RecordBatch, *, is_superseded: bool = False) -> pa.RecordBatch:
         columns = self._decoder.guessed
@@ -192,6 +213,11 @@ class ChangedRows(TableRows):
         if net.truncated_before != NO_HORIZON:
             self.remove(pc.less(self.table[EVENT_US], net.truncated_before.time_us))
         self._upsert(list(net.rows.values()), [*net.deleted, *net.rows])
+        deletes = [each for each in changes if each.op in (DELETE, TOMBSTONE) and each.key]
+        ids = _ids((each.partition, each.key) for each in deletes)
+        self.deletes.append(
+            pa.table([ids, [each.timestamp_ms for each in deletes]], schema=VERSIONS)
+        )
 
     def _check(self, change: Change) -> None:
         if problem := obstacle(change, partition_count=len(self._topic.offsets)):
@@ -202,8 +228,6 @@ class ChangedRows(TableRows):
             change.op = PLAIN
             change.row = {}
             change.misfits = (ERROR,)
-        elif change.form.kinds and change.form.kinds.keys() != self._defined:
-            self.undescribed[change.partition] = change.offset
 
     def _upsert(self, changes: list[Change], removed: Iterable[RowId]) -> None:
         layout = self._layout_for(changes)
@@ -254,3 +278,7 @@ class ChangedRows(TableRows):
 
 def _ids(rows: Iterable[tuple[int, str | None]]) -> pa.Array:
     return pa.array([f"{partition} {key}" for partition, key in rows], pa.string())
+
+
+def _keys_of(versions: pa.Table) -> pa.ChunkedArray:
+    return pc.list_element(pc.split_pattern(versions[ROW_ID], " ", max_splits=1), 1)

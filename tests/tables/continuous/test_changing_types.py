@@ -218,6 +218,23 @@ def test_a_renamed_column_of_a_captured_table_stops_the_query(pipeline: Pipeline
     assert pipeline.rows() == [{"n": 1}] * 2
 
 
+def test_a_column_that_old_events_lack_is_not_gone_until_it_is_dropped(pipeline: Pipeline) -> None:
+    def event(minute: int, name: str) -> Record:
+        headers = {"raftlog.columns": json.dumps({name: "integer"})}
+        return Record(
+            {"after": {name: 1}},
+            headers=headers,
+            partition=minute % 2,
+            timestamp_ms=at(minute).timestamp_ms,
+        )
+
+    query = "select after.amount n from {topic}"
+    pipeline.send(event(1, "amt"), event(2, "amount"))
+    pipeline.run(query)
+    pipeline.send(event(3, "other"))
+    assert "the query uses after.amount" in pipeline.run(query, status=1)
+
+
 def test_a_stray_fraction_changes_no_key(pipeline: Pipeline) -> None:
     pipeline.send(at(0, id=7))
     pipeline.run(ALL, "--key", "id")

@@ -116,11 +116,24 @@ def test_a_start_finds_the_fields_of_replaced_and_deleted_rows(pipeline: Pipelin
 
 
 @pytest.mark.parametrize("option", ["--latest", "--latest-rows"])
-def test_a_key_in_two_partitions_is_reported(pipeline: Pipeline, option: str) -> None:
-    for number in (0, 1):
-        pipeline.send(Record({"n": 1}, key="a b", partition=number))
-        said = pipeline.run("select sum(n) n from {topic}", option, pipeline.source)
-        assert ("'a b' is in more than one partition" in said) == bool(number)
+def test_a_key_in_two_partitions_counts_once(pipeline: Pipeline, option: str) -> None:
+    def send(key: str, n: int | None, partition: int, time_ms: int) -> None:
+        pipeline.send(Record(n and {"n": n}, key=key, partition=partition, timestamp_ms=time_ms))
+
+    total = "select sum(n) n from {topic}"
+    send("a b", 1, partition=1, time_ms=1)
+    send("c", 10, partition=1, time_ms=1)
+    with running(pipeline, total, **{option[2:].replace("-", "_"): (pipeline.source,)}) as view:
+        view.expect((11,))
+        send("a b", 2, partition=0, time_ms=3)
+        view.expect((12,))
+        send("a b", 4, partition=2, time_ms=2)
+        send("c", None, partition=0, time_ms=2)
+        view.expect((2,))
+    assert "is in more than one partition" in pipeline.run(total, option, pipeline.source)
+    assert table_of(pipeline) == {(2,)}
+    pipeline.run(f"{total} where _partition >= 0", option, pipeline.source, "--accept-change")
+    assert table_of(pipeline) == {(17,)}
 
 
 def test_an_idle_view_computes_nothing(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -188,12 +201,56 @@ def test_the_star_of_a_join_writes_no_offsets_as_fields(
     assert json.loads(record.value()) == {"who": "a", "name": "Ann"}
 
 
-def test_the_star_of_a_lookup_by_key_writes_one_key(pipeline: Pipeline, names: Pipeline) -> None:
-    pipeline.send(row(1, buyer="a"))
-    query = f"select * from {{topic}} join {names.source} n on buyer = n._key"
-    pipeline.run(query, "--latest", names.source)
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select * from {topic} s join {names} n on {match}",
+        "select * from {names} n join {topic} s on {match}",
+        "select n.*, buyer, s._key from {names} n join {topic} s on {match}",
+        "select * from (select * from {topic} s join {names} n on {match})",
+        "from (select _key, _timestamp, who, name from {names}) n join {topic} s on {match}",
+        "with n as (from {names}), j as (from n join {topic} s on {match}) from j",
+        "select *, s._timestamp as _timestamp from {topic} s join {names} n on {match}",
+    ],
+)
+def test_a_star_writes_the_key_and_time_of_the_stream(
+    pipeline: Pipeline, names: Pipeline, query: str
+) -> None:
+    pipeline.send(Record({"buyer": "a"}, key="1", timestamp_ms=5))
+    match = "buyer = n._key and s._timestamp < n._timestamp"
+    text = query.format(topic=pipeline.source, names=names.source, match=match)
+    pipeline.run(text, "--latest", names.source)
     assert pipeline.rows() == [{"buyer": "a", "who": "a", "name": "Ann"}]
-    assert pipeline.read()[0].key() == b"1"
+    assert [(each.key(), each.timestamp()[1]) for each in pipeline.read()] == [(b"1", 5)]
+
+
+@pytest.mark.parametrize("is_view", [True, False])
+@pytest.mark.parametrize("match", ["using (_key)", "on buyer = n._key"])
+def test_a_join_in_a_subquery_writes_one_key(
+    pipeline: Pipeline, names: Pipeline, match: str, is_view: bool
+) -> None:
+    pipeline.send(row("a", buyer="a"))
+    options = ("--latest", pipeline.source) if is_view else ()
+    query = f"from (from {names.source} n join {{topic}} {match})"
+    pipeline.run(query, "--latest", names.source, *options)
+    assert pipeline.rows() == [{"buyer": "a", "who": "a", "name": "Ann"}]
+    assert pipeline.read()[0].key() == b"a"
+
+
+def test_a_delete_does_not_hide_a_renamed_column(names: Pipeline) -> None:
+    counts = Pipeline(names.servers, names.admin, names.target)
+    for column, record in (
+        ("name", row("b", name="Bo")),
+        ("name x", row("c")),
+        ("name x", row("b")),
+    ):
+        names.send(record)
+        names.run(
+            f"select _key, {column} from {{topic}}", "--latest", names.source, "--accept-change"
+        )
+    assert "lack name" in counts.run(
+        "select count(name) n from {topic}", "--latest", counts.source, status=2
+    )
 
 
 def test_a_join_fails_only_as_long_as_its_cause(pipeline: Pipeline, names: Pipeline) -> None:
@@ -237,26 +294,49 @@ def test_a_named_key_of_a_view_wins_over_the_star(names: Pipeline) -> None:
     assert [each.key() for each in names.read()] == [b"Ann"]
 
 
-def test_a_growing_file_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("versions", "expected"),
+    [
+        pytest.param(["", "a"], "ab", id="half written"),
+        pytest.param(["ac", "ad"], "ad", id="written each second"),
+        pytest.param(["a", "ac", "acd"], "ac", id="renamed"),
+        pytest.param(["ac", "d", "da"], "ab", id="written while it is read"),
+    ],
+)
+def test_a_busy_file_is_read_only_when_it_is_whole(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    versions: list[str],
+    expected: str,
+    request: pytest.FixtureRequest,
+) -> None:
     file = tmp_path / "names.csv"
-    file.write_bytes(b"who\na\nb\n")
-    records = pa.table({"who": ["b"], "_offset": [0]})
+    written = tmp_path / "new" if request.node.callspec.id == "renamed" else file
+    coming = ["ab", *versions]
+
+    def write_next(*_: object) -> None:
+        if coming:
+            written.write_bytes("\n".join(["who", *coming.pop(0), ""]).encode())
+            written.replace(file)
+
+    monkeypatch.setattr("raftlog.jobs.query.query.pause", write_next)
+    write_next()
+    records = pa.table({"who": list("abcd"), "_offset": range(4)})
     options = Options(text=f"select who from clicks join '{file}' using (who)", target=None)
     with closing(Query(options, ["clicks"], warn=print)) as query:
         query.bind(records.schema)
-        file.write_bytes(b"who\n")
-        monkeypatch.setattr(
-            "raftlog.jobs.query.query.pause", lambda *_: file.write_bytes(b"who\na\n")
-        )
+        write_next()
         query.refresh_files()
-        assert query.run(records).rows.to_pylist() == [{"who": "b"}]
+        assert query.run(records).rows["who"].to_pylist() == list(expected)
+        assert bool(query.file_problem) == (expected == "ab")
 
 
 def test_a_changed_file_is_read_again(pipeline: Pipeline, tmp_path: Path) -> None:
     file = tmp_path / "names.csv"
     file.write_bytes(b"who,name\na,Ann\n")
     pipeline.send(at(0, id=1, who="a"))
-    with running(pipeline, f"select id, name from {{topic}} join '{file}' using (who)") as stream:
+    query = f"select id, name from {{topic}} join '{file}' using (who) where _headers['x'] is null"
+    with running(pipeline, query) as stream:
         stream.expect((1, "Ann"))
         file.write_bytes(b"who,other\na,b\n")
         stream.expect_problem("a file has changed")
