@@ -31,8 +31,13 @@ def retention_problems(
 ) -> Iterator[str]:
     """Yield a warning for each topic whose retention does not suit the query."""
     window_ms = options.window_ms
-    if problem := long_window_problem(window_ms, source, of_source):
-        yield problem
+    if window_ms and of_source.records_ms is not None and of_source.records_ms <= window_ms:
+        yield (
+            f"the retention of {source} is {duration_text(of_source.records_ms / 1000)}, too short "
+            f"for a window of {duration_text(window_ms / 1000)}. After a restart, a window that "
+            "has lost records keeps its rows, and its new records are set aside. Add up shorter "
+            f"windows with --latest, or run `{_keeping(source, 2 * window_ms)}`"
+        )
     if options.target is None or of_target.records_ms is None:
         return
     is_shorter = of_source.records_ms is None or of_target.records_ms < of_source.records_ms
@@ -42,17 +47,6 @@ def retention_problems(
             f"{duration_text(of_target.records_ms / 1000)}, even if they were just written. "
             f"To keep them, run `{_keeping(options.target, -1)}`"
         )
-
-
-def long_window_problem(window_ms: int | None, source: str, retention: Retention) -> str | None:
-    if not window_ms or retention.records_ms is None or retention.records_ms > window_ms:
-        return None
-    return (
-        f"the retention of {source} is {duration_text(retention.records_ms / 1000)}, too short "
-        f"for a window of {duration_text(window_ms / 1000)}. After a restart, a window that "
-        "has lost records keeps its rows, and its new records are set aside. Add up shorter "
-        f"windows with --latest, or run `{_keeping(source, 2 * window_ms)}`"
-    )
 
 
 def _keeping(topic: str, retention_ms: int) -> str:

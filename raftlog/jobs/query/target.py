@@ -32,7 +32,7 @@ from .grid import Grid
 from .options import Options, group_of
 from .output import ALL_TIME, BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
-from .retention import long_window_problem, retention_problems
+from .retention import retention_problems
 from .row_records import RowRecords
 from .rows_ahead import RowsAhead
 from .step_header import Tail, rows_after, tail_of, windows_after
@@ -87,10 +87,6 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
-        problem = long_window_problem(self._options.window_ms, source.name, self.retention)
-        loses_only_late_records = self._options.window_ms == self.retention.records_ms
-        if problem and not (stored or loses_only_late_records or self._options.accepts_loss):
-            raise InvalidArgument(f"{problem}. --accept-loss starts the query as it is")
         return position_to_continue(self._options, stored, fingerprint, self._tail().step, source)
 
     def _check_source(self, name: str) -> None:
