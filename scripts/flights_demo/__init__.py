@@ -2,5 +2,6 @@
 
 demo.py     streams the flights, kills nodes, and checks every event
 delays.py   the query that keeps running meanwhile, and its check
+live.py     what `--keep-running` runs afterwards
 flights.py  the data
 """

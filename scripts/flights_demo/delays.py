@@ -24,7 +24,9 @@ QUERY: Final = (
     "max(dep_delay) max_delay from flights group by all"
 )
 # A year passes in 40 seconds, and each window takes milliseconds. So a window has a day of hours.
-COMMAND: Final = ("sql", QUERY, "--window", "1d", "--key", "time_hour,origin", "--into", TARGET)
+WINDOW: Final = "1d"
+KEY: Final = "time_hour,origin"
+COMMAND: Final = ("sql", QUERY, "--window", WINDOW, "--key", KEY, "--into", TARGET)
 WORST: Final = (
     f"select time_hour, origin, flights, median_delay, max_delay from {TARGET} "
     "where flights >= 10 order by median_delay desc limit 5"
@@ -45,6 +47,15 @@ Rows: TypeAlias = dict[tuple[int, str], Delays]  # By the start of the hour, and
 
 def start(servers: str, log: Path) -> Process:
     return start_process(raftlog_command(*COMMAND, "--bootstrap-server", servers), log)
+
+
+def start_job(servers: str, directory: Path) -> Process:
+    """Continue the query as a job, which reports its state to the console."""
+    keys = {"sql": QUERY, "window": WINDOW, "key": KEY, "into": TARGET, "bootstrap-server": servers}
+    lines = "".join(f"{name} = {json.dumps(value)}\n" for name, value in keys.items())
+    path = directory / "jobs.toml"
+    path.write_text(f"[hourly-delays]\n{lines}", encoding="utf-8")
+    return start_process(raftlog_command("jobs", "run", str(path)), directory / "jobs.log")
 
 
 def from_file(count: int) -> Rows:

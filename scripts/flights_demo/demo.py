@@ -33,7 +33,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_table
 
-from flights_demo import delays, flights
+from flights_demo import delays, flights, live
 from raftlog.client.errors import ClientError
 from raftlog.system.processes import Process
 from raftlog.tables.client import TableClient
@@ -564,12 +564,19 @@ def main() -> int:
     parser.add_argument(
         "--dir", type=Path, help="keep the nodes' data and logs in this empty directory"
     )
+    parser.add_argument(
+        "--keep-running",
+        action="store_true",
+        help="leave the pipeline running until Ctrl-C, and print the address of its console",
+    )
     options = parser.parse_args()
     count = max(1000, min(options.flights, flights.FLIGHTS))
     try:
         with flushing(LocalCluster)(3, directory=options.dir) as cluster:
             if not demo(cluster, count):
                 raise ClientError("the demo failed")
+            if options.keep_running:
+                live.keep_running(cluster, topic=TOPIC, group=GROUP, logger=QUIET)
     except (ClientError, KafkaException) as error:
         print(f"demo: {error}", file=sys.stderr)
         return 1

@@ -6,11 +6,17 @@ running meanwhile must have the delays of each airport and hour.
 
 from __future__ import annotations
 
+import re
+import signal
 import subprocess
 import sys
+import urllib.request
 from pathlib import Path
 
 import pytest
+
+from tests.in_process import outcome_of
+from tests.waiting import WAIT_S, eventually
 
 SCRIPTS = Path(__file__).parents[3] / "scripts"
 FLIGHTS = 30_000
@@ -18,13 +24,29 @@ TIMEOUT_S = 600
 
 
 @pytest.mark.long
-def test_the_demo_loses_no_flight() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "flights_demo.demo", "--flights", str(FLIGHTS)],
+def test_the_demo_loses_no_flight_and_keeps_running() -> None:
+    with subprocess.Popen(
+        [sys.executable, "-m", "flights_demo.demo", "--flights", str(FLIGHTS), "--keep-running"],
         cwd=SCRIPTS,
-        capture_output=True,
+        stdout=subprocess.PIPE,
         text=True,
-        timeout=TIMEOUT_S,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "All 1,808 rows of delays equal those computed from the file" in done.stdout
+    ) as demo:
+        try:
+            printed = ""
+            for line in demo.stdout:
+                printed += line
+                if line.startswith("The console is at "):
+                    break
+            assert "All 1,808 rows of delays equal those computed from the file" in printed
+            assert "The console is at " in printed
+
+            (servers,) = re.findall(r"KAFKA_BOOTSTRAP_SERVERS=(\S+)", printed)
+            query = f"select 'growing' as state from delays having sum(flights) > {FLIGHTS}"
+            eventually(lambda: "growing" in outcome_of("sql", query, "-b", servers)[1], "new rows")
+            console = printed.split()[-1]
+            with urllib.request.urlopen(f"{console}jobs", timeout=WAIT_S) as page:
+                assert b"hourly-delays" in page.read()
+        finally:
+            demo.send_signal(signal.SIGINT)
+            demo.communicate(timeout=TIMEOUT_S)
+    assert demo.returncode == 0
