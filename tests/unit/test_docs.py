@@ -19,6 +19,7 @@ from manual import pages
 from raftlog_cli.commands.docs import anchor_of, read_page
 from raftlog_cli.main import make_app, run
 
+from raftlog.version import VERSION
 from tests.manual_pages import FENCE, PAGES, ROOT, blocks, typed_lines
 
 APP: Any = typer.main.get_command(make_app())
@@ -89,6 +90,10 @@ def test_no_page_installs_a_frozen_copy_of_the_clone() -> None:
 def test_a_command_may_continue_on_the_next_line() -> None:
     page = "```sh\nraftlog up \\\n--detach\n```\n```console\n$ raftlog \\\ndown\nstopped\n```\n"
     assert typed_lines(page) == ["raftlog up --detach", "raftlog down"]
+
+
+def test_the_readme_names_this_version() -> None:
+    assert f"Version {VERSION}," in (ROOT / "README.md").read_text(encoding="utf-8")
 
 
 def test_the_headline_figures_of_the_readme_are_those_of_the_benchmarks() -> None:

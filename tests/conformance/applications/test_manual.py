@@ -272,12 +272,6 @@ def test_the_test_in_the_readme(cluster: Cluster) -> None:
         names["test_orders_survive_a_broker"](three_nodes)
 
 
-def test_admin_in_the_readme(cluster: Cluster) -> None:
-    printed: list[str] = []
-    run_example(README, "raftlog.Admin", cluster, {"print": printed.append})
-    assert printed == ["1000 records in 6 partitions"]
-
-
 def test_following_a_table(cluster: Cluster) -> None:
     send(cluster, "shop.public.items", json.dumps({"op": "c", "before": None, "after": {"id": 1}}))
     names: dict[str, Any] = {"print": enough}

@@ -42,6 +42,8 @@ def tree(tmp_path: Path) -> Path:
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("README.md", "LICENSE", "pyproject.toml"):
         shutil.copy(ROOT / name, tmp_path)
+    (example,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+    (tmp_path / "test_example.py").write_text(example, encoding="utf-8")
     return tmp_path
 
 
@@ -74,6 +76,19 @@ def shell(
     )
     assert done.returncode == status, (command, done.stdout, done.stderr)
     return done
+
+
+def check_the_install_command(tree: Path, servers: str) -> None:
+    """Check that README's only `pip install` brings the packages of all its examples."""
+    (install,) = re.findall(r"pip install [^`\n]*", README)
+    for command in (
+        install,
+        "pytest test_example.py",
+        "raftlog sql 'select item from orders'",
+        "raftlog sink orders --delta lake --until-end",
+        """python -c 'import raftlog.extras; raftlog.extras.require("it", extra="postgres")' """,
+    ):
+        shell(command, tree, KAFKA_BOOTSTRAP_SERVERS=servers)
 
 
 def test_the_tour(tree: Path) -> None:
@@ -126,19 +141,15 @@ def test_the_tour(tree: Path) -> None:
                 f"{ready['services']['console'].rstrip('/')}/schemas", timeout=TIMEOUT_S
             ) as page:
                 assert b"payments-value" in page.read()
+            check_the_install_command(tree, ready["bootstrap_servers"])
         finally:
             up.send_signal(signal.SIGINT)
             up.communicate(timeout=TIMEOUT_S)
 
 
 def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Path) -> None:
-    (install,) = re.findall(r"`(pip install -e \. [^`]*)`", README)
-    (example,) = re.findall(
-        r"```python\n(.*?)```", README.partition("## In your tests")[2], re.DOTALL
-    )
     subprocess.run([sys.executable, "-m", "venv", tree / ".venv"], check=True, timeout=TIMEOUT_S)
-    shell(install, tree)
-    (tree / "test_example.py").write_text(example, encoding="utf-8")
+    shell("pip install -e . pytest confluent-kafka", tree)
     shell("pytest test_example.py", tree)
     # The installation follows later changes of the clone.
     (tree / "raftlog" / "docs" / "later.md").write_text("# Later\n", encoding="utf-8")

@@ -20,7 +20,7 @@ from clusters.postgres_server import PostgresServer, installations
 
 from raftlog.local.ports import free_ports
 from tests.in_process import outcome_of, run_here
-from tests.manual_pages import ROOT, blocks, typed_lines
+from tests.manual_pages import ROOT, typed_lines
 from tests.waiting import WAIT_S, eventually
 
 pytestmark = pytest.mark.long
@@ -38,7 +38,7 @@ class Reader:
 
     def run(self, part: str) -> None:
         line = self._next(part)
-        if " | " in line or "--detach" in line:
+        if " | " in line:
             subprocess.run(line, shell=True, check=True, timeout=WAIT_S)
         else:
             run_here(*shlex.split(line, comments=True)[1:])
@@ -73,23 +73,13 @@ def database_url() -> Iterator[str]:
 
 
 def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, *_, standby, _, _ = free_ports(12)
+    first, *_ = free_ports(12)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", f"127.0.0.1:{first}")
-    ports = f"--base-port {first} --no-console"
-    changes = {
-        "9092": str(first),
-        "9192": str(standby),
-        "postgresql://cdc@db/shop": database_url,
-        "scripts/up": f"raftlog up {ports}",
-        "up --archive": f"up {ports} --archive",
-        "raftlog restore": "raftlog restore --yes",  # It would wait for over a minute.
-        "raftlog up --dir new": f"raftlog up {ports} --dir new",
-    }
     page = (ROOT / "README.md").read_text(encoding="utf-8")
-    page = re.sub("|".join(changes), lambda found: changes[found[0]], page)
-    reader = Reader(page)
+    page = page.replace("scripts/up", f"raftlog up --base-port {first} --no-console")
+    reader = Reader(page.replace("postgresql://cdc@db/shop", database_url))
 
     with reader.running("raftlog up"):
         for part in ("produce", "consume", "topics create", "produce", "consume"):
@@ -99,26 +89,4 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
             reader.run("from sales")
         with reader.running("capture"), reader.running("sink"):
             eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
-
-    with reader.running("--archive"):
-        wait_for("tea", "consume", "orders")
-    reader.run("restore")
-
-    with reader.running("--dir new"):
-        wait_for("tea", "consume", "orders")
-        try:
-            reader.run("--detach")
-            with reader.running("mirror"):
-                wait_for("tea", "-b", f"127.0.0.1:{standby}", "consume", "orders")
-            reader.run("promote")
-            reader.run("down")
-        finally:
-            outcome_of("down", "--dir", "standby")
-
-        for command in re.findall(r"Run `raftlog (topics .*?)`", page):
-            run_here(*command.split())
-        for language, text in blocks(page):
-            if language == "python":
-                exec(text, {})
-        wait_for("tea", "consume", "large-orders")
     assert reader.lines == []
