@@ -44,6 +44,7 @@ raftlog's private requests
     clocks.py             nodes compare their clocks
 
 Hidden broker configs, through which the tools query a broker
+    json_report.py        the base of the reports
     health_report.py      hung disks, unreachable leaders and failed compactions
     aside_report.py       set-aside records
     scrub_report.py       damage and repairs

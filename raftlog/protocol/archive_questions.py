@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.protocol.aside_report import BYTES_MAX
+from raftlog.protocol.json_report import BYTES_MAX, JsonReport
 
 # The answer has an error unless the archive is this cluster's.
 OWNER: Final = "raftlog.archive.owner"
@@ -33,7 +33,7 @@ LINES_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 2000
 
 
-class Answer(msgspec.Struct, frozen=True, kw_only=True):
+class Answer(JsonReport, frozen=True, kw_only=True):
     """The answer to a question. While `is_pending`, the broker is still at work: ask again.
 
     An order that frees storage may end with a space and the `preview_id` of an answer to FREEABLE.
@@ -57,11 +57,3 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
             if len(text) <= BYTES_MAX:
                 return text.decode()
             count //= 2
-
-    @classmethod
-    def parse(cls, text: str) -> Answer:
-        """Parse the JSON that `format` returns. Raises ValueError."""
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None

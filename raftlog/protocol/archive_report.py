@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.protocol.aside_report import BYTES_MAX
+from raftlog.protocol.json_report import BYTES_MAX, JsonReport
 
 CONFIG_NAME: Final = "raftlog.archive"
 # Only between brokers. See core/archive/moment_steps.py.
@@ -71,7 +71,7 @@ class Filling(msgspec.Struct, frozen=True):
     bytes_per_s: float
 
 
-class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
+class ArchiveReport(JsonReport, frozen=True, kw_only=True):
     """The state of the archive, as one broker sees it.
 
     `unarchived_ms`, `late` and `strays` cover only the partitions that the broker leads. The worst
@@ -113,11 +113,3 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
             if len(text) <= BYTES_MAX:
                 return text.decode()
             count //= 2
-
-    @classmethod
-    def parse(cls, text: str) -> ArchiveReport:
-        """Parse the JSON that `format` returns. Raises ValueError."""
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None

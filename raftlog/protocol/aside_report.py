@@ -10,8 +10,9 @@ from typing import Final
 
 import msgspec
 
+from raftlog.protocol.json_report import BYTES_MAX, JsonReport
+
 CONFIG_NAME: Final = "raftlog.set.aside"
-BYTES_MAX: Final = 32_767  # The longest string in Kafka's protocol.
 
 
 class Kept(msgspec.Struct, frozen=True):
@@ -39,7 +40,7 @@ class StrayLog(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
-class AsideReport(msgspec.Struct, frozen=True):
+class AsideReport(JsonReport, frozen=True):
     """What one broker has set aside. `left_out` counts the directories that did not fit."""
 
     kept: tuple[Kept, ...] = ()
@@ -58,11 +59,3 @@ class AsideReport(msgspec.Struct, frozen=True):
             if max(len(kept), len(waiting), len(strays)) <= 1:
                 return msgspec.json.encode(report).decode()
         return text.decode()
-
-    @classmethod
-    def parse(cls, text: str) -> AsideReport:
-        """Parse the JSON that `format` returns. Raises ValueError."""
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None

@@ -11,6 +11,8 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from raftlog.protocol.json_report import JsonReport
+
 CONFIG_NAME: Final = "raftlog.clock"
 TOLERANCE_MS: Final = 2_000  # Clocks that differ by no more than this agree.
 UNKNOWN_MS: Final = -1
@@ -50,7 +52,7 @@ class CompareClocksResponse:
     wrong_clocks: tuple[WrongClock, ...] = ()
 
 
-class ClockReport(msgspec.Struct, frozen=True):
+class ClockReport(JsonReport, frozen=True):
     """What a broker knows about the clocks in the cluster.
 
     `ahead_ms` has, by node id, how far each wrong clock is ahead of the cluster's time.
@@ -58,18 +60,10 @@ class ClockReport(msgspec.Struct, frozen=True):
     """
 
     is_confirmed: bool = False
-    ahead_ms: dict[int, int] = {}
+    ahead_ms: dict[int, int] = msgspec.field(default_factory=dict)
     now_ms: int | None = None  # The time that the broker uses.
     delay_ms: int = 0  # The stops and jumps of the clock that deletion by age still ignores.
     lacks_majority: bool = False  # True if that delay also applies to new data.
 
     def format(self) -> str:
         return msgspec.json.encode(self).decode()
-
-    @classmethod
-    def parse(cls, text: str) -> "ClockReport":
-        """Parse the JSON that `format` returns. Raises ValueError."""
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None

@@ -11,6 +11,8 @@ from typing import Final
 
 import msgspec
 
+from raftlog.protocol.json_report import JsonReport
+
 CONFIG_NAME: Final = "raftlog.health"
 # With these limits, the report fits into a string of Kafka's protocol.
 LEADERS_MAX: Final = 50
@@ -40,14 +42,14 @@ class QueueReport(msgspec.Struct, frozen=True, omit_defaults=True):
     deleted_at_ms: int = 0  # The wall time at which the last of them was noticed.
 
 
-class HealthReport(msgspec.Struct, frozen=True):
+class HealthReport(JsonReport, frozen=True):
     """The problems of one broker.
 
     `unreachable_leaders` has the last error of each broker from which this one can't fetch.
     """
 
     hung_disk: HungDisk | None = None
-    unreachable_leaders: dict[int, str] = {}
+    unreachable_leaders: dict[int, str] = msgspec.field(default_factory=dict)
     uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner can't compact.
     uncleanable_count: int = 0
     release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
@@ -73,11 +75,3 @@ class HealthReport(msgspec.Struct, frozen=True):
             queues=tuple(queues[: sum(size <= QUEUES_BYTES_MAX for size in sizes)]),
         )
         return msgspec.json.encode(short).decode()
-
-    @classmethod
-    def parse(cls, text: str) -> HealthReport:
-        """Parse the JSON that `format` returns. Raises ValueError."""
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None

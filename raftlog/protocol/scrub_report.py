@@ -10,8 +10,9 @@ from typing import Final, Literal
 
 import msgspec
 
+from raftlog.protocol.json_report import BYTES_MAX, JsonReport
+
 CONFIG_NAME: Final = "raftlog.scrub"
-BYTES_MAX: Final = 32_767  # The longest string in Kafka's protocol.
 
 Outcome = Literal["repaired", "rebuilt", "lost"]
 """How a case of damage ended.
@@ -68,7 +69,7 @@ class ScrubProgress(msgspec.Struct, frozen=True, kw_only=True):
     process_id: str = ""  # It changes when the broker restarts. The numbers then begin again.
 
 
-class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
+class ScrubReport(JsonReport, frozen=True, kw_only=True):
     """The report of one broker. `damage_count` includes the ranges that did not fit."""
 
     interval_ms: int = 0  # 0 if there are no regular scrubs.
@@ -76,7 +77,8 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
     disks: tuple[DiskScrub, ...] = ()
     damage: tuple[OpenDamage, ...] = ()
     damage_count: int = 0
-    unrepaired_files: dict[str, str] = {}  # Of the metadata log, by path, with the reason.
+    # The files of the metadata log, by path, with the reason.
+    unrepaired_files: dict[str, str] = msgspec.field(default_factory=dict)
 
     def format(self) -> str:
         """Return the JSON.
@@ -101,14 +103,6 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
                 files.popitem()
                 report = msgspec.structs.replace(report, unrepaired_files=files)
         return text.decode()
-
-    @classmethod
-    def parse(cls, text: str) -> ScrubReport:
-        """Parse the JSON that `format` returns. Raises ValueError."""
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None
 
 
 def _with_fewer_repairs(disk: DiskScrub) -> DiskScrub:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from raftlog.protocol.scrub_report import BYTES_MAX, ScrubReport
+from raftlog.protocol.json_report import BYTES_MAX
+from raftlog.protocol.scrub_report import ScrubReport
 
 
 def test_files_that_do_not_fit_are_left_out() -> None:
