@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import typer
 
+from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pair as parse_pair
 from raftlog.client.pairs import parse_pairs as parse_pairs
 
@@ -79,3 +81,10 @@ GroupArguments = Annotated[
 def option(name: str, metavar: str | None, text: str) -> Any:
     """Return an option with its help, in a form that is short enough for one line."""
     return typer.Option(name, metavar=metavar, help=text)
+
+
+def refuse_given(problem: str, options: Mapping[str, object]) -> None:
+    """Raise InvalidArgument for the first of the options that has a value."""
+    for name, value in options.items():
+        if value:
+            raise InvalidArgument(f"{name} {problem}")

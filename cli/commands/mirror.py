@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import closing, nullcontext
 from functools import partial
 from pathlib import Path
@@ -26,7 +26,7 @@ from raftlog.text.numbers import parse_size
 
 from ..command import CommandSession, command
 from ..exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK
-from ..options import YesOption, option
+from ..options import YesOption, option, refuse_given
 from ..terminal.output import confirm, print_json, print_text, print_warning
 from ..work import Action, CatchUpBar, ReportPrinter, as_plain_command
 
@@ -140,9 +140,9 @@ def mirror(
             "--into": into,
             "--topic-config": topic_config,
         }
-        _refuse_options(given | {"--until-end": until_end}, "is not an option of promote")
+        refuse_given("is not an option of promote", given | {"--until-end": until_end})
     else:
-        _refuse_options({"--force": force}, "is only an option of promote")
+        refuse_given("is only an option of promote", {"--force": force})
     if sum(name is not None for name in (prefix, new_name, into)) > 1:
         raise InvalidArgument("give only one of --prefix, --as and --into")
     if new_name is not None and (len(topics) > 1 or is_pattern(topics[0])):
@@ -183,12 +183,6 @@ def mirror(
     work = partial(_copy, session, source_session, target_session, options)
     check = partial(_check, source_session, target_session, options)
     return Task(target_session, open=lambda: nullcontext(work), check=check)
-
-
-def _refuse_options(given: Mapping[str, object], problem: str) -> None:
-    for name, value in given.items():
-        if value:
-            raise InvalidArgument(f"{name} {problem}")
 
 
 def _parse_rate(text: str) -> int:

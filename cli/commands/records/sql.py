@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -27,6 +27,7 @@ from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
 from ...exits import EXIT_OK
+from ...options import refuse_given
 from ...terminal.output import print_error
 from ...terminal.signals import check_interrupted, raising_on_hangup
 from ...work import Action, as_plain_command
@@ -229,12 +230,6 @@ def sql(
         accepts_change=accept_change,
     )
     return continuous_task(session, options, "json" if session.as_json else form or "table")
-
-
-def refuse_given(problem: str, options: Mapping[str, object]) -> None:
-    for name, value in options.items():
-        if value:
-            raise InvalidArgument(f"{name} {problem}")
 
 
 def run_once(
