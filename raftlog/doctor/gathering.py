@@ -314,7 +314,7 @@ def quorum_of(look: Look) -> Quorum | None:
 
 
 def _ask_quorum(look: Look) -> Quorum:
-    asked_ms = now_ms()
+    asked_ms = wall_ms()
     try:
         with WireClient(
             *look.session.reach(),
@@ -329,7 +329,7 @@ def _ask_quorum(look: Look) -> Quorum:
     except Unreachable:
         # The brokers answer other requests, so this one was waiting for a controller.
         return NO_QUORUM
-    quorum, ahead_ms = read_quorum(answer, asked_ms=asked_ms, answered_ms=now_ms())
+    quorum, ahead_ms = read_quorum(answer, asked_ms=asked_ms, answered_ms=wall_ms())
     if ahead_ms is not None:
         look.facts.clocks = [Clock(f"controller {quorum.leader}", ahead_ms)]
     return quorum
@@ -424,7 +424,7 @@ def log_directories_of(look: Look) -> list[Directory]:
     rows = [
         row for node in look.brokers.node_ids() for row in directories_of(look.brokers, node, None)
     ]
-    growth = growth_of_replicas(look.brokers, rows, look.facts, now_ms=now_ms())
+    growth = growth_of_replicas(look.brokers, rows, look.facts, now_ms=wall_ms())
     return [
         Directory(
             row.broker,
@@ -460,7 +460,7 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
     for listed in ongoing[:DESCRIBED_MAX]:
         with contextlib.suppress(Refused):  # It has ended.
             started_ms = describe_transaction(brokers, listed.transactional_id).started_ms
-            age_ms = 0 if started_ms is None else now_ms() - started_ms
+            age_ms = 0 if started_ms is None else wall_ms() - started_ms
             found.append(OpenTransaction(listed.transactional_id, age_ms))
 
     # A hanging transaction is open in a partition, but no coordinator knows it.
@@ -481,10 +481,10 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
         if not isinstance(each, ClientError)
         for one in each
     ]
-    old = [one for one in opened if now_ms() - one.last_timestamp_ms > HANGING_MS_MIN]
+    old = [one for one in opened if wall_ms() - one.last_timestamp_ms > HANGING_MS_MIN]
     return found + [
         OpenTransaction(
-            str(one.partition), now_ms() - one.last_timestamp_ms, one.start_offset, is_known=False
+            str(one.partition), wall_ms() - one.last_timestamp_ms, one.start_offset, is_known=False
         )
         for one in hanging_among(brokers, old)
     ]
@@ -515,10 +515,6 @@ def jobs_of(look: Look) -> list[JobStatus]:
     return [job for job in jobs if job.reported_ms]
 
 
-def now_ms() -> int:
-    return wall_ms()
-
-
 # The parts of the facts, in the order in which they are asked for: later ones use earlier ones.
 PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "quorum": quorum_of,
@@ -530,26 +526,26 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "failed_stores": lambda look: failed_stores(look.brokers, look.facts.archives or {}),
     "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
     "clock_reports": lambda look: (
-        clock_reports(look.brokers, look.facts, now_ms=now_ms) if look.facts.is_raftlog else {}
+        clock_reports(look.brokers, look.facts, now_ms=wall_ms) if look.facts.is_raftlog else {}
     ),
     "scrubs": lambda look: Scrubs(
-        scrub_reports(look.brokers) if look.facts.is_raftlog else {}, now_ms()
+        scrub_reports(look.brokers) if look.facts.is_raftlog else {}, wall_ms()
     ),
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,
     "jobs": jobs_of,
     "queues": lambda look: [
-        *queues_of(look.brokers, look.facts, now_ms=now_ms()),
-        *ordered_queues_of(look.pipeline, look.facts, now_ms=now_ms()),
+        *queues_of(look.brokers, look.facts, now_ms=wall_ms()),
+        *ordered_queues_of(look.pipeline, look.facts, now_ms=wall_ms()),
     ],
     "groups": lambda look: look.pipeline.groups,
-    "readings": lambda look: all_readings(look.pipeline, look.facts, now_ms=now_ms()),
+    "readings": lambda look: all_readings(look.pipeline, look.facts, now_ms=wall_ms()),
     "beyond_end": lambda look: offsets_beyond_end(look.pipeline),
     "rebalances": lambda look: rebalances_of(
-        look.brokers, active_groups(look.pipeline), look.facts, now_ms=now_ms
+        look.brokers, active_groups(look.pipeline), look.facts, now_ms=wall_ms
     ),
     "backlogs": lambda look: growing_backlogs(
-        look.brokers, stopped_groups(look.pipeline, "consumer"), now_ms=now_ms()
+        look.brokers, stopped_groups(look.pipeline, "consumer"), now_ms=wall_ms()
     ),
 }

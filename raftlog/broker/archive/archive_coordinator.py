@@ -77,7 +77,7 @@ class ArchiveCoordinator:
         self._metadata = metadata
         self._renewals = Renewals(archive, removals, metadata, controller)
         self._deleted = DeletedTopics(
-            archive, removals, metadata, lambda: self._written if self.is_active else None
+            archive, removals, lambda: self._written if self.is_active else None
         )
         self._seen = metadata.image
         # The last state that this broker wrote since it became the coordinator.

@@ -28,7 +28,6 @@ from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.claim import Refused
 from raftlog.broker.archive.removals import Removals, some_segments
 from raftlog.broker.archive.renewals import QUIET_FAILURES, period_ms
-from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.core.archive.backups import BACKUPS
 from raftlog.core.archive.envelope import NewerFormat
 from raftlog.core.archive.objects import topic_folder, topic_of
@@ -69,7 +68,6 @@ class DeletedTopics:
         self,
         archive: Archive,
         removals: Removals,
-        metadata: MetadataFollower,
         written: Callable[[], State | None],
     ) -> None:
         # The highest metadata offset in this broker's notes. Their topics can be deleted only when
@@ -77,7 +75,6 @@ class DeletedTopics:
         self.noted_offset = 0
         self._archive = archive
         self._removals = removals
-        self._metadata = metadata
         self._written = written
         # Topics that were deleted, and have no note yet.
         self._last_seen: _Topics = {}

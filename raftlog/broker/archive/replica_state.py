@@ -211,13 +211,6 @@ class TieredReplicaState:
             return 0
         return max(0, now_ms - since_ms)
 
-    def unarchived_bytes(self) -> int:
-        """Return the size of the local segments that are not in the archive as a whole."""
-        log = self.partition.log
-        if self.copied_end >= log.log_end_offset:
-            return 0
-        return sum(segment.size_bytes for segment in log.segments.from_offset(self.copied_end))
-
     # --- The local retention ---
 
     def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:

@@ -8,7 +8,6 @@ active controller is unknown, the channel tries the voters in turn.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -34,8 +33,6 @@ TRY_TIMEOUT_MS: Final = 10_000
 # An attempt that times out closes the connection, which the controller takes for a crash of this
 # broker. So a late retry still gets this much time, and may end after the request's deadline.
 TRY_TIMEOUT_MS_MIN: Final = 1000
-
-logger = logging.getLogger(__name__)
 
 
 class ControllerRequests(Protocol):

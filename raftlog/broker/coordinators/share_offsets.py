@@ -52,7 +52,7 @@ async def initialize_states(states: ShareStateClient, work: InitializeStates) ->
             start_offset=work.start_offsets[place],
         )
 
-    return await _errors_of_each(work.start_offsets, initialize)
+    return await _of_each(work.start_offsets, initialize)
 
 
 def storing(work: InitializeStates, errors: Errors) -> Decide[GroupShard, None]:
@@ -104,7 +104,7 @@ class ShareOffsets:
             await self._states.write(key, write)
 
         places = [place for place in batches if batches[place] and errors[place] is None]
-        written = await _errors_of_each(places, write_batches)
+        written = await _of_each(places, write_batches)
         await self._groups.decide(group_id, storing(work, errors))
         return {**errors, **written}
 
@@ -120,7 +120,7 @@ class ShareOffsets:
         places = await self._groups.decide(
             group_id, lambda shard, context: begin_deletion(shard, group_id, names, context)
         )
-        errors = await _errors_of_each(
+        errors = await _of_each(
             places, lambda place: self._states.delete(SharePartition(group_id, *place))
         )
         topics: dict[TopicId, ApiError | None] = {}
@@ -175,12 +175,6 @@ class ShareOffsets:
             raise error_for(result.error_code)
         offset: Offset = result.offset
         return offset
-
-
-async def _errors_of_each(
-    places: Iterable[Place], work: Callable[[Place], Awaitable[None]]
-) -> Errors:
-    return await _of_each(places, work)
 
 
 async def _of_each(

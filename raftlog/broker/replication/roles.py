@@ -17,7 +17,6 @@ At the end of a slice, the fetchers are updated if that is due, and then the lis
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -75,8 +74,6 @@ _Role = tuple[Partition, Change, bool]
 OnElected = Callable[[int, LeaderEpoch], None]
 OnResigned = Callable[[int, LeaderEpoch], None]
 OnFollows = Callable[[int], None]
-
-logger = logging.getLogger(__name__)
 
 
 class _Changes:

@@ -25,7 +25,6 @@ class Followers:
     def __init__(
         self, source: Brokers, target: Brokers, options: MirrorOptions, say: Callable[[str], object]
     ) -> None:
-        self._options = options
         self._groups = GroupCopier(source, target, say) if options.copies_groups else None
         self._waiting_s: float | None = None
         self._schemas: SchemaCopier | None = None

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 from raftlog.core.coordinators.groups.streams.records import Task, TaskSets
 
-STICKY: Final = "sticky"
 TASKS_PER_STEP: Final = 100  # A step takes less than a millisecond.
 MEMBERS_PER_STEP: Final = 50
 PAIRS_PER_STEP: Final = 10  # Pairs of members. The first may give a standby to the second.
