@@ -22,6 +22,8 @@ from .markup import cut
 
 FIELDS_MAX: Final = 200  # The fields that are offered, and that can be chosen.
 SHOWN_AT_FIRST: Final = 8
+ROW_SHOWN_AT_FIRST: Final = 30  # The columns of a captured table.
+CHANGES: Final = {"r": "snapshot", "c": "insert", "u": "update", "d": "delete", "t": "truncate"}
 DEPTH_MAX: Final = 3  # A deeper object is one column.
 CHARS_MAX: Final = 120  # The length of a path, and of the text in a cell of a page.
 PARSED_BYTES_MAX: Final = 1_000_000  # A page shows a larger value as text.
@@ -45,7 +47,7 @@ def cells_of(value: bytes | None, chosen: Sequence[str]) -> Cells | None:
         document = _object_of(value)
         fields = {
             path: field_of(document, path)
-            for path in (*islice(_paths_in(document), FIELDS_MAX), *chosen)
+            for path in (*islice(_paths_in(document), FIELDS_MAX), *chosen, "op")
         }
         return {
             path: Cell(cut(exact_json.text_of(field), CHARS_MAX), _kind_of(field))
@@ -96,6 +98,26 @@ def offered(rows: Sequence[Cells]) -> list[str]:
     }
     paths = [path for path, _ in counts.most_common() if path in filled or path not in parents]
     return paths[:FIELDS_MAX]
+
+
+def change_in(cells: Cells | None) -> str | None:
+    """Return what a change event does, such as `delete`, or None for another value."""
+    if cells and "op" in cells and any(path.split(".")[0] in ("before", "after") for path in cells):
+        return CHANGES.get(cells["op"].text)
+    return None
+
+
+def change_columns(events: Sequence[Cells]) -> list[str]:
+    """Return `op` and the table's own columns. A delete has them only in `before`."""
+    rows = [
+        {
+            f"after.{path.partition('.')[2]}": each
+            for path, each in cells.items()
+            if path.startswith(("before.", "after."))
+        }
+        for cells in events
+    ]
+    return ["op", *offered(rows)[:ROW_SHOWN_AT_FIRST]]
 
 
 def numeric(rows: Sequence[Cells], columns: Sequence[str]) -> set[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import deque
@@ -16,6 +17,9 @@ from raftlog.client.errors import NotFound, Refused
 from raftlog.codes import Code
 from raftlog.doctor.group_progress import GroupProgress, GroupWatch
 
+from .cluster import PAUSE_FACTOR
+from .rates import GAP_S
+
 GROUPS_MAX: Final = 50
 SAMPLES_MAX: Final = 900
 
@@ -27,16 +31,27 @@ class History:
         self._name = name
         self._lock = threading.Lock()
         self._watch = GroupWatch()
-        self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
+        self._samples: deque[tuple[float, int | None]] = deque(maxlen=SAMPLES_MAX)
+        self._due_s = math.inf  # A later sample follows a time that nobody has watched.
 
     def sample(self, brokers: Brokers) -> GroupProgress:
         """Ask the cluster for the group, and add a sample. Raises ClientError."""
         with self._lock:
+            started_s = time.time()
             progress = self._watch.look(brokers, described(brokers, self._name))
-            self._samples.append((time.time(), progress.group.lag_max))
+            self.add(progress.group, started_s=started_s, now_s=time.time())
             return progress
 
-    def columns(self) -> dict[str, list[float]]:
+    def add(self, group: GroupDescription, *, started_s: float, now_s: float) -> None:
+        """Add a sample. An unknown lag is None, which leaves a gap in the plot."""
+        if now_s > self._due_s:
+            self._samples.append((self._due_s, None))
+        is_known = all(row.lag_max is not None for row in group.partitions)
+        self._samples.append((now_s, group.lag_max if is_known else None))
+        # The cache asks a slow cluster less often.
+        self._due_s = now_s + GAP_S + min(PAUSE_FACTOR * (now_s - started_s), GAP_S)
+
+    def columns(self) -> dict[str, list[float | None]]:
         """Return the samples as the plot needs them."""
         samples = list(self._samples)
         return {

@@ -53,6 +53,7 @@ class Limits(NamedTuple):
     time_s: float = 30.0
     memory_bytes: int = 2**30
     rows: int = 1000
+    csv_bytes: int = 32 * 2**20
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,6 +72,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     registry: str | None
     local_registry_url: str  # The console's own registry, if `registry` is `local`.
     all_versions: bool = False
+    latest_rows: tuple[str, ...] = ()
+    as_csv: bool = False
 
     def session(self) -> Session:
         config = None if self.config is None else Path(self.config)
@@ -99,12 +102,13 @@ class ResultColumn(NamedTuple):
 class Result(msgspec.Struct):
     """The first rows of a query as text, or the problem that has ended it.
 
-    `is_cut` is True if there are more rows.
+    `is_cut` is True if there are more rows. A download has all its rows in `csv` instead.
     """
 
     columns: list[ResultColumn] = []
     rows: list[list[str | None]] = []
     is_cut: bool = False
+    csv: bytes = b""
     warnings: list[str] = []
     problem: str | None = None
     status: int = 400  # The HTTP status of the problem.
@@ -118,6 +122,8 @@ def job_of(
     registry: str | None,
     local_registry_url: str = "",
     all_versions: bool = False,
+    latest_rows: tuple[str, ...] = (),
+    as_csv: bool = False,
 ) -> Job:
     """Return the job for a query in this session. Raises InvalidArgument if it is too long."""
     if len(text) > QUERY_CHARS_MAX:
@@ -133,6 +139,8 @@ def job_of(
         registry=registry,
         local_registry_url=local_registry_url,
         all_versions=all_versions,
+        latest_rows=latest_rows,
+        as_csv=as_csv,
     )
 
 

@@ -19,11 +19,13 @@ from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.errors import RaftlogError
 from raftlog.records.schemas.registry_access import open_registry
+from raftlog.records.text.csv_output import cell
 from raftlog.system.processes import lower_own_priority
 from raftlog.system.signals import listen_for_stop
 from raftlog.tables.client import TableClient
 from raftlog.tables.rows import is_one_of, texts_of
 from raftlog.tables.sql import OutOfMemory, query
+from raftlog.text.display import size_text
 
 from .markup import cut
 from .queries import Job, Result, ResultColumn, too_large
@@ -68,8 +70,11 @@ def result_of(job: Job) -> Result:
             warn=warnings.append,
             registry=job.registry,
             all_versions=job.all_versions,
+            latest_rows=job.latest_rows,
             confined_bytes=job.limits.memory_bytes // 2,
         ) as rows:
+            if job.as_csv:
+                return Result(csv=csv_of(rows, job.limits.csv_bytes))
             result = first_rows(rows, job.limits.rows)
     result.warnings = [cut(warning, TEXT_CHARS_MAX) for warning in warnings[:WARNINGS_MAX]]
     return result
@@ -101,6 +106,30 @@ def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
             )
             chars += sum(len(text or "") for text in result.rows[-1])
     return result
+
+
+def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int) -> bytes:
+    """Return all rows as CSV. Raises ClientError, because a file can't show that it is cut."""
+    content = bytearray(f"{','.join(map(quoted, reader.schema.names))}\r\n".encode())
+    for batch in reader:
+        for row in zip(*map(csv_cells, batch.columns), strict=True):
+            content += f"{','.join(row)}\r\n".encode(errors="backslashreplace")
+            if len(content) > size_bytes_max:
+                raise ClientError(
+                    f"the file would have more than {size_text(size_bytes_max)}; "
+                    "add a limit, or save the result with `raftlog sql` and its option --output"
+                )
+    return bytes(content)
+
+
+def csv_cells(column: pa.Array) -> list[str]:
+    """Quote all but numbers, so that "007" differs from 7, and an empty string from null."""
+    written = cell if is_one_of(column.type, NUMBERS) else quoted
+    return ["" if text is None else written(text) for text in texts_of(column)]
+
+
+def quoted(text: str) -> str:
+    return '"' + cell(text).replace('"', '""') + '"'
 
 
 def main() -> None:

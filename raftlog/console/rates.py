@@ -21,8 +21,7 @@ PAUSE_S: Final = 2.0
 # The pause is at least this multiple of the time that a sample takes.
 PAUSE_FACTOR: Final = 10
 SAMPLES_MAX: Final = 300
-# An average over a longer time between two samples would say little.
-GAP_S: Final = 60.0
+GAP_S: Final = 10.0  # After a longer time without a sample, a plot has a gap.
 PAST_S: Final = 600
 PAST_STEPS: Final = 30
 PAST_PARTITIONS_MAX: Final = 300  # With more partitions, the plot starts empty.

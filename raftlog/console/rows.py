@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from raftlog.ids import WINDOW_HEADER
 from raftlog.records.text.lines import Consumed
 
 from .fields import Cells, cells_of
@@ -23,6 +24,7 @@ class Rows:
     """
 
     def __init__(self, decoder: Decoder | None, chosen: Sequence[str]) -> None:
+        self.has_window_header = False
         self._decoder = decoder
         self._chosen = chosen
         # The latest record, before and after decoding.
@@ -37,6 +39,7 @@ class Rows:
 
     def shorten(self, record: Consumed) -> Consumed:
         place = (record.partition, record.offset)
+        self.has_window_header |= WINDOW_HEADER in dict(record.headers)
         value = shortened(record.value)
         schema = self._value_schema(record)
         if schema is not None:

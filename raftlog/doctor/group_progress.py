@@ -10,11 +10,12 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.group_results import GroupDescription, GroupPartition
-from raftlog.admin.queries.groups import SHARE, commits_of
+from raftlog.admin.queries.groups import SHARE, Commit, commits_of
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.owners import GroupKind, group_kind
+from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
 from raftlog.text.display import counted, duration_text
 
 from .findings import listed, some
@@ -30,6 +31,7 @@ RESTARTS_KEPT_MAX: Final = 100
 SKEWED_SHARE: Final = 0.8
 SKEWED_LAG_MIN: Final = 1000
 
+Commits: TypeAlias = Mapping[TopicPartition, Commit]
 StableEnds: TypeAlias = Callable[[Sequence[TopicPartition]], Mapping[TopicPartition, int]]
 
 
@@ -108,13 +110,12 @@ class GroupWatch:
 
     def look(self, brokers: Brokers, group: GroupDescription) -> GroupProgress:
         """Call `sample` with what the cluster says about the group. Raises ClientError."""
-        may_be_job = group.lag_max and not group.members and group.type != SHARE
-        commits = commits_of(brokers, group.name) if may_be_job else {}
-        kind = group_kind(group.name, group.type, commits.values())
-        return self.sample(group, partial(stable_ends, brokers), kind)
+        is_needed = group.lag_max and group.type != SHARE
+        commits = commits_of(brokers, group.name) if is_needed else {}
+        return self.sample(group, partial(stable_ends, brokers), commits)
 
     def sample(
-        self, group: GroupDescription, ends_of: StableEnds, kind: GroupKind = "consumer"
+        self, group: GroupDescription, ends_of: StableEnds, commits: Commits | None = None
     ) -> GroupProgress:
         """Add a description of the group.
 
@@ -131,10 +132,12 @@ class GroupWatch:
         }
         if not group.lag_max:
             return GroupProgress(group, pace, ())
+        commits = commits or {}
+        kind = group_kind(group.name, group.type, commits.values())
         if not group.members and kind in NO_MEMBERS:
             return GroupProgress(group, pace, (NO_MEMBERS[kind],))
         is_pace_reliable = now_s - self._started_s >= STUCK_S
-        found = reasons(group, pace if is_pace_reliable else Pace(), still, ends_of)
+        found = reasons(group, pace if is_pace_reliable else Pace(), still, ends_of, commits)
         return GroupProgress(group, pace, tuple(found))
 
     def _note_commits(self, group: GroupDescription, now_s: float) -> None:
@@ -162,7 +165,11 @@ class GroupWatch:
 
 
 def reasons(
-    group: GroupDescription, pace: Pace, still: Mapping[TopicPartition, Still], ends_of: StableEnds
+    group: GroupDescription,
+    pace: Pace,
+    still: Mapping[TopicPartition, Still],
+    ends_of: StableEnds,
+    commits: Commits,
 ) -> Iterator[LagReason]:
     """Yield why a group lags.
 
@@ -189,8 +196,9 @@ def reasons(
         )
         return
     if not group.members:
+        has_workers = is_queue or has_ordered_workers(commits.values())
         yield LagReason(
-            "The group has no members.", f"Start its {'workers' if is_queue else 'consumers'}."
+            "The group has no members.", f"Start its {'workers' if has_workers else 'consumers'}."
         )
         return
     if group.state in REBALANCING:
@@ -202,6 +210,8 @@ def reasons(
         )
         return
 
+    held = dict(_held_up(commits))
+    yield from list(held.values())[:NAMES_SHOWN_MAX]
     ownerless = [key for key, row in behind.items() if not row.members]
     if ownerless:
         yield LagReason(
@@ -209,18 +219,35 @@ def reasons(
             "The members that run now have subscribed to other topics.",
         )
     stuck = {
-        key: row for key, row in behind.items() if row.members and still[key].seconds >= STUCK_S
+        key: row
+        for key, row in behind.items()
+        if row.members and still[key].seconds >= STUCK_S and key not in held
     }
     ends = ends_of(list(stuck)) if stuck else {}
     yield from (
         each for each in standing_still(stuck, still, ends) if each.is_transaction or not is_queue
     )
     moving = {
-        key: row.lag_max or 0 for key, row in behind.items() if key not in stuck and row.members
+        key: row.lag_max or 0
+        for key, row in behind.items()
+        if key not in stuck and key not in held and row.members
     }
     # If most of the lag is in partitions that are stuck or have no member, speed is not the cause.
     if 2 * sum(moving.values()) >= sum(row.lag_max or 0 for row in behind.values()):
         yield from _too_slow(group, pace, moving)
+
+
+def _held_up(commits: Commits) -> Iterator[tuple[TopicPartition, LagReason]]:
+    """Yield the partitions in which an ordered worker reports that its next job fails."""
+    for key, commit in sorted(commits.items()):
+        if (holdup := Holdup.parse(commit.metadata)) and holdup.problem:
+            reason = LagReason(
+                f"The job at offset {commit.offset} holds up {key}: {holdup.problem}.",
+                "The worker keeps trying, and its log has the error. "
+                "Later jobs wait until the handler succeeds or raises raftlog.Reject.",
+                ((key, commit.offset),),
+            )
+            yield key, reason
 
 
 def _too_slow(
@@ -233,7 +260,7 @@ def _too_slow(
         return
     most = max(moving, key=moving.__getitem__)
     is_skewed = moving[most] >= max(SKEWED_LAG_MIN, SKEWED_SHARE * sum(moving.values()))
-    if len(group.partitions) > 1 and is_skewed:
+    if len(group.partitions) > 1 and is_skewed and group.type != SHARE:
         yield LagReason(
             f"Most of the lag is in {most}.",
             "Records with the same key are in one partition, and only one member reads it.",

@@ -5,8 +5,8 @@ path. Start with `topics.py`.
 
     The cluster   overview, broker
     Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
-    Records       records (a list), record (one record, and sending), sql, schemas
-    Groups        groups, group, deliveries (of a share group)
+    Records       records (a list), record (one record, and sending), current_rows, sql, schemas
+    Groups        groups, group, deliveries (of a queue)
     Jobs          jobs
     Access        users, acls, quotas, transactions
 """
@@ -18,6 +18,7 @@ from typing import Final
 from . import (
     acls,
     broker,
+    current_rows,
     deliveries,
     group,
     groups,
@@ -42,6 +43,7 @@ PAGES: Final = (
     overview,
     broker,
     *TOPICS,
+    current_rows,
     sql,
     groups,
     group,

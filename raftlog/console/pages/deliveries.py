@@ -1,4 +1,4 @@
-"""The page of a share group's deliveries and dead letters.
+"""The page of a queue's deliveries and dead letters, which it can retry and dismiss.
 
 Kafka's protocol has no delivery counts, neither of a group nor of an unacknowledged record. The
 counts of a group come from the metrics of raftlog's nodes.
@@ -6,35 +6,41 @@ counts of a group come from the metrics of raftlog's nodes.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.groups import SHARE
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.doctor.health import health_reports
-from raftlog.records.dead_letters.letters import OpenLetters
+from raftlog.protocol.letter_headers import failure_in
+from raftlog.records.dead_letters.admin import DeadLetterAdmin
+from raftlog.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.records.dead_letters.names import HEADER
 from raftlog.records.text.lines import Consumed
+from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
-from ..markup import cut
+from ..markup import cut, shortened
 from ..node_metrics import deliveries_of
-from ..page import cluster_of, if_possible, name_of, render
-from ..reading import Found, read_page
+from ..page import cluster_of, done, form_of, if_possible, name_of, path_part, render
+from ..reading import Found, encode_offsets, read_page
 from .group import progress_of
-from .records import Query, bounds_for
+from .records import Query, bounds_for, parse_query
 
 FRESH_S: Final = 5.0
 LETTERS_MAX: Final = 20
 SEARCH_S: Final = 1.0  # Several groups may share a topic for their dead letters.
-HEADER_CHARS_MAX: Final = 300
+HEADER_CHARS_MAX: Final = 1000
 
 
 class Letter(NamedTuple):
@@ -46,6 +52,19 @@ class Letter(NamedTuple):
 
     record: Consumed
     about: Mapping[str, str]
+
+
+class Open(NamedTuple):
+    """The open letters, counted by their reason.
+
+    `starts` has their first offsets, and `end` is the position after them, as a field of a form.
+    """
+
+    reasons: Counter[str]
+    is_complete: bool
+    deleted_count: int
+    starts: Mapping[int, int]
+    end: str
 
 
 async def deliveries(request: Request) -> Response:
@@ -62,18 +81,19 @@ async def deliveries(request: Request) -> Response:
     found = None
     problem = ""
     topic_problem = None
-    open_letters = None
+    opened = None
     if topic and group.type == SHARE:  # An ordered worker can write its letters to any topic.
         topic_problem = await if_possible(
             cluster.known(("letter topic", topic), dead_letter_problem, topic, fresh_s=FRESH_S)
         )
     if topic:
-        open_letters = await if_possible(
+        query = Query(topic, before=parse_query(request, topic).before)
+        opened = await if_possible(
             cluster.known(("open letters", name, topic), count_open, name, topic, fresh_s=FRESH_S)
         )
         try:
             found = await cluster.known(
-                ("letters", name, topic), read_letters, name, topic, fresh_s=FRESH_S
+                ("letters", name, str(query)), read_letters, name, query, fresh_s=FRESH_S
             )
         except ClientError as error:
             problem = str(error)
@@ -89,13 +109,16 @@ async def deliveries(request: Request) -> Response:
         waiting=await if_possible(
             cluster.known(("waiting", name), count_waiting, name, fresh_s=FRESH_S)
         ),
-        open_letters=open_letters,
+        opened=opened,
         retry=shell_command("raftlog", "groups", "retry-dead-letters", names=[name]),
         topic_problem=topic_problem,
         configs=configs,
         topic=topic,
         letters=[letter_of(record) for record in found.records] if found else [],
-        has_more=found is not None and not found.is_complete,
+        older=encode_offsets({key: end for key, (_, end) in found.rest.items()})
+        if found and not found.is_complete
+        else "",
+        reason_of=reason_of,
         problem=problem,
     )
 
@@ -106,24 +129,34 @@ def count_waiting(brokers: Brokers, group: str) -> int:
     return sum(each.waiting for report in reports for each in report.queues if each.group == group)
 
 
-def count_open(brokers: Brokers, group: str, topic: str) -> tuple[int, bool]:
-    return OpenLetters(brokers, group, topic).count(timeout_s=SEARCH_S)
+def count_open(brokers: Brokers, group: str, topic: str) -> Open:
+    """Raises ClientError."""
+    letters = OpenLetters(brokers, group, topic)
+    reasons: Counter[str] = Counter()
+    _, is_complete = letters.count(
+        timeout_s=SEARCH_S, on_letter=lambda letter: reasons.update([reason_of(letter)])
+    )
+    end = msgspec.json.encode(letters.end).decode()
+    return Open(reasons, is_complete, letters.deleted_count, letters.position.offsets, end)
 
 
-def read_letters(brokers: Brokers, group: str, topic: str) -> Found:
-    """Return the newest dead letters of a group, without their keys and values.
+def reason_of(letter: Consumed) -> str:
+    """Return the worker's exception, or else what the broker knows."""
+    exception = failure_in(letter.headers).shortened().exception
+    return exception or letter_of(letter).about.get("message", "unknown")
 
-    Raises ClientError.
-    """
+
+def read_letters(brokers: Brokers, group: str, query: Query) -> Found:
+    """Return the newest dead letters of a group, with shortened values. Raises ClientError."""
     group_header = (f"{HEADER}group", group.encode())
-    _, bounds = bounds_for(brokers, Query(topic))
+    _, bounds = bounds_for(brokers, query)
     return read_page(
         brokers.session,
         bounds,
         count=LETTERS_MAX,
         is_newest_first=True,
         is_wanted=lambda record: group_header in record.headers,
-        shorten=lambda record: record._replace(key=None, value=None),
+        shorten=lambda record: record._replace(key=None, value=shortened(record.value)),
         seconds=SEARCH_S,
     )
 
@@ -137,4 +170,45 @@ def letter_of(record: Consumed) -> Letter:
     return Letter(record, {name: cut(text, HEADER_CHARS_MAX) for name, text in texts.items()})
 
 
-ROUTES: Final = (Route("/groups/{group}/deliveries", deliveries),)
+async def close_letters(request: Request) -> Response:
+    """Retry or dismiss the open letters."""
+    name = name_of(request, "group")
+    fields = await form_of(request)
+    cluster = cluster_of(request)
+    path = f"/groups/{path_part(name)}"
+    try:
+        if fields.get("action") == "retry":
+            return done(path, await cluster.do(retry, name))
+        return done(path, await cluster.do(dismiss, name, fields.get("end", "")))
+    except ClientError as error:
+        return done(path, problem=str(error))
+
+
+def retry(brokers: Brokers, group: str) -> str:
+    """Return what was done. Raises ClientError."""
+    result = connect(DeadLetterAdmin, brokers).retry_dead_letters(group)
+    text = f"retried {counted(result.count, 'dead letter')}"
+    if result.lost:
+        raise ClientError(
+            f"{text}, but {counted(result.lost, 'job')} can't be retried: "
+            "the original was deleted, and the dead letter has no copy"
+        )
+    return text
+
+
+def dismiss(brokers: Brokers, group: str, end: str) -> str:
+    """Dismiss only the letters that the user has confirmed. Raises ClientError."""
+    letters = open_letters(brokers, group)
+    try:
+        letters.end_at(msgspec.json.decode(end, type=Position))
+    except msgspec.DecodeError:
+        raise InvalidArgument("the form names no dead letters: press Dismiss again") from None
+    count = sum(1 for _ in letters)
+    letters.close_all()
+    return f"dismissed {counted(count, 'dead letter')}"
+
+
+ROUTES: Final = (
+    Route("/groups/{group}/deliveries", deliveries),
+    Route("/groups/{group}/deliveries", close_letters, methods=["POST"]),
+)

@@ -17,7 +17,7 @@ from starlette.routing import Route
 from raftlog.admin.connected import connect
 from raftlog.admin.group_results import Member
 from raftlog.admin.groups import GroupAdmin, NoOffsets
-from raftlog.admin.queries.groups import SHARE
+from raftlog.admin.queries.groups import SHARE, commits_of
 from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.admin.queries.partitions import partitions_text
 from raftlog.client.brokers import Brokers
@@ -25,6 +25,7 @@ from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.time_arguments import parse_timestamp
 from raftlog.doctor.group_progress import STUCK_S, GroupProgress, reader_of
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
 from raftlog.text.display import counted
 
 from ..lags import Histories, History
@@ -33,6 +34,7 @@ from ..page import (
     cluster_of,
     done,
     form_of,
+    if_possible,
     json_response,
     linked,
     name_of,
@@ -41,6 +43,7 @@ from ..page import (
 )
 
 SAMPLE_S: Final = 2.0
+KIND_S: Final = 5.0
 START = "start"
 END = "end"
 OFFSET = "offset"
@@ -77,6 +80,13 @@ async def progress_of(request: Request, name: str) -> GroupProgress:
     )
 
 
+async def kind_of(request: Request, name: str) -> GroupKind:
+    """Return what the commits of a group say about it. Ordered workers count as a queue."""
+    answer = cluster_of(request).known(("commits", name), commits_of, name, fresh_s=KIND_S)
+    commits = (await if_possible(answer) or {}).values()
+    return "queue" if has_ordered_workers(commits) else group_kind(name, None, commits)
+
+
 async def group(request: Request) -> Response:
     name = name_of(request, "group")
     progress = await progress_of(request, name)
@@ -86,6 +96,7 @@ async def group(request: Request) -> Response:
         name=name,
         tab="Progress",
         progress=progress,
+        kind="queue" if progress.group.type == SHARE else await kind_of(request, name),
         stuck_s=STUCK_S,
         owns=partitions_text,
         reader_of=reader_of,
@@ -116,6 +127,7 @@ async def reset(request: Request) -> Response:
         "pages/group_reset.html",
         name=name,
         tab="Reset or delete",
+        kind=await kind_of(request, name),
         members=members,
         topics=topics,
         given=given,

@@ -22,17 +22,28 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.time_arguments import parse_timestamp
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.results import has_versions
 from raftlog.records.fetching.single_fetch import Skipped
 from raftlog.records.reading.filters import compile_filter
 from raftlog.records.reading.ranges import Bounds
+from raftlog.records.reading.reader import Events
 from raftlog.records.text.csv_output import CSV_HEADER, csv_record
 from raftlog.records.text.lines import Consumed, json_line
 
 from ..damage import notes_on
 from ..decoding import decoder_of, marks_of
-from ..fields import FIELDS_MAX, SHOWN_AT_FIRST, csv_fields, csv_header, numeric, offered
+from ..fields import (
+    FIELDS_MAX,
+    SHOWN_AT_FIRST,
+    change_columns,
+    change_in,
+    csv_fields,
+    csv_header,
+    numeric,
+    offered,
+)
 from ..odd import odd_records
-from ..page import cluster_of, linked, render_aside
+from ..page import cluster_of, if_possible, linked, render_aside
 from ..reading import Found, decode_offsets, encode_offsets, read_page
 from ..rows import Rows
 
@@ -40,6 +51,7 @@ RECORDS_PER_PAGE: Final = 50
 # After this time, the page shows what was found and a link to continue.
 SEARCH_S: Final = 3.0
 LIVE_S: Final = 1.0
+KIND_S: Final = 30.0
 NEWEST: Final = "newest"
 OLDEST: Final = "oldest"
 # The intended size of one chunk of an export.
@@ -74,8 +86,8 @@ class Query(NamedTuple):
         )
 
 
-def parse_query(request: Request) -> Query:
-    """Parse the query parameters. Raises InvalidArgument."""
+def parse_query(request: Request, topic: str = "") -> Query:
+    """Parse the query parameters, by default for the topic in the path. Raises InvalidArgument."""
     given = {name: value.strip() for name, value in request.query_params.items() if value.strip()}
     key = given.get("key")
     text = given.get("text")
@@ -107,7 +119,7 @@ def parse_query(request: Request) -> Query:
             note=notes.append,
         )
     return Query(
-        topic=request.path_params["topic"],
+        topic=topic or request.path_params["topic"],
         start=given.get("from", NEWEST).lower(),
         offset=offset,
         partitions=partitions,
@@ -198,11 +210,26 @@ async def records(request: Request) -> Response:
             query.topic,
             [rows.format(record) for record in found.records if record.value is not None],
         ),
-        odd=odd_records(found.records),
+        has_versions=await is_versioned(request, query.topic, rows),
+        # A delete differs from the other events, but nothing is wrong with it.
+        odd={} if table["has_changes"] else odd_records(found.records),
         left=sum(max(0, end - start) for start, end in found.rest.values()),
         older=older_than(request, query, bounds, found),
         newer=newer_than(request, query, bounds, found),
         ends=ends_of(bounds),
+    )
+
+
+async def is_versioned(request: Request, topic: str, rows: Rows) -> bool:
+    """True for the target of a window or a view. `rows` has seen some of its records."""
+
+    def ask(brokers: Brokers) -> bool:
+        _, bounds = bounds_for(brokers, Query(topic, is_committed=True))
+        offsets = {key.partition: range(*each) for key, each in bounds.items()}
+        return has_versions(brokers, topic, offsets, Events())
+
+    return rows.has_window_header and bool(
+        await if_possible(cluster_of(request).known(("versions", topic), ask, fresh_s=KIND_S))
     )
 
 
@@ -240,10 +267,13 @@ def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[s
     objects = [cells for record in found.records if (cells := rows.cells(record)) is not None]
     fields = offered(objects)
     is_usual = 2 * len(objects) > sum(record.value is not None for record in found.records)
+    has_changes = is_usual and 2 * sum(bool(change_in(cells)) for cells in objects) > len(objects)
     if request.query_params.get("view") == "whole":
         columns = []
     elif query.columns:
         columns = list(query.columns)
+    elif has_changes:
+        columns = change_columns(objects)
     else:
         columns = fields[:SHOWN_AT_FIRST] if is_usual else []
     return {
@@ -251,6 +281,8 @@ def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[s
         "fields": list(dict.fromkeys(columns + fields)),
         "numeric": numeric(objects, columns),
         "cells_of": rows.cells,
+        "has_changes": has_changes,
+        "change_in": change_in,
     }
 
 

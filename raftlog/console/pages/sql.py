@@ -6,7 +6,7 @@ The address has the query, so it can be shared.
 from __future__ import annotations
 
 import time
-from typing import Final
+from typing import Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -29,16 +29,19 @@ TOPICS_MAX: Final = 24
 
 async def sql(request: Request) -> Response:
     text = request.query_params.get("query", "").replace("\r\n", "\n").strip()
-    try:
-        require("SQL", extra="tables", also=("duckdb", "psutil"))
-    except ConfigError as error:
-        return render(request, "pages/sql.html", missing=str(error))
+    if missing := missing_packages():
+        return render(request, "pages/sql.html", missing=missing)
     started_s = time.monotonic()
-    try:
-        result = await run(request, text) if text else None
-    except ClientError as error:
-        result = Result(problem=str(error), status=status_of(error))
+    options = {
+        "all_versions": "all_versions" in request.query_params,
+        "latest_rows": tuple(request.query_params.get("latest_rows", "").replace(",", " ").split()),
+        "as_csv": request.url.path.endswith(".csv"),
+    }
+    result = await run(request, text, **options) if text else None
     took_s = time.monotonic() - started_s
+    if result and result.csv:
+        headers = {"Content-Disposition": 'attachment; filename="result.csv"'}
+        return Response(result.csv, media_type="text/csv", headers=headers)
 
     topics: list[str] = []
     if not text:
@@ -58,21 +61,33 @@ async def sql(request: Request) -> Response:
     )
 
 
-async def run(request: Request, text: str) -> Result:
-    """Run a query in a child process. Raises ClientError."""
+def missing_packages() -> str:
+    """Return what SQL lacks and how to install it, or an empty string."""
+    try:
+        require("SQL", extra="tables", also=("duckdb", "psutil"))
+    except ConfigError as error:
+        return str(error)
+    return ""
+
+
+async def run(request: Request, text: str, **options: Any) -> Result:
+    """Run a query in a child process. The options are those of `job_of`."""
     queries: Queries = request.app.state.queries
     cluster = cluster_of(request)
-    registry = await registry_of(request)
-    url = await cluster.run(start_registry) if registry == LOCAL else ""
-    job = job_of(
-        cluster.session,
-        text,
-        queries.limits,
-        registry=registry,
-        local_registry_url=url,
-        all_versions="all_versions" in request.query_params,
-    )
-    return await queries.run(job, is_gone=request.is_disconnected)
+    try:
+        registry = await registry_of(request)
+        url = await cluster.run(start_registry) if registry == LOCAL else ""
+        job = job_of(
+            cluster.session,
+            text,
+            queries.limits,
+            registry=registry,
+            local_registry_url=url,
+            **options,
+        )
+        return await queries.run(job, is_gone=request.is_disconnected)
+    except ClientError as error:
+        return Result(problem=str(error), status=status_of(error))
 
 
-ROUTES: Final = (Route("/sql", sql),)
+ROUTES: Final = (Route("/sql", sql), Route("/sql/result.csv", sql))

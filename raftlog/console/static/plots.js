@@ -11,8 +11,16 @@ function short(value, suffix = "") {
   return `${Number(value.toFixed(value < 10 ? 1 : 0)).toLocaleString("en")}${(UNITS[unit] + suffix).replace(/^(?=[^/])/, " ")}`;
 }
 
-function colour(name) {
+export function colour(name) {
   return getComputedStyle(document.documentElement).getPropertyValue(name).trim();
+}
+
+export const axis = { stroke: () => colour("--muted"), grid: { stroke: () => colour("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
+
+// The indexes of the values between two gaps. No line shows them.
+function isolated(plot, series) {
+  const values = plot.data[series];
+  return [...values.keys()].filter((index) => values[index] != null && values[index - 1] == null && values[index + 1] == null);
 }
 
 class Plot {
@@ -35,7 +43,6 @@ class Plot {
       this.drawing.setData(data);
       return;
     }
-    const axis = { stroke: () => colour("--muted"), grid: { stroke: () => colour("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
     this.drawing = new uPlot(
       {
         width: this.figure.clientWidth,
@@ -48,7 +55,7 @@ class Plot {
           { ...axis, space: 70, size: 24, values: [[3600, "{HH}:{mm}"], [60, "{HH}:{mm}"], [1, "{HH}:{mm}:{ss}"]] },
           { ...axis, size: 52, space: 34, values: (_plot, ticks) => ticks.map((tick) => short(tick)) },
         ],
-        series: [{}, { stroke: () => colour("--accent"), fill: () => colour("--accent-soft"), width: 1.5, points: { show: false } }],
+        series: [{}, { stroke: () => colour("--accent"), fill: () => colour("--accent-soft"), width: 1.5, points: { show: false, filter: isolated } }],
         hooks: {
           setCursor: [
             (plot) => {

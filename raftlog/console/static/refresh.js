@@ -5,14 +5,15 @@ const FAILED_AFTER = 2; // Requests. One may fail while a node is replaced.
 const TYPING_MS = 150;
 
 let failures = 0;
-let request = 0;
+const requests = new Map(); // The number of the latest request to each source.
 
 function sourceOf(element) {
   return element.dataset.source || location.pathname + location.search;
 }
 
 async function refresh(source) {
-  const number = ++request;
+  const number = (requests.get(source) ?? 0) + 1;
+  requests.set(source, number);
   let response = null;
   let page = null;
   try {
@@ -21,7 +22,7 @@ async function refresh(source) {
   } catch {
     // The console has ended, or the computer was asleep.
   }
-  const isCurrent = number === request || source !== location.pathname + location.search;
+  const isCurrent = number === requests.get(source);
   failures = response?.ok ? 0 : failures + 1;
   document.body.classList.toggle("stale", failures >= FAILED_AFTER);
   if (!response?.ok || !isCurrent) return;
@@ -44,11 +45,15 @@ function replace(element, found) {
   const opened = [...element.querySelectorAll("details[open][id]")].map((details) => details.id);
   for (const id of opened) found.querySelector(`#${CSS.escape(id)}`)?.setAttribute("open", "");
   if (element.innerHTML === found.innerHTML) return;
-  const focused = element.contains(document.activeElement) ? document.activeElement.getAttribute("href") : null;
-  const scrolled = [...element.querySelectorAll(".scroll")].map((part) => part.scrollLeft);
+  const focused = element.contains(document.activeElement) ? document.activeElement : null;
+  const scrolled = [...element.querySelectorAll(".scroll")].map((part) => [part.scrollLeft, part.scrollTop]);
   element.replaceChildren(...found.childNodes);
-  element.querySelectorAll(".scroll").forEach((part, index) => (part.scrollLeft = scrolled[index] ?? 0));
-  if (focused) element.querySelector(`a[href="${CSS.escape(focused)}"]`)?.focus();
+  element.querySelectorAll(".scroll").forEach((part, index) => part.scrollTo(...(scrolled[index] ?? [0, 0])));
+  if (focused) {
+    const same = focused.id ? `#${CSS.escape(focused.id)}` : `a[href="${CSS.escape(focused.getAttribute("href"))}"]`;
+    element.querySelector(same)?.focus({ preventScroll: true });
+  }
+  element.dispatchEvent(new Event("refreshed"));
 }
 
 // One request for all elements with the same source, as often as the most eager one wants.

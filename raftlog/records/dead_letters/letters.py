@@ -10,7 +10,7 @@ in one step. The latest of all these positions applies.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 
@@ -86,15 +86,29 @@ class OpenLetters:
     def __iter__(self) -> Iterator[Consumed]:
         return filter(self._is_own, read_windows(self._brokers, self._windows()))
 
-    def count(self, *, timeout_s: float) -> tuple[int, bool]:
+    def count(
+        self, *, timeout_s: float, on_letter: Callable[[Consumed], None] = lambda letter: None
+    ) -> tuple[int, bool]:
         """Return the number of letters, and False if the time was too short to count all."""
         deadline_s = monotonic_s() + timeout_s
         count = 0
         for record in read_windows(self._brokers, self._windows()):
-            count += self._is_own(record)
+            if self._is_own(record):
+                count += 1
+                on_letter(record)
             if monotonic_s() > deadline_s:
                 return count, False
         return count, True
+
+    @property
+    def end(self) -> Position:
+        """The position after the last letter."""
+        return Position(self.position.topic_id, self._ends)
+
+    def end_at(self, end: Position) -> None:
+        """Leave out the letters that have arrived since an earlier object had this `end`."""
+        seen = end.offsets if end.topic_id == self.position.topic_id else {}
+        self._ends = {number: min(at, seen.get(number, 0)) for number, at in self._ends.items()}
 
     def store_position(self) -> None:
         changed = {

@@ -6,8 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from raftlog.admin.group_results import GroupDescription, GroupPartition, Member
+from raftlog.admin.queries.groups import Commit
 from raftlog.doctor.group_progress import GroupProgress, GroupWatch, LagReason, StableEnds
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.holdups import Holdup
 
 MEMBERS = (Member("m-1", "one", "/127.0.0.1"), Member("m-2", "two", "/127.0.0.1"))
 
@@ -65,6 +67,21 @@ def test_nobody_reads() -> None:
 def test_no_job_of_a_queue_is_blamed_for_an_offset_that_stays() -> None:
     group = GroupDescription("g", "stable", "share", members=MEMBERS)
     assert looks(group, *[[row(0, 5, 9)]] * 3)[0] == ()
+
+
+def test_an_ordered_worker_says_at_once_which_job_holds_it_up() -> None:
+    key = TopicPartition("orders", 0)
+    commits = {key: Commit(5, str(Holdup(2, "attempt 2 failed with KeyError")))}
+    group = GroupDescription("g", "stable", members=MEMBERS, partitions=(row(0, 5, 9),))
+    now_s = 0.0
+    watch = GroupWatch(lambda: now_s)
+    for _ in range(3):
+        (reason,) = watch.sample(group, lambda keys: {}, commits).reasons
+        assert "offset 5 holds up orders-0: attempt 2 failed with KeyError" in reason.text
+        assert reason.next_records == ((key, 5),)
+        now_s += 20
+    (reason,) = watch.sample(replace(group, members=()), lambda keys: {}, commits).reasons
+    assert reason.advice == "Start its workers."
 
 
 def test_members_join_again_and_again() -> None:
