@@ -22,7 +22,10 @@ from ..rows import Rows
 from .records import RECORDS_PER_PAGE, SEARCH_S, Query, bounds_for, is_versioned, read, table_of
 from .sql import missing_packages, run
 
-HIDDEN: Final = "_partition|_offset|_timestamp|_headers|_tombstone|_error"
+# The columns that describe a record, and not its row.
+HIDDEN: Final = (
+    "_(partition|offset|timestamp|headers|tombstone|error|raw_key|raw_value|unavailable|event_us)"
+)
 PAUSE_FACTOR: Final = 3  # An open page leaves most of the time to other queries.
 UNCHANGED_S: Final = 60.0  # A topic that was created again may have the same offsets.
 RESULTS_KEPT_MAX: Final = 4  # Per user.

@@ -2,6 +2,7 @@
 
 const PAUSE_MS = 2000;
 const HEIGHT = 150;
+const TICKS_S = [1, 5, 15, 30, 60, 120, 300, 900, 3600, 21600, 86400, 604800];
 const UNITS = ["", "k", "M", "G", "T"];
 
 function short(value, suffix = "") {
@@ -52,7 +53,7 @@ class Plot {
         cursor: { y: false, points: { size: 6 } },
         scales: { y: { range: (_plot, _low, high) => [0, Math.max(high * 1.1, 1)] } },
         axes: [
-          { ...axis, space: 70, size: 24, values: [[3600, "{HH}:{mm}"], [60, "{HH}:{mm}"], [1, "{HH}:{mm}:{ss}"]] },
+          { ...axis, incrs: TICKS_S, space: 70, size: 24, values: [[3600, "{HH}:{mm}"], [60, "{HH}:{mm}"], [1, "{HH}:{mm}:{ss}"]] },
           { ...axis, size: 52, space: 34, values: (_plot, ticks) => ticks.map((tick) => short(tick)) },
         ],
         series: [{}, { stroke: () => colour("--accent"), fill: () => colour("--accent-soft"), width: 1.5, points: { show: false, filter: isolated } }],

@@ -1,6 +1,6 @@
 """Queues and results in Chromium: light and dark, wide and narrow, and by keyboard.
 
-Each test leaves its screenshots in its temporary directory.
+To keep the screenshots, add `--basetemp DIRECTORY -o tmp_path_retention_policy=all`.
 """
 
 from __future__ import annotations
