@@ -18,6 +18,7 @@ from raftlog_cli.commands.console import listening
 
 from raftlog import Admin, Record, Reject, work
 from raftlog.client.session import Session
+from raftlog.console.pages import current_rows
 from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
 from raftlog.testing import Cluster
@@ -125,6 +126,7 @@ def test_failed_jobs_are_explained_and_retried(
     page: Page, admin: Admin, admin_cluster: Cluster, tmp_path: Path, ordered: bool
 ) -> None:
     name = unique("billing")
+    admin.create_topic(name)
     admin.produce(name, ["invoice 1", "invoice 2"])
     work_off(admin_cluster, name, refuse, ordered=ordered)
     page.goto(f"/groups/{name}")
@@ -146,6 +148,7 @@ def test_only_confirmed_letters_are_dismissed_and_only_readers_see_them(
     page: Page, admin: Admin, admin_cluster: Cluster, cli: CommandLine
 ) -> None:
     name = unique("billing")
+    admin.create_topic(name)
     path = f"/groups/{name}/deliveries"
     admin.produce(name, [f"invoice {number}" for number in range(21)])
     work_off(admin_cluster, name, refuse)
@@ -171,7 +174,7 @@ def test_only_confirmed_letters_are_dismissed_and_only_readers_see_them(
 
 
 def test_the_target_of_a_window_has_current_rows_and_a_live_chart(
-    page: Page, admin: Admin, cli: CommandLine, tmp_path: Path
+    page: Page, admin: Admin, cli: CommandLine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def count(*clicks: tuple[str, int]) -> None:
         records = [
@@ -182,6 +185,8 @@ def test_the_target_of_a_window_has_current_rows_and_a_live_chart(
         text = "select page, count(*) n from clicks group by page"
         cli("sql", text, "--window", "1m", "--key", "page", "--into", "pages", "--until-end")
 
+    monkeypatch.setattr(current_rows, "PAUSE_FACTOR", 0)
+    admin.create_topic("clicks")
     count(("home", 0), ("home", 1), ("home", 1), ("home", 2), ("home", 6))
     page.goto("/topics/pages")
     expect(page.locator("#result th bdi")).to_have_text(["window_start", "page", "n"])
@@ -217,6 +222,7 @@ def test_a_captured_topic_shows_its_rows(page: Page, admin: Admin, tmp_path: Pat
         value["before" if op == "d" else "after"] = {"id": number, "item": "tea"}
         return Record(key=json.dumps({"id": number}), value=json.dumps(value))
 
+    admin.create_topic("shop.orders")
     admin.produce("shop.orders", [*(event("c", number) for number in range(12)), event("d", 3)])
     page.goto("/topics/shop.orders")
     expect(page.locator("th.field")).to_have_text(["op", "after.id", "after.item"])
