@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
-from command_line import CommandLine, unique
+from command_line import CommandLine, output, unique
 from playwright.sync_api import Page, expect, sync_playwright
 from raftlog_cli.commands.console import listening
 
@@ -121,7 +121,7 @@ def refuse(_job: object) -> None:
     raise Reject(f"card expired {MARKUP}")
 
 
-@pytest.mark.parametrize("ordered", [False, True])
+@pytest.mark.parametrize("ordered", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_failed_jobs_are_explained_and_retried(
     page: Page, admin: Admin, admin_cluster: Cluster, tmp_path: Path, ordered: bool
 ) -> None:
@@ -174,7 +174,11 @@ def test_only_confirmed_letters_are_dismissed_and_only_readers_see_them(
 
 
 def test_the_target_of_a_window_has_current_rows_and_a_live_chart(
-    page: Page, admin: Admin, cli: CommandLine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    page: Page,
+    admin: Admin,
+    admin_cluster: Cluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def count(*clicks: tuple[str, int]) -> None:
         records = [
@@ -183,7 +187,8 @@ def test_the_target_of_a_window_has_current_rows_and_a_live_chart(
         ]
         admin.produce("clicks", records)
         text = "select page, count(*) n from clicks group by page"
-        cli("sql", text, "--window", "1m", "--key", "page", "--into", "pages", "--until-end")
+        options = ("--window", "1m", "--key", "page", "--into", "pages", "--until-end")
+        output(admin_cluster, "sql", text, *options)
 
     monkeypatch.setattr(current_rows, "PAUSE_FACTOR", 0)
     admin.create_topic("clicks")
@@ -197,6 +202,7 @@ def test_the_target_of_a_window_has_current_rows_and_a_live_chart(
     check_looks(page, tmp_path)
     assert page.evaluate("drawn") == [[None, None, None, None, 1], [1, 2, 1, None, 3]]
     assert page.request.get("/topics/clicks/rows").url.endswith("/topics/clicks")
+    assert "position of a query" in page.request.get("/groups/sql-pages/reset").text()
 
 
 def test_a_result_is_drawn_and_downloaded(page: Page, tmp_path: Path) -> None:
