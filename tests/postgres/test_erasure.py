@@ -134,6 +134,20 @@ def test_doctor_has_the_command_for_a_topic_of_an_earlier_release(
     assert (pipeline.ops("t"), notes()) == ("r", [])
 
 
+def test_a_table_that_began_empty_is_erased_but_not_one_that_was_left_out(
+    pipeline: Pipeline, pass_days: Callable[[float], None]
+) -> None:
+    database = pipeline.database
+    database.run(PLAIN, "CREATE TABLE old (id int PRIMARY KEY); INSERT INTO old VALUES (1)")
+    pipeline.capture("*")
+    database.run(KEPT + "('b', 'b', 1)", "ALTER TABLE t RENAME TO renamed; DROP TABLE old")
+    pipeline.capture("*")
+    assert pipeline.ops("t") == "cc"
+    pass_days(10)
+    pipeline.capture("*", "--exclude=old")
+    assert [pipeline.ops(each) for each in ("t", "renamed", "old")] == ["", "rr", "r"]
+
+
 def test_the_configs_of_the_user_never_expire_current_rows() -> None:
     own = {"retention.ms": "1000", "min.compaction.lag.ms": str(10**10)}
     keyed = event_configs(own, has_key=True)

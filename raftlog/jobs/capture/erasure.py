@@ -82,8 +82,12 @@ class Eraser:
             if count > remains.absent_count and remains.snapshot:
                 remains = replace(remains, stale_ms=remains.stale_ms or now_ms)
             remains = replace(remains, absent_count=count)
-        has_rows = snapshot.start_offsets != snapshot.end_offsets
-        is_gone = known.name not in survey.all_names and has_rows
+        ends = self._state.end_offsets(known.topic)
+        has_rows = any(end > snapshot.start_offsets.get(n, 0) for n, end in ends.items())
+        # The topic of a table that the user has left out stays. It may be the last copy.
+        is_gone = (
+            has_rows and self._options.wants(known.name) and known.name not in survey.all_names
+        )
         gone_ms = (remains.gone_ms or now_ms) if is_gone else 0
         return replace(remains, snapshot=snapshot.number, gone_ms=gone_ms)
 
