@@ -161,6 +161,25 @@ def test_a_key_may_be_null_within_a_migration_and_a_schema_may_be_swapped(
     assert output.split()[-3:] == ["ID", "2", "3"]
 
 
+def test_new_tables_wait_for_no_other_migration_and_fire_no_other_trigger(
+    pipeline: Pipeline,
+) -> None:
+    database = pipeline.database
+    user = set_up(pipeline)
+    database.run(
+        "CREATE TABLE audit (tag text); CREATE SCHEMA other",
+        "CREATE FUNCTION log_ddl() RETURNS event_trigger LANGUAGE plpgsql "
+        "AS 'BEGIN INSERT INTO audit VALUES (tg_tag); END'",
+        "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION log_ddl()",
+    )
+    with database.server.connect(database.name) as connection, connection.transaction():
+        connection.execute("""CREATE TABLE "it's 5%" AS SELECT 1 id""")
+        database.run("SET lock_timeout = '5s'", *on("t", PLAIN), *on("other.t", PLAIN))
+    assert "differs" not in pipeline.capture("*", "other.t", user=user)
+    assert pipeline.ops("t") == pipeline.ops("other.t") == "rr"
+    assert database.run("TABLE audit") == [("CREATE TABLE AS",), *[("CREATE TABLE",)] * 2]
+
+
 def test_without_it_the_start_prints_the_sql_for_a_change_of_key(pipeline: Pipeline) -> None:
     database = pipeline.database
     tables = {

@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 import psycopg
+from psycopg import sql
 from psycopg.errors import LockNotAvailable
 from psycopg.rows import namedtuple_row
 
@@ -115,7 +116,7 @@ class Server(NamedTuple):
     awaited_standbys: str | None  # `synchronized_standby_slots`, or None before PostgreSQL 17.
     may_replicate: bool
     may_create: bool
-    has_trigger: bool  # True if the guide's event trigger maintains the publication.
+    has_trigger: bool  # True if the database has the guide's set-up.
     service: str | None  # "rds" or "neon". These do not allow ALTER SYSTEM.
 
 
@@ -299,18 +300,24 @@ class Database:
 
     def publish(self, table: Table) -> None:
         """Raises LockNotAvailable."""
+        name = self._options.slot
+        statement = f"ALTER PUBLICATION {name} ADD TABLE ONLY {table.root.quoted}"
+        if self.server().has_trigger:  # With the guide's set-up, the user need not own the table.
+            statement = f"SELECT {name}.publish({sql.quote(table.root.quoted, self.connection)})"
         with suppress(psycopg.errors.UndefinedTable):  # A migration was faster.
-            self._alter_publication(table.root.oid, f"ADD TABLE ONLY {table.root.quoted}")
+            self._alter_publication(table.root.oid, statement)
 
     def unpublish(self, oid: int) -> bool:
         """Remove a table from the publication, or return False. Raises LockNotAvailable."""
         (quoted,) = self._row("SELECT %s::oid::regclass::text", oid)
         with suppress(psycopg.ProgrammingError):
-            self._alter_publication(oid, f"DROP TABLE ONLY {quoted}")
+            self._alter_publication(
+                oid, f"ALTER PUBLICATION {self._options.slot} DROP TABLE ONLY {quoted}"
+            )
             return True
         return False
 
-    def _alter_publication(self, oid: int, change: str) -> None:
+    def _alter_publication(self, oid: int, statement: str) -> None:
         wait_ms = LOCK_WAIT_MS_MAX
         autovacuum = self._row(AUTOVACUUM_QUERY, oid)
         # One that prevents a wraparound never gives way, so each gets one chance.
@@ -318,7 +325,7 @@ class Database:
             self._autovacuums[oid] = autovacuum
             wait_ms = AUTOVACUUM_WAIT_MS_MAX
         with short_lock_timeout(self.connection, wait_ms):
-            self.connection.execute(f"ALTER PUBLICATION {self._options.slot} {change}")
+            self.connection.execute(statement)
 
     def survey(self) -> Survey:
         start_lsn = self.wal_lsn()

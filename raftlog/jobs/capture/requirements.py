@@ -243,8 +243,8 @@ class Requirements:
                 f"the publication has only some of its rows or columns: run "
                 f"ALTER PUBLICATION {name} DROP TABLE ONLY {table.root.quoted};"
             )
-        if self._server.has_trigger and refuses_updates(table):
-            return  # The trigger publishes it as soon as that is safe.
+        if self._server.has_trigger:
+            return  # The guide's set-up lets the user publish any table.
         may_change = self._server.may_create if publication is None else publication.is_owned
         if table.membership_oid is None and _has_unsafe_partitions(table):
             create = f"CREATE PUBLICATION {name} WITH ({self._publication_options}); "
