@@ -47,9 +47,7 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
                 from raftlog.jobs.runtime.runner import reporting
 
                 job = Job(task.name, prepare.__name__, {})
-                report = stack.enter_context(
-                    reporting(job, task.session, warn=print_warning, destination=task.destination)
-                )
+                report = stack.enter_context(reporting(job, task, warn=print_warning))
             last = _LastDifferences(report)
             result = work(is_stopped, last.note)
             has_finished = not is_stopped()

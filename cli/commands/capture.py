@@ -23,6 +23,7 @@ from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import OnReport, Task
 from raftlog.records.captured.values import Format
 from raftlog.text.display import counted
+from raftlog.text.passwords import without_login
 
 from ..command import CommandSession, command
 from ..exits import EXIT_INTERRUPTED, EXIT_OK
@@ -140,6 +141,7 @@ def capture(
         open=lambda: nullcontext(work),
         check=check,
         name=options.name,
+        origin=without_login(url),
         fails_if_different=False,
     )
 

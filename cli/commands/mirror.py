@@ -182,7 +182,12 @@ def mirror(
         return partial(_promote, session, source_session, target_session, options)
     work = partial(_copy, session, source_session, target_session, options)
     check = partial(_check, source_session, target_session, options)
-    return Task(target_session, open=lambda: nullcontext(work), check=check)
+    return Task(
+        target_session,
+        open=lambda: nullcontext(work),
+        check=check,
+        origin=source_session.bootstrap_servers,
+    )
 
 
 def _parse_rate(text: str) -> int:

@@ -16,6 +16,7 @@ The pages:
     page.py            renders templates, reads forms and builds links
     lists.py           searches, sorts and paginates long lists
     access.py          what the pages about users, ACLs and quotas share
+    map/               the boxes of the pipeline's map, their rates and their problems
 Records:
     reading.py         reads one page of records
     rows.py            keeps the parts of records that a list shows

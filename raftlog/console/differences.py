@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from difflib import SequenceMatcher
+from os.path import commonprefix
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
@@ -64,7 +65,4 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
 
 def _common_prefix_length(first: list[str], second: list[str]) -> int:
     """Return the number of equal lines at the start."""
-    for index, (one, other) in enumerate(zip(first, second, strict=False)):
-        if one != other:
-            return index
-    return min(len(first), len(second))
+    return len(commonprefix([first, second]))  # noqa: RUF071 - these are lines, not paths

@@ -50,7 +50,11 @@ CAUGHT_UP: Final = re.compile(r'"caught_up_ms":(\d{1,19})')
 
 def list_jobs(brokers: Brokers) -> list[JobStatus]:
     """Return the jobs that the user may see, sorted by name. Raises ClientError."""
-    pipeline = Pipeline(brokers)
+    return jobs_in(Pipeline(brokers))
+
+
+def jobs_in(pipeline: Pipeline) -> list[JobStatus]:
+    """Return the completed reports, or the plain ones with a warning. Raises ClientError."""
     try:
         return assess_jobs(pipeline)
     except ClientError as error:

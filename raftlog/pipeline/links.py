@@ -27,6 +27,7 @@ class Link:
     source_id: str | None = field(default=None, compare=False)
     offsets: dict[int, int] = field(default_factory=dict, compare=False)
     caught_up_ms: int | None = field(default=None, compare=False)
+    bad_count: int = field(default=0, compare=False)  # The rows in a sink's table of bad records.
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,7 @@
 """Says what each topic and group is, which job owns it, and what it reads and writes.
 
 All of it comes from ordinary requests, so it has only what the user may see. A plain command writes
-no status, so its topics and groups have a kind, but no job. The text of a query is stored nowhere.
+no status, so its topics and groups have a kind, but no job.
 """
 
 from __future__ import annotations
@@ -87,6 +87,18 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
     return "copy" if marks == {MIRROR_MARK} else "consumer"
 
 
+def _role_by_name(topic: str) -> Role:
+    if topic.startswith(NAMED_BY_JOB):
+        return Role("internal", topic.partition(".")[2])
+    is_own = topic.startswith(INTERNAL_PREFIXES) or is_definitions_topic(topic)
+    return Role("internal" if is_own or topic in (*BROKERS_TOPICS, SCHEMAS_TOPIC) else "plain")
+
+
+def is_bookkeeping(topic: str) -> bool:
+    """True if brokers, jobs or the registry keep their own state in the topic."""
+    return topic.startswith("__") or _role_by_name(topic).kind == "internal"
+
+
 def has_ordered_workers(commits: Iterable[Commit]) -> bool:
     """True for the commits of `work(..., ordered=True)`, whose group has dead letters."""
     return any(Holdup.parse(commit.metadata) for commit in commits)
@@ -107,7 +119,7 @@ class Pipeline:
 
     @cached_property
     def topics(self) -> dict[str, Role]:
-        roles = {name: self._role_by_name(name) for name in self.metadata}
+        roles = {name: _role_by_name(name) for name in self.metadata}
         for topic, role in self._writers():
             if (known := roles.get(topic)) is not None:
                 reads = tuple(dict.fromkeys((*known.reads, *role.reads)))
@@ -173,12 +185,6 @@ class Pipeline:
 
     def _visible(self, *topics: str) -> tuple[str, ...]:
         return tuple(name for name in topics if name in self.metadata)
-
-    def _role_by_name(self, topic: str) -> Role:
-        if topic.startswith(NAMED_BY_JOB):
-            return Role("internal", topic.partition(".")[2])
-        is_own = topic.startswith(INTERNAL_PREFIXES) or is_definitions_topic(topic)
-        return Role("internal" if is_own or topic in (*BROKERS_TOPICS, SCHEMAS_TOPIC) else "plain")
 
     def _role_by_commits(self, group: GroupSummary) -> Role:
         commits = self.commits.get(group.name, {})

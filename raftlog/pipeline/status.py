@@ -83,6 +83,8 @@ class JobStatus:
     moment_age_s: float | None = None
     links: tuple[Link, ...] = ()  # What it reads and writes.
     alerts: tuple[str, ...] = ()
+    origin: str | None = None  # The database of a capture, or the source cluster of a mirror.
+    query: str | None = None  # Without its strings and comments, which may have secrets.
 
 
 def job_topic(name: str) -> str:
@@ -229,6 +231,8 @@ def decode(name: str, record: Record) -> JobStatus | None:
         differences=_differences(fields.get("differences")),
         destination=_destination(fields.get("destination")),
         links=_links(fields.get("links")),
+        origin=_text(fields.get("origin")),
+        query=_text(fields.get("query")),
     )
 
 
@@ -241,6 +245,7 @@ def _links(value: Any) -> tuple[Link, ...]:
             _text(each.get("source_id")),
             _offsets(each.get("offsets")),
             int(_number(each.get("caught_up_ms")) or 0) or None,
+            bad_count=int(_number(each.get("bad_count")) or 0),
         )
         for each in (value if isinstance(value, list) else ())
         if isinstance(each, dict)

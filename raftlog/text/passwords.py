@@ -34,6 +34,12 @@ def without_passwords(text: str, *urls: str) -> str:
     return text
 
 
+def without_login(url: str) -> str | None:
+    """Return only the host, the port and the path, or None if they might be part of a secret."""
+    found = re.fullmatch(r"\w+://(?:[^@/?]*@)?([^@?]*)(?:\?[^@]*)?", url)
+    return found[1] if found else None
+
+
 def secrets_of(url: str) -> list[str]:
     """Return the passwords and the secret parameters of a URL, or of a list of them."""
     return [secret for pattern in (_IN_URL, _PARAMETER) for _, secret in re.findall(pattern, url)]

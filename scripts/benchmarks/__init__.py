@@ -17,6 +17,8 @@ archive_starts.py, and share archive_clusters.py.
 mirror.py measures `raftlog mirror`. Its clusters and programs are in mirror_setup.py, and its long
 link is delayed_link.py.
 
+pipeline_map.py measures the console's map.
+
 disk.py measures a durable cluster on an imitated device.
 
 queues.py measures `raftlog.work` beside NATS JetStream, Celery and FastStream.

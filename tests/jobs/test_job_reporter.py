@@ -13,6 +13,8 @@ from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.standby import LOOK_INTERVAL_S, SESSION_S
 from raftlog.jobs.runtime.work import Alert, WorkReport
 
+TASK = Mock(destination=None, origin=None, query=None)
+
 
 def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 0.0
@@ -21,7 +23,9 @@ def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> Non
     logged: list[str] = []
     worker = runner._Worker(Mock(open=Mock(side_effect=OSError("down"))), print, "down")
     worker.stop()
-    reporter = runner._Reporter(Job("a", "sink", {}), Mock(), Mock(refusal=None), logged.append)
+    reporter = runner._Reporter(
+        Job("a", "sink", {}), Mock(), Mock(refusal=None), logged.append, TASK
+    )
     for _ in range(10):
         now_s += SESSION_S + 1  # `Election.poll` waits for the cluster.
         for _ in range(int(LOOK_INTERVAL_S / runner.POLL_S)):
@@ -33,6 +37,6 @@ def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_a_status_has_the_alerts_of_the_work() -> None:
     health = Health(now_s=0)
     health.note_report(WorkReport(warnings=("a note", Alert("act now"))), now_s=0)
-    reporter = runner._Reporter(Job("a", "sink", {}), Mock(), None, print)
+    reporter = runner._Reporter(Job("a", "sink", {}), Mock(), None, print, TASK)
     status = reporter._status(MagicMock(health=health))
     assert (status.warnings, status.alerts) == (("a note", "act now"), ("act now",))

@@ -397,7 +397,7 @@ def test_a_vector_can_be_declared_as_a_list(table: Table) -> None:
 def test_stop_at_bad_commits_the_changes_before(table: Table) -> None:
     records = [change("c", 1, n=1), change("u", 1, n="many"), change("c", 2, n=1)]
     table.follow(*records, options="--stop-at-bad", status=1)
-    assert "offset 1, because it is a bad record" in table.notes
+    assert "offset 1: it is a bad record" in table.notes
     assert table.values() == {1: 1}
 
 

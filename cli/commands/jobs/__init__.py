@@ -1,6 +1,6 @@
 """`raftlog jobs`.
 
-command.py  the subcommands that list, run and check jobs, and `jobs snapshot`
+command.py  the subcommands that list, describe, run and check jobs, and `jobs snapshot`
 remove.py   `jobs remove`
 verify.py   `jobs verify`
 tasks.py    parses a job's keys as the options of its command

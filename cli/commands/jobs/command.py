@@ -24,7 +24,7 @@ from raftlog.text.display import duration_text, iso_time, size_text
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
-from ...terminal.output import print_json, print_table, print_text
+from ...terminal.output import print_json, print_pairs, print_table, print_text
 from ...terminal.signals import check_interrupted, noting_signals
 
 if TYPE_CHECKING:
@@ -72,9 +72,66 @@ def list_all(session: CommandSession) -> None:
 
 
 def _row_of(job: JobStatus) -> list[object]:
-    lag = None if job.lag_s is None else duration_text(job.lag_s)
     reported = iso_time(job.reported_ms) if job.reported_ms else None
-    return [job.name, job.kind, job.state, job.lag_records, lag, job.host, reported]
+    return [
+        job.name,
+        job.kind,
+        job.state,
+        job.lag_records,
+        _duration(job.lag_s),
+        job.host,
+        reported,
+    ]
+
+
+@command(app, "describe", "jobs describe lake")
+def describe(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the job.")],
+) -> None:
+    """Show a job's source, target, query, margin and bad records, and how to fix its problems.
+
+    The margin is the time until retention may delete records that the job has not delivered.
+    """
+    from raftlog.doctor.job_description import describe_job
+
+    with Brokers(session) as brokers:
+        found = describe_job(brokers, name)
+    job = found.status
+    if session.as_json:
+        problems = [asdict(each) for each in found.problems]
+        print_json(asdict(job) | {"bad_records": found.bad_records, "problems": problems})
+        return
+    pairs = {
+        "job": job.name,
+        "kind": job.kind,
+        "state": job.state,
+        "source": job.destination.topics if job.destination else job.origin,
+        "target": job.destination and f"{job.destination.place} ({job.destination.format})",
+        "lag_records": job.lag_records,
+        "behind_by": _duration(job.lag_s),
+        "margin": _duration(job.retention_left_s)
+        or ("nothing waits" if job.lag_records == 0 else "-"),
+        "retained_WAL": job.retained_wal_bytes and size_text(job.retained_wal_bytes),
+        "age_of_group_offsets": _duration(job.moment_age_s),
+        "bad_records": "; ".join(found.bad_records) or "none reported",
+        "host": job.host,
+        "last_report": iso_time(job.reported_ms) if job.reported_ms else None,
+        "last_error": job.last_error,
+        "warnings": "; ".join(job.warnings) or None,
+    }
+    print_pairs({key: value for key, value in pairs.items() if value is not None})
+    print_text(f"\n{job.query}\n" if job.query else "")
+    rows = [[link.source, link.target, link.group] for link in job.links]
+    print_table(["source", "target", "group"], rows)
+    for problem in found.problems:
+        print_text(f"\n{problem.level.upper()}: {problem.text}\n{problem.meaning}")
+        for fix in problem.fixes:
+            print_text(f"  {fix.command}" + (f"  # {fix.when}" if fix.when else ""))
+
+
+def _duration(seconds: float | None) -> str | None:
+    return None if seconds is None else duration_text(max(seconds, 0))
 
 
 @command(app, "run", "jobs run jobs.toml")

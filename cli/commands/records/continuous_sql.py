@@ -64,6 +64,7 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
         session,
         open=lambda: _opened(session, options, form),
         check=lambda: _check(session, options),
+        query=options.text,
     )
 
 

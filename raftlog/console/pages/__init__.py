@@ -7,7 +7,7 @@ path. Start with `topics.py`.
     Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
     Records       records (a list), record (one record, and sending), current_rows, sql, schemas
     Groups        groups, group, deliveries (of a queue)
-    Jobs          jobs
+    The pipeline  pipeline (the map), jobs, owner (of a topic or a group)
     Access        users, acls, quotas, transactions
 """
 
@@ -24,6 +24,8 @@ from . import (
     groups,
     jobs,
     overview,
+    owner,
+    pipeline,
     quotas,
     readers,
     record,
@@ -41,6 +43,8 @@ from . import (
 TOPICS: Final = (topics, topic_summary, records, record, readers, topic_settings, topic_changes)
 PAGES: Final = (
     overview,
+    pipeline,
+    owner,
     broker,
     *TOPICS,
     current_rows,

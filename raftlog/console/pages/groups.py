@@ -16,10 +16,12 @@ from raftlog.admin.groups import GroupAdmin
 from raftlog.admin.queries.groups import GROUPS_PER_REQUEST_MAX, describe_groups
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Refused
+from raftlog.pipeline.owners import group_kind
 
 from ..cluster import Cluster
 from ..lists import Column, listed
 from ..page import cluster_of, render
+from .owner import roles_soon
 
 TAB: Final = ("Groups", "/groups")
 FILTERS: Final = ("state", "type")
@@ -29,9 +31,12 @@ async def groups(request: Request) -> Response:
     cluster = cluster_of(request)
     rows = await rows_of(cluster, needs_lag=request.query_params.get("sort", "").endswith("lag"))
     chosen = {name: request.query_params.get(name, "") for name in FILTERS}
+    internal = {row.name for row in rows if group_kind(row.name, row.type, ()) == "internal"}
+    has_internal = "internal" in request.query_params
     shown = [
         row
         for row in rows
+        if has_internal or row.name not in internal
         if all(wanted in ("", getattr(row, name)) for name, wanted in chosen.items())
     ]
     members: dict[str, int] = {}
@@ -60,6 +65,9 @@ async def groups(request: Request) -> Response:
         request,
         "pages/groups.html",
         listing=listing,
+        roles=(await roles_soon(cluster)).groups,
+        internal=internal,
+        has_internal=has_internal,
         members=members,
         chosen=chosen,
         choices=choices,

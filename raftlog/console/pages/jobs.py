@@ -1,4 +1,4 @@
-"""The list of jobs, such as mirrors and sinks, with their state, lag and last error."""
+"""The list of jobs, such as mirrors and sinks, and the page of each job."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from raftlog.doctor.job_description import describe_job
 from raftlog.pipeline.assessment import list_jobs
 
 from ..lists import Column, listed
-from ..page import cluster_of, render
+from ..page import cluster_of, name_of, render
 
 PATH: Final = "/jobs"
 TAB: Final = ("Jobs", PATH)
@@ -47,4 +48,10 @@ async def jobs(request: Request) -> Response:
     return render(request, "pages/jobs.html", listing=listing, styles=STYLES)
 
 
-ROUTES: Final = (Route(PATH, jobs),)
+async def job(request: Request) -> Response:
+    name = name_of(request, "job")
+    found = await cluster_of(request).known(("job", name), describe_job, name)
+    return render(request, "pages/job.html", job=found.status, description=found, styles=STYLES)
+
+
+ROUTES: Final = (Route(PATH, jobs), Route(PATH + "/{job}", job))

@@ -13,14 +13,15 @@ from starlette.routing import Route
 
 from raftlog.admin.queries.cluster import registered_brokers
 from raftlog.admin.queries.log_dirs import directories_of
-from raftlog.admin.queries.partitions import health_of, is_internal
+from raftlog.admin.queries.partitions import health_of
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import count_added
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.doctor.checks.power import POWER_NOTE
 from raftlog.doctor.diagnosis import diagnose_cluster
-from raftlog.doctor.findings import Finding
+from raftlog.doctor.findings import Diagnosis
+from raftlog.pipeline.owners import is_bookkeeping
 
 from .. import archive
 from ..cluster import Cluster
@@ -32,7 +33,6 @@ from .groups import list_groups
 TAB: Final = ("Overview", "/")
 MEMORY_FRESH_S: Final = 10.0
 LATE_GROUPS_MAX: Final = 5
-GROUP_SUBJECT: Final = "group "
 FINDINGS_FRESH_S: Final = 15.0  # They need many requests.
 
 
@@ -101,7 +101,7 @@ def survey(brokers: Brokers) -> Survey:
     added = count_added(brokers, metadata.topics)
     return Survey(
         nodes,
-        sum(not is_internal(topic) for topic in metadata.topics),
+        sum(not is_bookkeeping(topic.name) for topic in metadata.topics),
         len(partitions),
         **health_of(metadata.topics, added),
     )
@@ -153,11 +153,13 @@ async def survey_of(cluster: Cluster) -> Survey:
     return await cluster.known("survey", survey)
 
 
+def diagnose(brokers: Brokers) -> Diagnosis:
+    return diagnose_cluster(brokers.session)
+
+
 async def attention(request: Request) -> Response:
     """Show the findings of `raftlog doctor`."""
-    found = await cluster_of(request).known(
-        "findings", lambda brokers: diagnose_cluster(brokers.session), fresh_s=FINDINGS_FRESH_S
-    )
+    found = await cluster_of(request).known("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
     skipped = [each.check for each in found.skipped]
     # A cluster that is not durable would show the note on power cuts for ever.
     notes = [note for note in found.notes if not note.startswith(POWER_NOTE)]
@@ -167,17 +169,7 @@ async def attention(request: Request) -> Response:
         findings=found.findings,
         notes=[note for note in notes if note not in found.routine_notes],
         skipped=skipped,
-        groups_in=groups_in,
     )
-
-
-def groups_in(finding: Finding) -> list[str]:
-    """The groups that a finding is about, for links to their pages."""
-    return [
-        subject.removeprefix(GROUP_SUBJECT)
-        for subject in finding.subjects[:LATE_GROUPS_MAX]
-        if subject.startswith(GROUP_SUBJECT)
-    ]
 
 
 async def rates(request: Request) -> Response:

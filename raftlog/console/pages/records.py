@@ -220,7 +220,7 @@ async def records(request: Request) -> Response:
     )
 
 
-async def is_versioned(request: Request, topic: str, rows: Rows) -> bool:
+async def is_versioned(request: Request, topic: str, rows: Rows | None = None) -> bool:
     """True for the target of a window or a view. `rows` has seen some of its records."""
 
     def ask(brokers: Brokers) -> bool:
@@ -228,7 +228,7 @@ async def is_versioned(request: Request, topic: str, rows: Rows) -> bool:
         offsets = {key.partition: range(*each) for key, each in bounds.items()}
         return has_versions(brokers, topic, offsets, Events())
 
-    return rows.has_window_header and bool(
+    return (rows is None or rows.has_window_header) and bool(
         await if_possible(cluster_of(request).known(("versions", topic), ask, fresh_s=KIND_S))
     )
 

@@ -15,13 +15,17 @@ from raftlog.admin.queries.archive import tiered_among
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.admin.topics import TopicAdmin, TopicSummary
 from raftlog.client.brokers import Brokers
+from raftlog.pipeline.owners import is_bookkeeping
 
 from .. import archive
 from ..cluster import Cluster
 from ..damage import damaged_counts
 from ..lists import Column, listed
+from ..map.boxes import boxes_of
+from ..map.survey import survey_of
 from ..page import cluster_of, if_possible, render
 from ..rates import sizes_of
+from .owner import roles_soon
 
 SIZES_FRESH_S: Final = 5.0
 COUNTS_FRESH_S: Final = 5.0
@@ -60,7 +64,11 @@ async def topics(request: Request) -> Response:
         for topic in await rows_of(cluster)
     ]
     has_internal = "internal" in request.query_params
-    shown = rows if has_internal else [row for row in rows if not row["name"].startswith("__")]
+    shown = rows if has_internal else [row for row in rows if not is_bookkeeping(row["name"])]
+    if first := request.query_params.get("box"):
+        boxes = boxes_of(await survey_of(cluster), has_internal=has_internal)
+        folded = {name for box in boxes if first in box.topics for name in box.topics}
+        shown = [row for row in shown if row["name"] in folded]
 
     # Sorting by records needs the counts of all topics.
     is_sorted_by_records = request.query_params.get("sort", "").endswith(RECORDS)
@@ -88,11 +96,12 @@ async def topics(request: Request) -> Response:
     tiered = await cluster.known_soon(
         ("tiered", on_page), tiered_among, on_page, fresh_s=archive.FRESH_S
     )
-    internal = sum(row["name"].startswith("__") for row in rows)
+    internal = sum(is_bookkeeping(row["name"]) for row in rows)
     return render(
         request,
         "pages/topics.html",
         listing=listing,
+        roles=(await roles_soon(cluster)).topics,
         tiered=set(tiered or ()),
         has_internal=has_internal,
         internal=internal,

@@ -3,7 +3,7 @@
 const typing = "input, select, textarea, [contenteditable]";
 
 function step(by) {
-  const links = [...document.querySelectorAll(".rows tbody a, .rows summary")].filter((link) => link.offsetParent);
+  const links = [...document.querySelectorAll(".rows tbody a, .rows summary, .step")].filter((link) => link.offsetParent);
   const next = links.indexOf(document.activeElement) + by;
   links[Math.min(Math.max(next, 0), links.length - 1)]?.focus();
 }

@@ -48,10 +48,7 @@ TROUBLES: Final[Mapping[JobState, Trouble]] = {
         Level.PROBLEM,
         "is dead",
         "Its process or its machine is down, or it can't reach this cluster.",
-        (
-            Fix("raftlog jobs run FILE", "on its machine or another: it continues where it was"),
-            Fix("raftlog jobs remove NAME", "only if it will never run again"),
-        ),
+        (),  # See `start_or_retire`.
     ),
     "stopped": Trouble(
         Level.PROBLEM,
@@ -82,7 +79,8 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
         if trouble is not None:
             meaning = f"{trouble.meaning} {_last_report(job)}"
             text = f"{subject} {trouble.text}"
-            yield Finding(trouble.level, text, meaning, trouble.fixes, (subject,))
+            fixes = trouble.fixes or start_or_retire(facts, job)
+            yield Finding(trouble.level, text, meaning, fixes, (subject,))
         yield from _difference_findings(facts, job, subject)
         yield from _retention_findings(facts, job, subject)
         if job.kind == "capture":
@@ -121,7 +119,7 @@ def _difference_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator
         if difference in gaps:
             fixes = _gap_fixes(gaps[difference])
         elif difference.reason.endswith(AT_NEXT_START):
-            fixes = _start_or_retire(facts, job) or (CHECK,)
+            fixes = start_or_retire(facts, job) or (CHECK,)
         elif difference.reason.startswith(FOLLOWS):
             fixes = (Fix("raftlog jobs", "shows the job before it: correct that one first"),)
         yield _difference_finding(subject, difference, fixes)
@@ -152,7 +150,7 @@ def _gap_fixes(gap: Gap) -> tuple[Fix, ...]:
     return (Fix(clear, f"if it may stay as it is: forgets the accepted losses of {whose}"),)
 
 
-def _start_or_retire(facts: Facts, job: JobStatus) -> tuple[Fix, ...]:
+def start_or_retire(facts: Facts, job: JobStatus) -> tuple[Fix, ...]:
     """Return the fixes for a job that does not run."""
     if job.state in LIVE_STATES:
         return ()
@@ -172,7 +170,7 @@ def _alert_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Find
         text = printable(f"{subject}: {alert}")
         topic, _, size = alert.partition(SIZE_IS_NEAR)
         larger = (raise_size(topic, int(size)),) if size.isdecimal() else ()
-        fixes = larger + _start_or_retire(facts, job) or (CHECK,)
+        fixes = larger + start_or_retire(facts, job) or (CHECK,)
         yield Finding(Level.WARNING, text, _last_report(job), fixes, (subject,))
 
 
@@ -256,7 +254,7 @@ def _retention_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[
                 "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
                 "keeps the records longer; for a compacted topic, raise delete.retention.ms",
             ),
-            *_start_or_retire(facts, job),
+            *start_or_retire(facts, job),
         ),
         (subject,),
     )

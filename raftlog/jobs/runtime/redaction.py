@@ -15,6 +15,17 @@ from .job_file import VARIABLE, Job, with_variables
 
 # A shorter secret is hidden only as a whole word, or it would be found in most lines.
 ANYWHERE_CHARS_MIN: Final = 4
+QUERY_CHARS_MAX: Final = 20_000
+# The parts of SQL that can hold any text. One that is not closed reaches to the end. Comments can
+# be nested, so one that contains the start of another reaches to the end too.
+SQL_TEXT: Final = re.compile(
+    r"""(?P<name>"[^"]*")
+    | (?P<comment>--[^\r\n]* | /\*(?:(?!/\*).)*?\*/ | /\*.*)
+    | \b[eE]'(?:[^'\\]|\\.|''|'\s*\n\s*')*+'?
+    | '(?:[^']|'')*+'?
+    | (?<![\w$])(?P<tag>\$\w*\$).*?(?:(?P=tag)|\Z)""",
+    re.VERBOSE | re.DOTALL,
+)
 
 
 class Redaction:
@@ -50,6 +61,13 @@ class Redaction:
         if self._names:
             text = self._pattern.sub(lambda found: self._names[(found.lastindex or 1) - 1], text)
         return without_passwords(text)
+
+    def query(self, text: str) -> str:
+        """Also hide all strings and comments, because any of them may be a key or a salt."""
+        bare = SQL_TEXT.sub(
+            lambda found: found["name"] or (" " if found["comment"] else f"'{HIDDEN}'"), text
+        )
+        return self(bare).strip()[:QUERY_CHARS_MAX]
 
 
 def _group_of(secret: str) -> str:

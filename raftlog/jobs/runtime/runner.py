@@ -16,7 +16,6 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 from raftlog.pipeline.status import (
     LIVE_STATES,
@@ -65,7 +64,7 @@ def run_job(
             if not election.is_active:
                 continue
             worker = _Worker(task, log, crash)
-            reporter = _Reporter(job, brokers, election, log, task.destination)
+            reporter = _Reporter(job, brokers, election, log, task)
             while election.is_active and not is_stopped():
                 election.poll(POLL_S)
                 reporter.tick(worker)
@@ -76,13 +75,7 @@ def run_job(
 
 
 @contextmanager
-def reporting(
-    job: Job,
-    session: Session,
-    *,
-    warn: Callable[[str], None],
-    destination: Destination | None = None,
-) -> Iterator[OnReport]:
+def reporting(job: Job, task: Task, *, warn: Callable[[str], None]) -> Iterator[OnReport]:
     """Write the status of work that runs as a plain command, from its first report to its end."""
     observed = _Observed()
     has_ended = threading.Event()
@@ -92,10 +85,10 @@ def reporting(
             if observed.has_begun:
                 reporter.tick(observed)
 
-    with Brokers(session) as brokers:
-        if destination is not None:
-            _refuse_other_job(brokers, job, destination)
-        reporter = _Reporter(job, brokers, None, warn, destination)
+    with Brokers(task.session) as brokers:
+        if task.destination is not None:
+            _refuse_other_job(brokers, job, task.destination)
+        reporter = _Reporter(job, brokers, None, warn, task)
         thread = threading.Thread(target=keep_writing, args=(reporter,), daemon=True)
         thread.start()
         try:
@@ -207,9 +200,9 @@ class _Reporter:
         brokers: Brokers,
         election: Election | None,
         log: Callable[[str], None],
-        destination: Destination | None = None,
+        task: Task,
     ) -> None:
-        self._destination = destination
+        self._task = task
         self._job = job
         self._election = election
         self._log = log
@@ -283,7 +276,9 @@ class _Reporter:
             alerts=tuple(self._public(each) for each in warnings if isinstance(each, Alert)),
             retained_wal_bytes=worker.health.retained_wal_bytes,
             differences=self._public_differences(report.differences),
-            destination=self._destination,
+            destination=self._task.destination,
+            origin=self._task.origin and self._public(self._task.origin),
+            query=self._task.query and self._redact.query(self._task.query),
             links=worker.health.links,
         )
 

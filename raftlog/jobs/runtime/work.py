@@ -94,5 +94,7 @@ class Task:
     # when a table fails.
     name: str | None = None
     destination: Destination | None = None  # A sink has one, for its status.
+    origin: str | None = None  # The address of the source of a capture or a mirror, without login.
+    query: str | None = None
     # False for a capture. It has delivered all changes, and the sinks after it must still run.
     fails_if_different: bool = True

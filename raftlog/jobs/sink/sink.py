@@ -15,6 +15,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from threading import Semaphore
 from typing import Final
 
@@ -300,6 +301,10 @@ class Sink:
     def _report_lag(self) -> None:
         store = self.output.store
         progress = self.output.progress
+        if self.output.is_loaded:
+            progress.link = replace(
+                progress.link, bad_count=self.output.bad_count - self.output.removed_count
+            )
         lag = (
             progress.lag_records(store.state, self._cursor.topic.offsets)
             if self.output.is_loaded

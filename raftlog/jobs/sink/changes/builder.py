@@ -332,8 +332,8 @@ class ChangeBuilder:
 
     def stop_at(self, change: Change, problem: str) -> ClientError:
         return ClientError(
-            f"stopped before {self._cursor.topic.name}-{change.partition}, offset {change.offset}, "
-            f"because {problem}"
+            f"stopped before {self._cursor.topic.name}-{change.partition}, offset {change.offset}: "
+            f"{problem}"
         )
 
     def _buffer(self, raw: pa.RecordBatch, changes: list[Change], bad: Sequence[int] = ()) -> None:

@@ -1,0 +1,196 @@
+"""PURE: turns a survey into the connected boxes of the map, and finds the first broken step."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from fnmatch import filter as matching
+from os.path import commonprefix
+from typing import Final
+
+from raftlog.admin.queries.groups import WITHOUT_MEMBERS
+from raftlog.doctor.findings import Finding, Level
+from raftlog.pipeline.owners import is_bookkeeping
+from raftlog.pipeline.status import JobStatus
+from raftlog.text.display import counted
+
+from .survey import Survey
+
+FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become one box.
+HIDDEN_KINDS: Final = ("internal", "throwaway", "retries")
+SEVERITIES: Final = {Level.WARNING: 1, Level.PROBLEM: 2}
+ORIGINS: Final = {"capture": "database", "mirror": "cluster"}
+
+
+@dataclass(eq=False, repr=False)
+class Box:
+    """A `topic`, a `group` or a `job`, or a job's `source` or `target` outside the cluster."""
+
+    type: str
+    kind: str
+    name: str  # A source or a target has the name of its job.
+    label: str
+    state: str = ""
+    lag: int | None = None
+    rate: float | None = None
+    topics: Sequence[str] = ()
+    problems: list[Finding] = field(default_factory=list)
+    inputs: list[Box] = field(default_factory=list)
+    outputs: list[Box] = field(default_factory=list)
+
+    @property
+    def severity(self) -> int:
+        return max((SEVERITIES[each.level] for each in self.problems), default=0)
+
+    def feed(self, other: Box) -> None:
+        self.outputs.append(other)
+        other.inputs.append(self)
+
+
+def boxes_of(
+    survey: Survey, findings: Iterable[Finding] = (), *, has_internal: bool = False
+) -> list[Box]:
+    """Return all boxes. `findings` are the doctor's, for groups and topics."""
+    builder = _Builder(survey, findings)
+    hidden = () if has_internal else HIDDEN_KINDS
+    for job in survey.jobs:
+        builder.add_job(job)
+    for name, role in survey.groups.items():
+        # A user may be allowed to list a group, but not to see what it reads.
+        is_reader = role.reads or survey.summaries[name].state not in WITHOUT_MEMBERS
+        if is_reader and role.job is None and role.kind not in hidden:
+            builder.add_group(name)
+    builder.add_topics(
+        name
+        for name, role in sorted(survey.topics.items())
+        if role.kind not in hidden and (has_internal or not is_bookkeeping(name))
+    )
+    return list(builder.boxes.values())
+
+
+def reached(starts: Iterable[Box], step: Callable[[Box], Iterable[Box]]) -> set[Box]:
+    """Return these boxes, and all that any number of steps lead to."""
+    found = new = set(starts)
+    while new := {each for box in new for each in step(box)} - found:
+        found = found | new
+    return found
+
+
+def broken_steps(boxes: Iterable[Box]) -> list[Box]:
+    """Return the boxes with problems: the worst first, and a cause before its effects."""
+
+    def rank(box: Box) -> tuple[int, bool, int]:
+        before = reached([box], lambda each: each.inputs)
+        # A step that runs with a warning does not explain why a later one has stopped.
+        return -box.severity, box.state == "running", sum(bool(each.problems) for each in before)
+
+    return sorted((box for box in boxes if box.problems), key=rank)
+
+
+def related(boxes: Sequence[Box], search: str) -> list[Box]:
+    """Return the boxes that have the text in a name, and all before and after them."""
+    found = [box for box in boxes if search.lower() in " ".join((box.label, *box.topics)).lower()]
+    kept = reached(found, lambda box: box.inputs) | reached(found, lambda box: box.outputs)
+    return [box for box in boxes if box in kept]
+
+
+class _Builder:
+    """Add the topics last, because their writers and readers decide how they fold."""
+
+    def __init__(self, survey: Survey, findings: Iterable[Finding]) -> None:
+        self.boxes: dict[str, Box] = {}
+        self._survey = survey
+        self._readers: dict[str, list[Box]] = defaultdict(list)
+        self._writers: dict[str, list[Box]] = defaultdict(list)
+        self._problems: dict[str, list[Finding]] = defaultdict(list)
+        for finding in findings:
+            for subject in set(_subjects_of(finding)):
+                self._problems[subject].append(finding)
+
+    def add_job(self, job: JobStatus) -> None:
+        box = self._add("job", job.kind, job.name)
+        box.state = job.state if job.reported_ms else "no status"
+        box.lag = job.lag_records
+        box.problems = self._survey.problems[job.name]
+        if kind := ORIGINS.get(job.kind):
+            box.rate = self._rate(f"topic {link.target}" for link in job.links)
+            source = Box("source", kind, job.name, job.origin or f"source of {job.name}")
+            self.boxes.setdefault(f"source {source.label}", source).feed(box)
+            return
+        box.rate = self._rate(f"group {link.group}" for link in job.links if link.group)
+        topics = {link.source for link in job.links}
+        if destination := job.destination:
+            target = self._add("target", destination.format, job.name)
+            target.label = destination.table or destination.place
+            box.feed(target)
+            # A sink that fails at its first start has no links.
+            topics = topics or set(matching(self._survey.topics, destination.topics))
+        for topic in topics:
+            self._readers[topic].append(box)
+
+    def add_group(self, name: str) -> None:
+        role = self._survey.groups[name]
+        summary = self._survey.summaries[name]
+        box = self._add("group", role.kind, name)
+        box.lag = summary.lag_max
+        box.rate = self._rate([f"group {name}"])
+        for topic in role.reads:
+            self._readers[topic].append(box)
+        for topic in role.writes:
+            self._writers[topic].append(box)
+        if role.kind not in ("consumer", "queue"):  # The others have no members while they run.
+            box.state = "no status"
+            return
+        members = "workers" if role.kind == "queue" else "consumers"
+        box.state = f"no {members}" if summary.state in WITHOUT_MEMBERS else "running"
+        # The last offset of each partition may be a transaction's marker.
+        markers_max = sum(self._survey.partition_counts.get(topic, 0) for topic in role.reads)
+        if box.state != "running" and box.lag and box.lag > markers_max:
+            cause = f"It is {counted(box.lag, 'record')} behind. Start its {members}."
+            box.problems.append(Finding(Level.WARNING, f"group {name} has no {members}", cause))
+
+    def add_topics(self, names: Iterable[str]) -> None:
+        alike = defaultdict(list)
+        for name in names:
+            role = self._survey.topics[name]
+            owner = self.boxes.get(f"job {role.job}")
+            writers = (owner,) if owner else tuple(self._writers[name])
+            alike[role.kind, writers, tuple(self._readers[name])].append(name)
+        for (kind, writers, readers), topics in alike.items():
+            for part in [topics] if len(topics) >= FOLDED_MIN else [[each] for each in topics]:
+                box = self._add_folded(kind, part)
+                for writer in writers:
+                    writer.feed(box)
+                for reader in readers:
+                    box.feed(reader)
+
+    def _add_folded(self, kind: str, topics: list[str]) -> Box:
+        subjects = [f"topic {name}" for name in topics]
+        box = self._add("topic", kind, topics[0])
+        box.topics = topics
+        box.rate = self._rate(subjects)
+        box.problems = list(dict.fromkeys(each for at in subjects for each in self._problems[at]))
+        if len(topics) > 1:
+            prefix = commonprefix(topics)  # noqa: RUF071 - these are names, not paths
+            box.label = f"{prefix}*" if prefix else f"{topics[0]}, {topics[1]}, …"
+        return box
+
+    def _add(self, type: str, kind: str, name: str) -> Box:
+        subject = f"{type} {name}"
+        self.boxes[subject] = Box(type, kind, name, name, problems=self._problems[subject])
+        return self.boxes[subject]
+
+    def _rate(self, subjects: Iterable[str]) -> float | None:
+        rates = self._survey.rates
+        known = [rates[each] for each in set(subjects) if each in rates]
+        return sum(known) if known else None
+
+
+def _subjects_of(finding: Finding) -> Iterator[str]:
+    """Yield the groups of a finding, or else its topics. A topic with a warning still works."""
+    if groups := [each for each in finding.subjects if each.startswith("group ")]:
+        yield from groups
+    elif finding.level is Level.PROBLEM:
+        for each in finding.subjects:
+            yield each if each.startswith("topic ") else f"topic {each.rpartition('-')[0]}"

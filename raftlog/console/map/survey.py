@@ -1,0 +1,98 @@
+"""Asks the cluster for all that the map shows, with the rights of one user."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict, deque
+from typing import Final, NamedTuple, TypeAlias
+
+from raftlog.admin.group_lag import summaries_with_lag
+from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.queries.offsets import LATEST, known_offsets
+from raftlog.admin.queries.partitions import partitions_in
+from raftlog.client.brokers import Brokers
+from raftlog.doctor.findings import Finding
+from raftlog.doctor.job_description import problems_of
+from raftlog.ids import TopicPartition
+from raftlog.pipeline.assessment import jobs_in
+from raftlog.pipeline.owners import Pipeline, Role
+from raftlog.pipeline.status import JobStatus
+
+from ..cluster import Cluster
+from ..rates import GAP_S, growth
+
+FRESH_S: Final = 2.0
+SAMPLES_MAX: Final = 10  # A rate spans several surveys, because readers commit in bursts.
+
+# The offsets of each subject. Subjects are named as in findings: `topic orders`, `group billing`.
+Offsets: TypeAlias = dict[str, dict[TopicPartition, int]]
+Samples: TypeAlias = deque[tuple[float, Offsets]]
+
+
+class Survey(NamedTuple):
+    topics: dict[str, Role]
+    groups: dict[str, Role]
+    jobs: list[JobStatus]
+    problems: dict[str, list[Finding]]  # By job.
+    summaries: dict[str, GroupSummary]
+    partition_counts: dict[str, int]
+    rates: dict[str, float]  # Offsets a second, for each subject that was measured twice.
+
+
+async def survey_of(cluster: Cluster) -> Survey:
+    """Raises ClientError."""
+    samples: Samples = cluster.kept("map", lambda: deque(maxlen=SAMPLES_MAX))
+    return await cluster.known("map", survey, samples, fresh_s=FRESH_S)
+
+
+def survey(brokers: Brokers, samples: Samples) -> Survey:
+    """Look at the cluster, and add a sample. Raises ClientError."""
+    pipeline = Pipeline(brokers)
+    jobs = jobs_in(pipeline)
+    readers = [
+        pipeline.listed[name]
+        for name, role in pipeline.groups.items()
+        if role.reads and not role.job
+    ]
+    summaries = {each.name: each for each in summaries_with_lag(brokers, readers)}
+    return Survey(
+        pipeline.topics,
+        pipeline.groups,
+        jobs,
+        {job.name: problems_of(pipeline, job) for job in jobs},
+        pipeline.listed | summaries,
+        {name: len(topic.partitions) for name, topic in pipeline.metadata.items()},
+        rates_of(samples, _offsets(pipeline, summaries), now_s=time.monotonic()),
+    )
+
+
+def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:
+    leaders = {key: each.leader_id for key, each in partitions_in(pipeline.metadata.values())}
+    offsets: Offsets = defaultdict(dict)
+    for key, end in known_offsets(pipeline.brokers, list(leaders), LATEST, leaders=leaders).items():
+        offsets[f"topic {key.topic}"][key] = end
+    for name, commits in pipeline.commits.items():
+        offsets[f"group {name}"] = {key: commit.offset for key, commit in commits.items()}
+    for name, group in summaries.items():
+        role = pipeline.groups[name]
+        if role.kind == "queue" and group.lag is not None:
+            # A queue finishes its jobs in any order, so only their number tells its progress.
+            written = sum(sum(offsets[f"topic {topic}"].values()) for topic in role.reads)
+            offsets[f"group {name}"] = {TopicPartition(name, 0): written - group.lag}
+    return offsets
+
+
+def rates_of(samples: Samples, offsets: Offsets, *, now_s: float) -> dict[str, float]:
+    """Add a sample, and return each subject's growth since its oldest recent sample."""
+    oldest = {
+        subject: (time_s, before)
+        for time_s, sample in reversed(list(samples))
+        if 0 < now_s - time_s < GAP_S
+        for subject, before in sample.items()
+    }
+    samples.append((now_s, offsets))
+    return {
+        subject: growth(before, offsets[subject]) / (now_s - time_s)
+        for subject, (time_s, before) in oldest.items()
+        if offsets.get(subject)
+    }

@@ -1,0 +1,256 @@
+"""The map of the pipeline, the page of a job, and `raftlog jobs describe`."""
+
+from __future__ import annotations
+
+import html
+import json
+import re
+import shlex
+import threading
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+from raftlog_cli.commands.console import listening
+from starlette.testclient import TestClient
+
+from raftlog import Admin, Record
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.console.map.boxes import boxes_of, broken_steps
+from raftlog.console.map.survey import Samples, rates_of, survey
+from raftlog.console.server import make_app
+from raftlog.console.serving import make_server
+from raftlog.doctor.findings import Finding, Level
+from raftlog.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.redaction import Redaction
+from raftlog.pipeline import status
+from raftlog.pipeline.links import Destination, Difference, Link
+from raftlog.testing import Cluster
+from raftlog.text.passwords import without_login
+from tests.browser import CHROMIUM, QUIET, needs_chromium
+from tests.in_process import run_here
+from tests.jobs.test_stored_health import SETTINGS, Site
+
+TABLES = ("a", "b", "c", "orders", "salaries")
+MARKUP = "<img src=x>"
+LACKS = "it lacks 2 records, which sums_errors has. The last one is `raftlog topics delete clicks`"
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    """A capture has stopped. The user may see neither the salaries nor the job `payroll`."""
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        Cluster(1, SETTINGS) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=60) as admin,
+        Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers,
+    ):
+        patch.setattr(status, "DEAD_AFTER_S", 3600)
+        site = Site(cluster, admin, brokers)
+        copies = [Link(f"shop.{name}", f"/lake/{name}", f"sink-{name}") for name in TABLES]
+        for link in copies:
+            site.fill(link.source)
+            site.commit(link.group or "", link.source, 5, SINK_MARK)
+        for topic in ("clicks", "sums", "sums_errors", "ping", "pong"):
+            site.fill(topic)
+        for source, target in (("clicks", "sums"), ("ping", "pong"), ("pong", "ping")):
+            site.commit(f"sql-{target}", source, 10, SQL_MARK)
+        site.commit(MARKUP, "shop.orders", 2)
+
+        tables = [Link(name, f"shop.{name}") for name in TABLES]
+        error = f"the slot is gone {MARKUP}; --accept-loss copies all again"
+        site.report("shop", "capture", "stopped", *tables, origin="db/shop", last_error=error)
+        lake = Destination(topics="shop.*", format="delta", place="/lake")
+        copies[0] = replace(copies[0], bad_count=3)
+        site.report("lake", "sink", "running", *copies, destination=lake, lag_records=25)
+        more = {"query": "select 1 from clicks", "differences": (Difference("sums", LACKS),)}
+        site.report("sum", "sql", "differs", Link("clicks", "sums", "sql-sums"), **more)
+        site.report("payroll", "sink", "stuck")
+        hidden = ["shop.salaries", "_jobs.payroll"]
+        admin.create_acls(
+            "ANONYMOUS", operations="all", topics=hidden, groups="sink-salaries", permission="deny"
+        )
+        yield site
+
+
+@pytest.fixture(scope="module")
+def browser(site: Site) -> Iterator[TestClient]:
+    with TestClient(make_app(site.brokers.session), base_url="http://localhost:8080") as client:
+        yield client
+
+
+def test_topics_fold_and_a_cause_comes_before_its_effects(site: Site) -> None:
+    leaderless = Finding(Level.PROBLEM, "no leader", "", subjects=("shop.b-0",))
+    boxes = boxes_of(survey(site.brokers, deque()), [leaderless])
+    assert {box.label: {each.label for each in box.outputs} for box in boxes if box.outputs} == {
+        "db/shop": {"shop"},
+        "shop": {"shop.*", "shop.orders"},
+        "shop.*": {"lake"},
+        "shop.orders": {"lake", MARKUP},
+        "lake": {"/lake"},
+        "clicks": {"sum"},
+        "sum": {"sums", "sums_errors"},
+        "ping": {"sql-pong"},
+        "sql-pong": {"pong"},
+        "pong": {"sql-ping"},
+        "sql-ping": {"ping"},
+    }
+    assert [box.label for box in broken_steps(boxes)] == ["shop", "sum", "shop.*", "lake", MARKUP]
+
+
+def test_a_rate_needs_two_recent_samples() -> None:
+    samples: Samples = deque()
+    found = [
+        rates_of(samples, {"topic a": {TopicPartition("a", 0): end}}, now_s=now_s)
+        for now_s, end in ((0, 100), (2, 120), (4, 120), (500, 900))
+    ]
+    assert found == [{}, {"topic a": 10}, {"topic a": 5}, {}]
+
+
+def test_each_box_leads_to_a_page(browser: TestClient) -> None:
+    paths = re.findall(r'href="([^"]+)" class="step', browser.get("/pipeline").text)
+    assert len(paths) >= 15
+    for path in paths:
+        page = browser.get(html.unescape(path))
+        assert page.status_code == 200, path
+        assert MARKUP not in page.text
+    folded = browser.get("/topics?box=shop.a").text
+    assert re.findall(r'href="/topics/([^"]+)"', folded) == ["shop.a", "shop.b", "shop.c"]
+
+
+@pytest.mark.parametrize("path", ["/pipeline", "/topics"])
+def test_bookkeeping_is_hidden_and_rights_apply(browser: TestClient, path: str) -> None:
+    assert "_jobs" not in browser.get(path).text
+    everything = browser.get(f"{path}?internal=1").text
+    assert "_jobs.lake" in everything
+    assert not re.search("salaries|payroll", everything)
+    assert browser.get("/jobs/payroll").status_code == 404
+
+
+def test_pages_name_their_owner(site: Site, browser: TestClient) -> None:
+    site.admin.create_topic("windows", partitions=1, configs={"cleanup.policy": "compact"})
+    site.admin.produce("windows", [Record(key=b"k", value=b"{}", headers=[(WINDOW_HEADER, b"1")])])
+    browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
+    for path, words in {
+        "/topics/shop.a": "Written by the capture shop",
+        "/topics/windows": "Written by a query",
+        "/topics/clicks": "",
+        "/groups/sink-a": "The position of the sink lake",
+    }.items():
+        assert f'data-source="{path}/owner"' in browser.get(path).text
+        assert re.sub(r"<.*?>", "", browser.get(f"{path}/owner").text).strip() == words
+
+
+@pytest.mark.parametrize(
+    ("name", "texts"),
+    [
+        ("shop", ["db/shop", "has stopped at a possible loss", "--name=shop --accept-loss"]),
+        ("lake", ["/lake (delta)", "/lake/a: its table of bad records has 3 records"]),
+        ("sum", ["select 1 from clicks", "sums: it lacks 2 records, which sums_errors has"]),
+    ],
+)
+def test_the_page_and_the_command_agree(
+    site: Site, browser: TestClient, name: str, texts: list[str]
+) -> None:
+    printed, _ = run_here("-b", site.cluster.bootstrap_servers, "jobs", "describe", name)
+    for shown in (printed, browser.get(f"/jobs/{name}").text):
+        assert [text for text in texts if text not in shown] == []
+
+
+def test_a_record_can_not_suggest_a_command(site: Site) -> None:
+    cluster = ("-b", site.cluster.bootstrap_servers)
+    (problem,) = json.loads(run_here(*cluster, "jobs", "describe", "sum", "--json")[0])["problems"]
+    show, delete, _docs = (fix["command"] for fix in problem["fixes"])
+    assert delete == "raftlog topics delete sums_errors"
+    assert len(run_here(*cluster, *shlex.split(show)[1:])[0].splitlines()) == 10
+    assert "there is no job x" in run_here(*cluster, "jobs", "describe", "x", status=1)[1]
+
+
+@pytest.mark.parametrize(
+    "part",
+    [
+        "'salt'",
+        "'it''s salt'",
+        r"E'\' salt'",
+        r"'\' || 'salt'",
+        "$$salt$$",
+        "$a$ $$ salt $a$",
+        "-- it's salt\n 'salt'",
+        "/* /* */ salt */",
+        "\"it's\" || 'salt'",
+        "'salt",
+        "4711",
+    ],
+)
+def test_a_query_is_shown_without_secrets(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PIN", "4711")
+    shown = Redaction(Job("a", "sql", {"sql": ["${PIN}"]})).query(f"select id, {part} from t")
+    assert shown.startswith("select id,")
+    assert not re.search("salt|4711", shown)
+
+
+def test_a_database_is_shown_without_secrets() -> None:
+    assert without_login("postgresql://u:pw@db:1/shop?password=pw") == "db:1/shop"
+    for url in ("x://u:p/w@db", "x://u:p@w@db", "x://u:p?w@db", "x://db?password=p@w", "a=pw"):
+        assert without_login(url) is None
+
+
+@pytest.fixture
+def address(site: Site) -> Iterator[str]:
+    with listening("127.0.0.1", 0) as listener:
+        server = make_server(make_app(site.brokers.session))
+        thread = threading.Thread(target=server.run, args=([listener],))
+        thread.start()
+        yield f"http://localhost:{listener.getsockname()[1]}"
+        server.should_exit = True
+        thread.join()
+
+
+@needs_chromium
+@pytest.mark.long
+def test_the_map_in_a_browser(address: str) -> None:
+    problems: list[str] = []
+    urls: list[str] = []
+    expect.set_options(timeout=60_000)
+    with sync_playwright() as playwright:
+        page = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET).new_page()
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        page.on("pageerror", lambda error: problems.append(str(error)))
+        page.on("console", lambda message: problems.append(message.text))
+        page.on("request", lambda request: urls.append(request.url))
+        page.goto(f"{address}/pipeline")
+        expect(page.locator("#arrows path")).to_have_count(14)
+        expect(page.locator("#map > .step")).to_have_count(0)  # Those of the cycle have lanes too.
+        expect(page.locator(".first")).to_have_id("job-shop")
+        expect(page.locator(".first")).to_have_css("border-top-color", "rgb(179, 38, 30)")
+        page.emulate_media(color_scheme="dark")
+        expect(page.locator(".first")).to_have_css("border-top-color", "rgb(242, 135, 125)")
+
+        for width in (360, 1200):
+            page.set_viewport_size({"width": width, "height": 800})
+            places = page.evaluate(
+                "[...document.querySelectorAll('.step')].map(box => box.getBoundingClientRect())"
+            )
+            assert max(each["right"] for each in places) <= width
+            for one, later in combinations(places, 2):
+                assert one["right"] < later["left"] or one["bottom"] < later["top"]
+
+        for key in ("j", "ArrowRight", "ArrowRight", "ArrowDown", "ArrowLeft"):
+            page.keyboard.press(key)
+        page.locator("#job-shop").element_handle().wait_for_element_state("hidden")
+        expect(page.locator("#job-shop")).to_be_focused()  # Even after a refresh.
+        page.keyboard.press("Enter")
+        page.wait_for_url("**/jobs/shop")
+        page.get_by_role("button", name="Copy").first.press("Enter")
+        assert "--accept-loss" in page.evaluate("navigator.clipboard.readText()")
+
+        page.goto(f"{address}/pipeline")
+        page.get_by_role("searchbox").fill("clicks")
+        expect(page.locator(".step .name")).to_have_text(["clicks", "sum", "sums", "sums_errors"])
+    assert not problems
+    assert all(url.startswith(address) for url in urls)
