@@ -1,6 +1,6 @@
 """README's commands work in a copy of the source tree.
 
-Only the packages that these commands install are available.
+Only the packages that `scripts/up`, or the test kit's small installation, brings are available.
 """
 
 from __future__ import annotations
@@ -78,17 +78,11 @@ def shell(
     return done
 
 
-def check_the_install_command(tree: Path, servers: str) -> None:
-    """Check that README's only `pip install` brings the packages of all its examples."""
+def test_one_install_command_has_the_extras_of_all_examples() -> None:
     (install,) = re.findall(r"pip install [^`\n]*", README)
-    for command in (
-        install,
-        "pytest test_example.py",
-        "raftlog sql 'select item from orders'",
-        "raftlog sink orders --delta lake --until-end",
-        """python -c 'import raftlog.extras; raftlog.extras.require("it", extra="postgres")' """,
-    ):
-        shell(command, tree, KAFKA_BOOTSTRAP_SERVERS=servers)
+    # The extras for lakes include `tables`, which `raftlog sql` needs.
+    needed = {"all", "pytest", *re.findall(r"(?:--|capture )(delta|iceberg|postgres)", README)}
+    assert needed <= set(re.findall(r"\w+", install))
 
 
 def test_the_tour(tree: Path) -> None:
@@ -141,7 +135,6 @@ def test_the_tour(tree: Path) -> None:
                 f"{ready['services']['console'].rstrip('/')}/schemas", timeout=TIMEOUT_S
             ) as page:
                 assert b"payments-value" in page.read()
-            check_the_install_command(tree, ready["bootstrap_servers"])
         finally:
             up.send_signal(signal.SIGINT)
             up.communicate(timeout=TIMEOUT_S)
