@@ -9,6 +9,7 @@ Start in api.py.
 api.py             `raftlog.read` and `raftlog.write`
 client.py          finds a topic and its schema registry, and opens the topic as a table
 columns.py         the columns that every topic has, such as `_offset`
+temporary_database.py  a SQLite database for what may not fit into memory
 formats/           the Arrow types and values of Avro, Protobuf and JSON
 changes/           reads records as changes of a table: envelopes, and keys with tombstones
 

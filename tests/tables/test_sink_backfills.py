@@ -82,6 +82,27 @@ def test_a_backlog_of_new_rows_leaves_the_old_files(lake: Lake, topic: str, prod
 
 
 @only_delta
+@pytest.mark.parametrize("step", ["add", "keep_replaced"])
+def test_a_full_temporary_directory_is_named_and_loses_nothing(
+    lake: Lake, topic: str, produce: Any, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    with_room = getattr(lake_stage.LakeStage, step)
+
+    def without_room(stage: lake_stage.LakeStage, *arguments: Any) -> None:
+        stage._file.execute("PRAGMA max_page_count = 1")  # It can no longer grow.
+        with_room(stage, *arguments)
+
+    lake.open().alter.add_columns([Field("own", "long")])
+    produce(updates(KEYS, 1))
+    with monkeypatch.context() as patch:
+        patch.setattr(lake_stage.LakeStage, step, without_room)
+        assert "disk is full; set TMPDIR" in lake.refusal(topic, "--upsert")
+    assert lake.column() == [0] * len(KEYS)
+    lake.sink(topic, "--upsert")
+    assert lake.column() == [1] * len(KEYS)
+
+
+@only_delta
 def test_a_commit_waits_for_one_large_transaction(
     cluster: Cluster, lake: Lake, topic: str, produce: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -165,7 +165,7 @@ class Sink:
         self._report_lag()
 
     def _pause(self) -> None:
-        if self._lake and self._lake.awaited is not None:
+        if self._lake and self._lake.awaited_transaction is not None:
             self._turn.prolong()
         elif self._turn.is_limited:
             raise TurnOver
@@ -269,7 +269,7 @@ class Sink:
         self._guard.check_unread()
         unread = self._cursor.unread(held, self.output.repeated_ends or {})
         if self._lake:
-            self._lake.make_room(count_of(unread), self._turn)
+            self._lake.prolong_for_backlog(count_of(unread), self._turn)
         with self._cursor.chunks(unread, *self._builder.chunk_limits) as chunks:
             for raw, covered in chunks:
                 is_next = self._guard.check_chunk(

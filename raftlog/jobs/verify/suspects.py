@@ -13,15 +13,13 @@ the source could be in both readings of the copy, and would look extra.
 
 from __future__ import annotations
 
-import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 import msgspec
 
-from raftlog.client.errors import ClientError
+from raftlog.tables.temporary_database import temporary_database, temporary_file_errors
 
 from .results import Example, Kind, Rows
 
@@ -31,7 +29,6 @@ PAGE_KEYS: Final = 1000
 EXAMPLES_MAX: Final = 10  # Of each kind.
 CELL_DIGEST_BYTES: Final = 4
 DEFINITIONS: Final = """
-PRAGMA journal_mode = OFF;
 PRAGMA temp_store = FILE;
 CREATE TABLE reading (side, key, digest, version, cells, weight);
 CREATE TABLE suspect_reading (key, side, count, digest, version, cells, PRIMARY KEY (key, side));
@@ -102,18 +99,16 @@ class Suspects:
     """The suspects of all tables. All methods raise ClientError."""
 
     def __init__(self) -> None:
-        # Without a name, SQLite uses a temporary file that it deletes, and caches 2 MiB of it.
-        self._file = sqlite3.connect("")
-        with _file_errors():
-            self._file.executescript(DEFINITIONS)
+        self._file = temporary_database(DEFINITIONS, owner=self)
 
     def close(self) -> None:
         self._file.close()
 
+    @temporary_file_errors()
     def forget(self, name: str) -> None:
-        with _file_errors():
-            self._file.execute("DELETE FROM suspects WHERE name = ?", [name])
+        self._file.execute("DELETE FROM suspects WHERE name = ?", [name])
 
+    @temporary_file_errors()
     def add_round(
         self, name: str, *, copy: Iterable[Row], source: Iterable[Row], is_first: bool
     ) -> Counter[int]:
@@ -122,18 +117,17 @@ class Suspects:
         Return how many more rows each side has for these keys than in the round before.
         """
         corrections: Counter[int] = Counter()
-        with _file_errors():
-            self._file.executescript("DELETE FROM reading; DELETE FROM suspect_reading")
-            for side, rows in ((COPY, copy), (SOURCE, source)):
-                self._file.executemany(f"INSERT INTO reading VALUES ({side}, ?, ?, ?, ?, ?)", rows)
-            if is_first:
-                self._file.execute(FIND_SUSPECTS, [name])
-            self._file.execute(KEEP_SUSPECTS, [name])
-            for key, before in self._undecided(name):
-                now = self._judge(name, key, before)
-                if before is not None:
-                    corrections[COPY] += now.copy.count - before.copy.count
-                    corrections[SOURCE] += now.source.count - before.source.count
+        self._file.executescript("DELETE FROM reading; DELETE FROM suspect_reading")
+        for side, rows in ((COPY, copy), (SOURCE, source)):
+            self._file.executemany(f"INSERT INTO reading VALUES ({side}, ?, ?, ?, ?, ?)", rows)
+        if is_first:
+            self._file.execute(FIND_SUSPECTS, [name])
+        self._file.execute(KEEP_SUSPECTS, [name])
+        for key, before in self._undecided(name):
+            now = self._judge(name, key, before)
+            if before is not None:
+                corrections[COPY] += now.copy.count - before.copy.count
+                corrections[SOURCE] += now.source.count - before.source.count
         return corrections
 
     def _undecided(self, name: str) -> Iterator[tuple[str, Both | None]]:
@@ -161,11 +155,12 @@ class Suspects:
             )
         return now
 
+    @temporary_file_errors()
     def undecided_keys(self, name: str, *, count_max: int) -> list[str]:
         query = "SELECT key FROM suspects WHERE name = ? AND verdict = 'undecided' LIMIT ?"
-        with _file_errors():
-            return [key for (key,) in self._file.execute(query, [name, count_max])]
+        return [key for (key,) in self._file.execute(query, [name, count_max])]
 
+    @temporary_file_errors()
     def summary(self, name: str, *, key: list[str], columns: list[str]) -> Rows:
         """Count the verdicts of a table, whose compared columns have these names."""
         counts: Counter[str] = Counter()
@@ -173,16 +168,15 @@ class Suspects:
         changed_columns: Counter[str] = Counter()
         examples = []
         query = "SELECT key, last, verdict FROM suspects WHERE name = ?"
-        with _file_errors():
-            for text, last, kind in self._file.execute(query, [name]):
-                both = msgspec.msgpack.decode(last, type=Both)
-                counts[kind] += max(abs(both.copy.count - both.source.count), 1)
-                changed = _changed_columns(both, columns) if kind == "changed" else []
-                changed_columns.update(changed)
-                if key and shown[kind] < EXAMPLES_MAX:
-                    shown[kind] += 1
-                    values = dict(zip(key, msgspec.json.decode(text), strict=True))
-                    examples.append(Example(kind, values, changed))
+        for text, last, kind in self._file.execute(query, [name]):
+            both = msgspec.msgpack.decode(last, type=Both)
+            counts[kind] += max(abs(both.copy.count - both.source.count), 1)
+            changed = _changed_columns(both, columns) if kind == "changed" else []
+            changed_columns.update(changed)
+            if key and shown[kind] < EXAMPLES_MAX:
+                shown[kind] += 1
+                values = dict(zip(key, msgspec.json.decode(text), strict=True))
+                examples.append(Example(kind, values, changed))
         return Rows(**counts, changed_columns=dict(changed_columns), examples=examples)
 
 
@@ -195,14 +189,3 @@ def _changed_columns(both: Both, columns: list[str]) -> list[str]:
         for place, column in enumerate(columns)
         if cell(both.copy, place) != cell(both.source, place)
     ]
-
-
-@contextmanager
-def _file_errors() -> Iterator[None]:
-    try:
-        yield
-    except sqlite3.OperationalError as error:
-        raise ClientError(
-            f"can't write the temporary file of the comparison: {error}; "
-            "the variable TMPDIR names another directory"
-        ) from None

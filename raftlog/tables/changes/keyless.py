@@ -10,24 +10,19 @@ Copies store the keys, so their form must never change.
 from __future__ import annotations
 
 import sqlite3
-import weakref
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
 
-from raftlog.client.errors import ClientError
+from raftlog.tables.temporary_database import temporary_database, temporary_file_errors
 
 from .change import DELETE, TRUNCATE, Change
 
 DIGEST_BYTES: Final = 12
-SCHEMA: Final = """
-PRAGMA journal_mode = OFF;
-CREATE TABLE rows (digest, key, PRIMARY KEY (digest, key)) WITHOUT ROWID;
-"""
+SCHEMA: Final = "CREATE TABLE rows (digest, key, PRIMARY KEY (digest, key)) WITHOUT ROWID"
 ADD: Final = f"INSERT OR IGNORE INTO rows VALUES (substr(:key, -{2 * DIGEST_BYTES}), :key)"
 # A table can have rows that were written ahead of its offsets. Only earlier ones count.
 NEWEST: Final = "SELECT max(key) FROM rows WHERE digest = ? AND key < ?"
@@ -50,20 +45,20 @@ def row_key(offset: int, digest: str = "") -> str:
 class KeylessRows:
     """The keys of the rows that exist, in a temporary file. The methods raise ClientError."""
 
+    @temporary_file_errors()
     def add(self, keys: Iterable[str]) -> None:
-        with _errors():
-            self._file.executemany(ADD, ({"key": key} for key in keys))
+        self._file.executemany(ADD, ({"key": key} for key in keys))
 
+    @temporary_file_errors()
     def match(self, changes: Sequence[Change]) -> Sequence[Change]:
         """Follow these changes, and return them. Each that removes a row gets its `old_key`."""
-        with _errors():
-            for change in changes:
-                if change.old_digest is not None:
-                    change.old_key = self._remove(change.old_digest, before=change.offset)
-                if change.op == TRUNCATE and change.partition == 0:
-                    self._file.execute("DELETE FROM rows")
-                elif change.is_keyless and change.op != DELETE:
-                    self._file.execute(ADD, {"key": change.key})
+        for change in changes:
+            if change.old_digest is not None:
+                change.old_key = self._remove(change.old_digest, before=change.offset)
+            if change.op == TRUNCATE and change.partition == 0:
+                self._file.execute("DELETE FROM rows")
+            elif change.is_keyless and change.op != DELETE:
+                self._file.execute(ADD, {"key": change.key})
         return changes
 
     def _remove(self, digest: str, *, before: int) -> str | None:
@@ -73,19 +68,4 @@ class KeylessRows:
 
     @cached_property
     def _file(self) -> sqlite3.Connection:
-        # The sinks of a pattern take their turns on different threads.
-        file = sqlite3.connect("", check_same_thread=False)
-        weakref.finalize(self, file.close)
-        file.executescript(SCHEMA)
-        return file
-
-
-@contextmanager
-def _errors() -> Iterator[None]:
-    try:
-        yield
-    except sqlite3.Error as error:
-        raise ClientError(
-            f"can't index the rows of a table without a key in a temporary file: {error}; "
-            "set TMPDIR to a directory with more room"
-        ) from None
+        return temporary_database(SCHEMA, owner=self)

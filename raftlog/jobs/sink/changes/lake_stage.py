@@ -1,16 +1,15 @@
 """Keeps the net effect of changes in a temporary file, until a Delta or Iceberg table takes them.
 
-The file is a SQLite database without a name, so a crash leaves nothing behind, and memory does
-not grow with the table. It has the rows of each chunk as one part, and the place of each key's
-newest row. A small stage never leaves SQLite's cache.
+The file has the rows of each chunk as one part, and the place of each key's newest row. A key is
+stored as its rank: with its length in front, so that numbers sort by value.
+
+The table's offsets only move with the commit. So after a crash or a full disk, the sink reads the
+staged records again.
 """
 
 from __future__ import annotations
 
-import sqlite3
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from functools import cached_property
 from itertools import groupby
 from operator import itemgetter
@@ -20,18 +19,17 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.client.errors import ClientError
 from raftlog.tables.changes.arrow_rows import arrow_type, changes_of, retyped, table_of
 from raftlog.tables.changes.change import NO_HORIZON, Change, NetChanges, Refusal, RowId
 from raftlog.tables.changes.layout import EVENT_US, ChangeLayout
 from raftlog.tables.columns import KEY, PARTITION
+from raftlog.tables.temporary_database import temporary_database, temporary_file_errors
 
 from ..bad_records.replaced_records import RecordId
 from ..stores.store import LakeStore, State
 from .migrations import Migration
 
 SCHEMA: Final = """
-PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -8192;
 CREATE TABLE parts (number INTEGER PRIMARY KEY, rows BLOB);
 -- A deleted key has no part. `is_update` is false once the key was deleted.
@@ -40,6 +38,7 @@ CREATE TABLE newest (
 ) WITHOUT ROWID;
 -- The part `old` has values of the table's rows that `part` replaces.
 CREATE TABLE replaced (part, old, PRIMARY KEY (part, old));
+-- The keys of the current search in `newest`, each with its row number in a file of the table.
 CREATE TABLE wanted (rank, partition, number);
 """
 UPSERT: Final = """
@@ -81,10 +80,7 @@ class LakeStage:
         self._store = store
         self._layout = layout
         self._migration = migration
-        self._file = sqlite3.connect("", check_same_thread=False)
-        self._file.executescript(SCHEMA)
-        # A stage among a sink's buffered parts is dropped without a call of `close`.
-        weakref.finalize(self, self._file.close)
+        self._file = temporary_database(SCHEMA, owner=self)
         self._truncated: set[int] = set()
         self._truncated_before = NO_HORIZON
         self._good_count = 0
@@ -94,36 +90,39 @@ class LakeStage:
         """Return the number of good records that were added."""
         return self._good_count
 
+    @temporary_file_errors()
     def add(self, changes: list[Change]) -> None:
         net = NetChanges(horizon=NO_HORIZON if self._migration else self._layout().horizon)
         run = self._file.executemany
-        with self._errors():
-            # A placeholder may stand for a value that is staged already.
-            lacking = [each for each in changes if each.unavailable]
-            row_ids = {(each.partition, each.key) for each in lacking if each.key is not None}
-            self._want((*ranked, None) for ranked in _ranked(row_ids))
-            for rows, placeholder_counts, _ in self.parts(MATCHES):
-                net.add(changes_of(rows, self._layout(), placeholder_counts))
-            net.add(changes)
+        # A placeholder may stand for a value that is staged already.
+        lacking = [each for each in changes if each.unavailable]
+        row_ids = {(each.partition, each.key) for each in lacking if each.key is not None}
+        self._want((*ranked, None) for ranked in _ranked(row_ids))
+        for rows, placeholder_counts, _ in self.parts(MATCHES):
+            net.add(changes_of(rows, self._layout(), placeholder_counts))
+        net.add(changes)
 
-            run("DELETE FROM newest WHERE partition = ?", [(each,) for each in net.truncated])
-            run("REPLACE INTO newest VALUES (?, ?, NULL, NULL, 0, 0)", _ranked(net.deleted))
-            newest = list(net.rows.values())
-            part = self._write_part(table_of(newest, self._layout()))
-            places = [
-                (rank, partition, part, position, len(newest[position].unavailable))
-                for position, (rank, partition) in enumerate(_ranked(net.rows))
-            ]
-            run(UPSERT, sorted(places, key=itemgetter(0)))  # This visits each page only once.
+        run("DELETE FROM newest WHERE partition = ?", [(each,) for each in net.truncated])
+        run("REPLACE INTO newest VALUES (?, ?, NULL, NULL, 0, 0)", _ranked(net.deleted))
+        newest = list(net.rows.values())
+        part = self._write_part(table_of(newest, self._layout()))
+        places = [
+            (rank, partition, part, position, len(newest[position].unavailable))
+            for position, (rank, partition) in enumerate(_ranked(net.rows))
+        ]
+        run(UPSERT, sorted(places, key=itemgetter(0)))  # This visits each page only once.
         self._truncated |= net.truncated
         self._truncated_before = max(self._truncated_before, net.truncated_before)
         self.unavailable.update(*(each.unavailable for each in lacking))
         self._good_count += len([each for each in changes if each.error is None])
 
     def parts(self, source: str = "newest") -> Iterator[tuple[pa.Table, Sequence[int], pa.Table]]:
-        """Yield the newest rows of each part, their numbers of placeholders, and `_replaced_by`."""
-        query = f"SELECT part, position, placeholder_count FROM {source} WHERE part ORDER BY 1, 2"
-        with self._errors():
+        """Yield each part's newest rows, their placeholder counts, and the rows they replace."""
+        query = (
+            f"SELECT part, position, placeholder_count FROM {source} "
+            "WHERE part IS NOT NULL ORDER BY part, position"
+        )
+        with temporary_file_errors():
             for part, places in groupby(self._file.execute(query), itemgetter(0)):
                 _, positions, counts = map(list, zip(*places, strict=True))
                 yield self._rows(part, positions), counts, self._replaced_by(part, positions)
@@ -148,11 +147,13 @@ class LakeStage:
 
     # --- merging, after the last `add`; `ids` are the partitions, keys and times of a file ---
 
+    @temporary_file_errors()
     def may_touch(self, rank_range: tuple[str, str] | None) -> bool:
         """True if a file may have changed rows. None means that its keys are not known."""
         query = "SELECT 1 FROM newest" + (" WHERE rank BETWEEN ? AND ?" if rank_range else "")
         return bool(self._truncated or self._file.execute(query, rank_range or ()).fetchone())
 
+    @temporary_file_errors()
     def gone_among(self, ids: pa.Table) -> tuple[np.ndarray, str | None]:
         """Tell which rows are removed or replaced.
 
@@ -170,11 +171,13 @@ class LakeStage:
         split = found["number"][found["has_row"] & ~is_gone[found["number"]]]
         return is_gone, ids[KEY][split[0]].as_py() if len(split) else None
 
+    @temporary_file_errors()
     def split_key(self) -> str | None:
         """Return a key that has new rows in several partitions."""
         query = "SELECT rank FROM newest GROUP BY rank HAVING count(part) > 1 LIMIT 1"
         return next((rank[LENGTH_DIGITS:] for (rank,) in self._file.execute(query)), None)
 
+    @temporary_file_errors()
     def keep_replaced(self, ids: pa.Table, rows: pa.Table) -> None:
         """Keep those rows that are replaced, without a delete or a truncation in between."""
         self._want_untruncated(ids)
@@ -193,6 +196,7 @@ class LakeStage:
         rows = pa.concat_tables(self._read_part(old) for (old,) in found)
         return rows.take(pc.index_in(pa.array(positions), rows[KEY]))
 
+    @temporary_file_errors()
     def forget_replaced(self) -> None:
         self._file.execute("DELETE FROM replaced")
 
@@ -204,7 +208,8 @@ class LakeStage:
             is_older = pc.less(ids[EVENT_US], time_us).fill_null(False)
             is_truncated |= np.asarray(is_older) & (ids[PARTITION].to_numpy() != partition)
         is_wanted = ~is_truncated
-        if len(self._first_keys) < KEYS_IN_MEMORY_MAX:  # Arrow is much faster than SQLite.
+        # If all staged keys are in memory, Arrow narrows the search much faster than SQLite.
+        if len(self._first_keys) < KEYS_IN_MEMORY_MAX:
             is_wanted &= np.asarray(pc.is_in(ids[KEY], self._first_keys))
         wanted = ids.filter(is_wanted)
         columns = ranks_of(wanted[KEY]), wanted[PARTITION], np.flatnonzero(is_wanted)
@@ -239,13 +244,3 @@ class LakeStage:
             if rows.schema.field(index).type != arrow_type(column.arrow_kind):
                 rows = rows.set_column(index, column.name, retyped(rows[index], column))
         return rows
-
-    @contextmanager
-    def _errors(self) -> Iterator[None]:
-        try:
-            yield
-        except sqlite3.Error as error:
-            raise ClientError(
-                f"{self._store.place}: can't keep its changes in a temporary file: {error}; "
-                "set TMPDIR to a directory with room for the table"
-            ) from None

@@ -47,10 +47,10 @@ TRANSACTION_PAUSE_S_MAX: Final = 5.0  # No event marks the end of a transaction,
 
 
 class LakeTable(ChangeTable):
-    _transaction: object = None  # When the source has committed the last record that was read.
+    _transaction: object = None  # The last record's transaction, identified by its commit time.
     _record_count = 0  # The size of the chunks that have ended in that transaction.
     _read_s = 0.0
-    awaited: object = None  # The transaction for which a commit waits.
+    awaited_transaction: object = None  # A commit that is due waits for its end.
 
     @property
     def _store(self) -> LakeStore:
@@ -167,7 +167,7 @@ class LakeTable(ChangeTable):
 
     # --- collecting a backlog ---
 
-    def make_room(self, record_count: int, turn: Turn) -> None:
+    def prolong_for_backlog(self, record_count: int, turn: Turn) -> None:
         """Call it before reading. A turn can't end while changes are staged."""
         if (
             record_count >= LONG_TURN_RECORDS_MIN
@@ -191,10 +191,12 @@ class LakeTable(ChangeTable):
         is_arriving = (
             self._record_count >= LARGE_TRANSACTION_RECORDS_MIN
             and time.monotonic() < self._read_s + TRANSACTION_PAUSE_S_MAX
-            and self.awaited in (None, self._transaction)
+            and self.awaited_transaction in (None, self._transaction)
         )
-        self.awaited = self._transaction if is_arriving and self._is_worth_collecting else None
-        return self.awaited is not None
+        self.awaited_transaction = (
+            self._transaction if is_arriving and self._is_worth_collecting else None
+        )
+        return self.awaited_transaction is not None
 
     @property
     def _is_worth_collecting(self) -> bool:
