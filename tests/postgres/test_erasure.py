@@ -148,6 +148,19 @@ def test_a_table_that_began_empty_is_erased_but_not_one_that_was_left_out(
     assert [pipeline.ops(each) for each in ("t", "renamed", "old")] == ["", "rr", "r"]
 
 
+def test_a_clock_that_was_behind_does_not_empty_a_dropped_table_early(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pipeline.database.run(PLAIN + KEPT + "('a', 'a', 1); CREATE TABLE u (id int PRIMARY KEY)")
+    pipeline.capture("public.*")
+    pipeline.database.run("DROP TABLE t")
+    with monkeypatch.context() as patch:
+        patch.setattr("raftlog.jobs.capture.erasure.time", SimpleNamespace(time_ns=lambda: 10**9))
+        pipeline.capture("public.*")
+    pipeline.capture("public.*")
+    assert pipeline.ops("t") == "rr"
+
+
 def test_the_configs_of_the_user_never_expire_current_rows() -> None:
     own = {"retention.ms": "1000", "min.compaction.lag.ms": str(10**10)}
     keyed = event_configs(own, has_key=True)

@@ -150,7 +150,8 @@ class Attempt:
                 publication_owner_oid=publication.owner_oid,
             )
         self._tables.review(survey)
-        unerased = list(self._eraser.review(survey))
+        server = self._database.server()
+        unerased = list(self._eraser.review(survey, database_ms=server.now_ms))
         pending = self._tables.pending(survey)
         self._writer.commit()
         if self._stream is not None:
@@ -168,7 +169,6 @@ class Attempt:
             if name in self._state.tables or name in reasons
         )
         self._progress.table_problems = [text for name, text in problems if name in options.tables]
-        server = self._database.server()
         awaited = [self._blocker, *(f"the lock on {name}" for name in self._locked)]
         self._progress.warnings = [
             *(f"a snapshot waits for {each} to end" for each in awaited if each and pending),

@@ -41,6 +41,7 @@ SESSION_SQL: Final = (
 SERVER_QUERY: Final = """
 SELECT current_database() AS database, quote_ident(current_database()) AS quoted_database,
     quote_ident(current_user) AS quoted_user, pg_is_in_recovery() AS is_standby,
+    (extract(epoch FROM now()) * 1000)::int8 AS now_ms,
     current_setting('wal_level') AS wal_level,
     current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
     current_setting('max_replication_slots')::int AS slots_max,
@@ -108,6 +109,7 @@ class Server(NamedTuple):
     quoted_database: str
     quoted_user: str
     is_standby: bool
+    now_ms: int
     wal_level: str
     keeps_all_wal: bool
     slots_max: int

@@ -6,6 +6,10 @@
 - The newest event of a row may have stale values: in `before`, in the header with its old key, or
   in a dropped column. After two periods, the rows are sent again, so that compaction removes it.
 
+A wrong clock of the capture must not empty a table early. If it is behind, the period begins by the
+database's clock. If it is ahead, the brokers refuse the commit that precedes the deletion, because
+of `message.timestamp.after.max.ms`.
+
 See records/captured/erasure.py for the period.
 """
 
@@ -46,12 +50,13 @@ class Eraser:
         self._state = writer.state
         self._rereads = rereads
 
-    def review(self, survey: Survey) -> Iterator[str]:
+    def review(self, survey: Survey, *, database_ms: int) -> Iterator[str]:
         """Do what is due, and yield a warning for each table where that is not possible."""
         now_ms = time.time_ns() // 1_000_000
         described = [each for each in self._state.tables.values() if each.description]
         for known in described:
-            self._state.remains[known.topic] = self._observed(known, survey, now_ms)
+            remains = self._observed(known, survey, max(now_ms, database_ms))
+            self._state.remains[known.topic] = remains
         topics = [each.topic for each in described if self._state.remains[each.topic].oldest_ms]
         configs = visible_configs(self._brokers, TOPIC, topics, [PERIOD, "cleanup.policy"])
         for known in (each for each in described if each.topic in configs):
