@@ -189,3 +189,19 @@ def test_late_copies_continue_at_a_truncation(
     pipeline.capture("t")
     assert sorted(pipeline.ops("t")) == list("cctt")
     assert copied_ids("late") == copied_ids("new") == {"kept", "b"}
+
+
+def test_a_consumer_keeps_its_offset_in_an_emptied_topic(
+    pipeline: Pipeline, pass_days: Callable[[float], None]
+) -> None:
+    pipeline.database.run(PLAIN + KEPT + "('a', 'a', 1)")
+    pipeline.database.run("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1)")
+    pipeline.capture("public.*")
+    next_offset = pipeline.events("t")[-1].offset + 1
+    pipeline.database.run("DROP TABLE t, u; CREATE TABLE v (id int PRIMARY KEY)")
+    pipeline.capture("public.*")
+    pipeline.command("configs", "unset", "topic", pipeline.topic("u"), "max.compaction.lag.ms")
+    pass_days(10)
+    assert f"emptying {pipeline.topic('t')}" in pipeline.capture("public.*")
+    assert (pipeline.ops("t"), pipeline.ops("u")) == ("", "r")
+    assert pipeline.definition("t").snapshot.start_offsets == {0: next_offset}

@@ -69,7 +69,9 @@ class Attempt:
             self._writer.batch,
             progress.say,
         )
-        self._eraser = Eraser(options, brokers, self._writer, Rereads(database, waits=False))
+        self._eraser = Eraser(
+            options, brokers, self._writer, Rereads(database, waits=False), progress.say
+        )
         self._writer.repeat_definitions()
 
     def close(self) -> None:

@@ -16,7 +16,7 @@ See records/captured/erasure.py for the period.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
@@ -42,13 +42,19 @@ class Eraser:
     """Erases for one attempt. Methods raise ClientError and psycopg.Error."""
 
     def __init__(
-        self, options: CaptureOptions, brokers: Brokers, writer: Writer, rereads: Rereads
+        self,
+        options: CaptureOptions,
+        brokers: Brokers,
+        writer: Writer,
+        rereads: Rereads,
+        say: Callable[[str], object],
     ) -> None:
         self._options = options
         self._brokers = brokers
         self._writer = writer
         self._state = writer.state
         self._rereads = rereads
+        self._say = say
 
     def review(self, survey: Survey, *, database_ms: int) -> Iterator[str]:
         """Do what is due, and yield a warning for each table where that is not possible."""
@@ -113,8 +119,11 @@ class Eraser:
         if is_gone:
             keys = [TopicPartition(topic, number) for number in range(known.partition_count)]
             bounds = bounds_of(self._brokers, keys, is_committed=False)
-            cut = {key.partition: end for key, (_, end) in bounds.items()}
+            # The last commit marker stays, because a consumer's committed offset is before it.
+            ends = self._state.end_offsets(topic)
+            cut = {n: max(start, ends.get(n, 0)) for (_, n), (start, _) in bounds.items()}
             snapshot = Snapshot(max(remains.gone_ms, snapshot.number + 1), False, cut, cut)
+            self._say(f"{known.name}: it no longer exists; emptying {topic} and its copies")
         else:
             cut = due[-1].offsets
         # Readers must know first that the table begins there, or they would report a loss.
@@ -137,6 +146,7 @@ class Eraser:
             return None
         if not self._rereads.is_small(survey.tables[known.name]):
             return f"it is too large to read unasked; run: {snapshot_command(self._options, known)}"
+        self._say(f"{known.name}: sending its rows again, so that compaction erases old values")
         self._state.change_table(known.name, snapshot="running", last_key=())
         self._state.change_remains(known.topic, stale_ms=0)
         return None

@@ -65,10 +65,11 @@ def gone_warning(definition: Definition, *, holder: str) -> str | None:
     """Return why no further change of the table will come, or None."""
     name = definition.name
     is_emptied = definition.snapshot.start_offsets == definition.snapshot.end_offsets
-    has = "no longer has" if is_emptied else "has"
+    has = "has its last rows, but erasure may delete them (`raftlog docs capture`)"
+    rows = f"{holder} no longer has its rows" if is_emptied else f"{holder} {has}"
     return {
-        "dropped": f"the table {name} was dropped; {holder} {has} its last rows",
-        "renamed": f"the table {name} is now {definition.renamed_to}; {holder} {has} its old rows",
+        "dropped": f"the table {name} was dropped; {rows}",
+        "renamed": f"the table {name} is now {definition.renamed_to}; {rows}",
         "removed": f"the capture {definition.capture} was removed, so later changes are missing",
     }.get(definition.status)
 
