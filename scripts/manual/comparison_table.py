@@ -100,9 +100,18 @@ def written(page: str, workloads: Mapping[str, Workload], *, other: str) -> str:
     header = [f"| what | raftlog | {other} | times as good |", "|---|--:|--:|--:|"]
     blocks = []
     for name, workload in workloads.items():
-        table = "\n".join([*header, *map(_written_row, workload.rows)])
+        lines = [_written_row(row) for row in workload.rows if _is_shown(row)]
+        table = "\n".join([*header, *lines])
         blocks += [f"{HEADING} `{name}`", f"{workload.machine}.", table]
     return between(page, MARKER, joined(blocks))
+
+
+def _is_shown(row: Row) -> bool:
+    """True for a row that compares both systems, except a resource of which raftlog needs less."""
+    if row.theirs in (MISSING, ""):
+        return False
+    is_resource = row.is_detail and any(word in row.what for word in ("CPU", "memory"))
+    return not is_resource or row.ratio is None or row.ratio < 1
 
 
 def _written_row(row: Row) -> str:

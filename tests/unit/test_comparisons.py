@@ -28,7 +28,7 @@ def made_up(runs: int, kinds: Kinds) -> Comparison:
         kinds,
         lambda _: next(values),
         Measure("writes", "/s"),
-        Measure("  their CPU time", "µs"),
+        Measure("  their latency", "µs"),
     )
 
 
@@ -56,12 +56,11 @@ def test_the_medians_reach_the_page_although_another_workload_fails(
     assert beside_kafka.compare(["logins", "tls"], KINDS, runs=3, path=saved) == ["logins"]
     assert "logins" in write_page([saved], docs)
     text = page.read_text(encoding="utf-8")
-    rows = [Row("writes", "2,000 /s", "4,000 /s"), Row("  their CPU time", "2.00 µs", "4.00 µs")]
+    rows = [Row("writes", "2,000 /s", "4,000 /s"), Row("  their latency", "2.00 µs", "4.00 µs")]
     assert comparison_table.read(text) == before | {"tls": Workload(this_machine(), rows)}
     assert f"Python {platform.python_version()}" in this_machine()
     assert (
-        "| writes | 2,000 /s | 4,000 /s | **0.50** |\n"
-        "| … their CPU time | 2.00 µs | 4.00 µs | 2.0 |"
+        "| writes | 2,000 /s | 4,000 /s | **0.50** |\n| … their latency | 2.00 µs | 4.00 µs | 2.0 |"
     ) in text
     assert ">writes<" in (docs / pages.PLOT).read_text(encoding="utf-8")
 
@@ -100,6 +99,14 @@ def test_a_floor_does_not_stand_in_the_column_of_raftlog() -> None:
     floor = Measure("  floor: a stub", "/s", samples=[68_399])
     result = Result("", {kind.name: [floor] for kind in KINDS})
     assert result.rows(KafkaCluster.name) == [Row("  floor: a stub (68,400 /s)", "", "")]
+
+
+def test_the_page_leaves_out_details_but_no_loss() -> None:
+    shown = [Row("writes", "2 /s", "1 /s"), Row("  CPU of the leader", "2 µs", "1 µs")]
+    left_out = [Row("  CPU of the client", "1 µs", "2 µs"), Row("stop", "1 s", "-")]
+    workloads = {"tls": Workload("m", shown + left_out)}
+    page = comparison_table.written(pages.comparison_page(), workloads, other="Kafka")
+    assert comparison_table.read(page) == {"tls": Workload("m", shown)}
 
 
 def test_results_without_a_row_of_the_summary_are_refused(docs: Path) -> None:

@@ -46,20 +46,25 @@ def in_full(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
     lines = []
     for group, features in groups.items():
         exceptions = {name: exceptions_of(results, group, name) for name in features}
-        lines += [f"### {group.capitalize()}", ""]
-        if everywhere := [name for name, text in exceptions.items() if not text]:
-            lines += [*textwrap.wrap(f"All clients: {'; '.join(everywhere)}.", COLUMNS_MAX), ""]
-        if rows := [f"| {name} | {text} |" for name, text in exceptions.items() if text]:
-            lines += ["| feature | exceptions |", "|---|---|", *rows, ""]
+        lines += section(group.capitalize(), exceptions)
     for heading, cells in results.programs.items():
         if cells:
-            lines += [f"### {heading}", "", "| test | result |", "|---|---|"]
-            lines += [*(f"| {name} | {cell.shown} |" for name, cell in cells.items()), ""]
+            lines += section(heading, {name: cell.shown for name, cell in cells.items()})
     if failures := results.failures():
         lines += ["What fails:", "", *(f"- {failure}" for failure in failures), ""]
     if results.skipped:
         lines += ["Skipped:", "", *(f"- {reason}" for reason in results.skipped), ""]
     return "\n".join(lines)
+
+
+def section(heading: str, outcomes: Mapping[str, str]) -> list[str]:
+    """Return the lines of a list, with one item for all tests that have the same outcome."""
+    lines = [f"### {heading}", ""]
+    for outcome in dict.fromkeys(outcomes.values()):
+        names = "; ".join(name for name in outcomes if outcomes[name] == outcome)
+        item = f"- *{outcome or 'all clients'}:* {names}"
+        lines += textwrap.wrap(item, COLUMNS_MAX, subsequent_indent="    ", break_on_hyphens=False)
+    return [*lines, ""]
 
 
 def exceptions_of(results: Results, group: str, feature: str) -> str:
@@ -71,7 +76,7 @@ def exceptions_of(results: Results, group: str, feature: str) -> str:
             name_without_version = client.partition(" ")[0]
             clients_by_outcome.setdefault(outcome, []).append(name_without_version)
     return "; ".join(
-        f"{outcome}: {', '.join(clients)}" for outcome, clients in clients_by_outcome.items()
+        f"{outcome} in {', '.join(clients)}" for outcome, clients in clients_by_outcome.items()
     )
 
 
