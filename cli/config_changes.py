@@ -12,9 +12,20 @@ from typing import Final
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
-from raftlog.admin.queries.configs import APPEND, DELETE, SET, SUBTRACT, Change, Resource
+from raftlog.admin.queries.configs import (
+    APPEND,
+    DELETE,
+    SET,
+    SUBTRACT,
+    TOPIC,
+    Change,
+    Resource,
+    visible_configs,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.config.successors import RETENTION_LIMITS
+from raftlog.records.captured.erasure import alter_command
 
 from .command import CommandSession
 from .outcomes import Outcome, report
@@ -42,6 +53,7 @@ def change(
     with Brokers(session) as brokers:
         if _show_losses(brokers, resources, changes) and not validate_only:
             confirm("Give this up?", yes=yes)
+        tables = _tables_at_risk(brokers, resources, changes)
         unknown = connect(ConfigAdmin, brokers).alter_configs(
             resources[0].kind,
             [resource.fields["name"] for resource in resources],
@@ -54,6 +66,12 @@ def change(
         )
         if not failed and (topic := given[SET].get(TOPIC_NAME)):
             _check_dead_letter_topic(brokers, topic, resources[0].fields["name"])
+    if altered := [name for name in tables if name not in failed]:
+        undo = alter_command(altered, dict.fromkeys(RETENTION_LIMITS, "-1"))
+        print_warning(
+            "raftlog: with cleanup.policy=compact,delete, retention also deletes the newest record "
+            f"of a key, such as a current row of a captured table; to keep them, run: {undo}"
+        )
     for name in unknown:
         print_warning(f"raftlog: there is no config {name!r}; check its spelling")
     made = [
@@ -73,6 +91,19 @@ def change(
         ),
         summary={"changes": made, "validate_only": validate_only},
     )
+
+
+def _tables_at_risk(
+    brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
+) -> list[str]:
+    """Return the topics that keep every key only until these changes give them a retention."""
+    adds_limit = any(each.name in RETENTION_LIMITS and each.value != "-1" for each in changes)
+    if not adds_limit or any(each.name == "cleanup.policy" for each in changes):
+        return []
+    topics = [each.name for each in resources if each.kind == TOPIC]
+    unlimited = {"cleanup.policy": "compact,delete", **dict.fromkeys(RETENTION_LIMITS, "-1")}
+    found = visible_configs(brokers, TOPIC, topics, list(unlimited))
+    return [name for name, configs in found.items() if configs == unlimited]
 
 
 def _check_dead_letter_topic(brokers: Brokers, topic: str, group: str) -> None:

@@ -149,3 +149,28 @@ def test_a_shared_topic_does_not_get_the_size_of_one_site(pair: Pair, topic: str
     create(pair.source, topic, **{"retention.ms": DAY, "retention.bytes": MEGABYTE})
     assert f"with retention.ms={DAY}, retention.bytes=-1" in pair.copy(topic, "--into", topic)
     assert limits(pair.target, topic) == (DAY, "-1")
+
+
+TABLE = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "retention.bytes": "-1"}
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_retention_for_all_topics_spares_a_captured_table(pair: Pair, topic, is_upgraded) -> None:
+    option = ("--topic-config", f"retention.ms={DAY}")
+    create(pair.source, topic, **{"cleanup.policy": "compact"})
+    if is_upgraded:
+        pair.copy(topic, *option)
+    alter(pair.source, topic, *map("=".join, TABLE.items()))
+    for options in (option, ()):
+        assert "than its source" not in pair.copy(topic, *options)
+        assert {name: config(pair.target, topic, name) for name in TABLE} == TABLE
+    pair.copy(topic, *option, "--topic-config", "cleanup.policy=compact,delete")
+    assert limits(pair.target, topic) == (DAY, "-1")
+
+
+@pytest.mark.parametrize("change", ["--config=retention.ms=30d", "--unset=retention.ms"])
+def test_a_retention_on_a_captured_table_says_how_to_undo_it(pair: Pair, topic, change) -> None:
+    create(pair.source, topic, **TABLE)
+    _, warning = run_here("-b", pair.source, "topics", "alter", topic, change)
+    _, warning = run_here("-b", pair.source, *warning.partition("run: raftlog")[2].split())
+    assert (limits(pair.source, topic), warning) == (("-1", "-1"), "")

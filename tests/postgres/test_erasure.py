@@ -119,9 +119,10 @@ def test_doctor_has_the_command_for_a_topic_of_an_earlier_release(
 ) -> None:
     def notes() -> list[str]:
         with Admin(cluster.bootstrap_servers) as admin:
-            return [each for each in admin.diagnose().notes if pipeline.topic("t ") in each]
+            return [each for each in admin.diagnose().notes if pipeline.topic("dropped") in each]
 
-    cluster.create_topic(pipeline.topic("t"), config={"cleanup.policy": "compact"})
+    for table in ("dropped", "t"):
+        cluster.create_topic(pipeline.topic(table), config={"cleanup.policy": "compact"})
     for statement in (PLAIN + KEPT + "('gone', 'a', 1)", "DELETE FROM t WHERE id = 'gone'"):
         pipeline.database.run(statement)
         pipeline.capture("t")

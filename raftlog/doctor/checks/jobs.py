@@ -23,7 +23,7 @@ from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
 
 from ..facts import Facts
-from ..findings import Finding, Fix, Level
+from ..findings import Finding, Fix, Level, some
 from .clients import raise_size, retire
 
 # A job that can't tell its lag is warned a day ahead. The alert JobLosesRecordsSoon does the same.
@@ -185,17 +185,29 @@ def job_notes(facts: Facts) -> list[str]:
 
 
 def erasure_notes(facts: Facts) -> Iterator[str]:
-    """Yield a note for each captured topic that has no erasure period."""
+    """Yield notes on the captured topics without an erasure period, one for each command."""
+    alike: dict[tuple[bool, str], list[str]] = {}
     links = [link for job in facts.jobs or () if job.kind == "capture" for link in job.links]
-    for topic in sorted({link.target for link in links} & set(facts.topic_settings or ())):
+    linked = {link.target for link in links}
+    schemas = {topic.rpartition(".")[0] for topic in linked}
+    for topic in sorted(facts.topic_settings or ()):
         own = {name: facts.topic_setting(topic, name) or "" for name in (PERIOD, HISTORY)}
         policy = facts.topic_setting(topic, "cleanup.policy") or ""
-        if own[PERIOD] and (period_ms_of(own) is None or "delete" not in policy):
-            alter = alter_command(topic, erasure_configs(own, has_key="compact" in policy))
-            yield (
-                f"topic {topic} and its copies may keep what the database has deleted "
-                f"(`raftlog docs capture`, under Erasure); to erase that in time, run: {alter}"
-            )
+        # A dropped table has no link. The command expires no record of a compacted topic.
+        is_table = topic in linked or (policy == "compact" and topic.rpartition(".")[0] in schemas)
+        if is_table and own[PERIOD] and (period_ms_of(own) is None or "delete" not in policy):
+            alike.setdefault(("compact" in policy, own[HISTORY]), []).append(topic)
+    for (is_compacted, history), topics in alike.items():
+        configs = erasure_configs({HISTORY: history}, has_key=is_compacted)
+        cost = "also empty the topics and copies of dropped or renamed tables"
+        if not is_compacted:
+            kept = duration_text(int(configs["retention.ms"]) / 1000)
+            cost += f", and delete all events after {kept}, even those of current rows"
+        yield (
+            f"what the database has deleted may stay in {some(topics, 'topic')} and in copies "
+            f"(`raftlog docs capture`, under Erasure). Erasure would {cost}. "
+            f"To turn it on, run: {alter_command(topics, configs)}"
+        )
 
 
 def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
@@ -252,7 +264,7 @@ def _retention_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[
         (
             Fix(
                 "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
-                "keeps the records longer; for a compacted topic, raise delete.retention.ms",
+                "only if it has a retention; for a compacted one, raise delete.retention.ms",
             ),
             *start_or_retire(facts, job),
         ),

@@ -237,7 +237,7 @@ def _after_last_key(table: Table, known: TableState) -> sql.Composable:
 
 def _advise_compaction(table: str, topic: str) -> str:
     """The user decides, because compaction removes the earlier events, which have no key."""
-    alter = alter_command(topic, event_configs({}, has_key=True))
+    alter = alter_command([topic], event_configs({}, has_key=True))
     return (
         f"{table} now has a key, but its topic is not compacted, so retention will delete rows "
         f"that queries and new copies need; to keep the newest row of each key, run: {alter}"

@@ -188,7 +188,7 @@ class FollowedTables:
                 continue
             topic = self._state.topic_of(name, prefix=self._options.prefix)
             if why_key_needed(self._session, topic):
-                alter = alter_command(topic, erasure_configs({}, has_key=False))
+                alter = alter_command([topic], erasure_configs({}, has_key=False))
                 self.problems[name] = (
                     f"{name}: it has no key, but its topic is compacted; give it a primary key, "
                     f"or run: {alter}"

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.config.topic import keeps_every_key
 from raftlog.ids import Offset, TopicPartition
 from raftlog.jobs.runtime.work import Alert, PossibleLoss, WorkReport
 from raftlog.pipeline.positions import Continue, is_near
@@ -103,9 +104,10 @@ def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
     if topic.warning is not None:
         yield topic.warning
     if topic.is_active and any(_is_in_danger(partition, now_ms) for partition in topic.partitions):
+        limit = "delete.retention.ms" if keeps_every_key(topic.source.configs.get) else "retention"
         yield Alert(
             f"{topic.source.name}: the source may soon delete records that are not copied; "
-            "raise its retention, or let the mirror catch up"
+            f"raise its {limit}, or let the mirror catch up"
         )
 
 

@@ -22,6 +22,7 @@ from typing import Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.config.successors import RETENTION_LIMITS
+from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
 from raftlog.records.identity import Origin
 
@@ -57,7 +58,14 @@ class TargetConfigs:
         self._followed.pop(name, None)
         self._own.discard(name)
         self._chosen = {each for each in self._chosen if each[0] != name}
-        return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides}
+        return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides_for(source)}
+
+    def _overrides_for(self, source: Mapping[str, str]) -> Mapping[str, str]:
+        """A retention for all topics must not delete the current rows of a captured table."""
+        is_table = keeps_every_key(source.get) and "delete" in source[POLICY]
+        if is_table and self._names_limit and POLICY not in self._overrides:
+            return {**self._overrides, **UNLIMITED}
+        return self._overrides
 
     def follow(
         self, name: TopicName, topic: SourceTopic, present: Mapping[str, Config]
@@ -66,7 +74,7 @@ class TargetConfigs:
         values = UNLIMITED | values_of(present)
         source = {**UNLIMITED, **topic.configs}
         own = self._own_limits(name, values, topic)
-        wanted = {**source, **own, **self._overrides}
+        wanted = {**source, **own, **self._overrides_for(source)}
         kept = self._kept(name, values, wanted, follows_source=not own)
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}
@@ -162,6 +170,8 @@ class TargetConfigs:
             may_keep_less = key in self._overrides or is_copy
             if not may_keep_less and (value := keeping_most(key, old, new)) != new:
                 kept[key] = value
+        if keeps_every_key(values.get) and keeps_every_key(wanted.get):
+            kept.pop(POLICY, None)  # Without a retention, `delete` only allows --deletions.
         return kept
 
 

@@ -63,7 +63,7 @@ class LiveTable:
         if self._retention.records_ms is not None:
             events.warn(
                 f"retention deletes the old records of {name}, and their rows then leave the "
-                "table; cleanup.policy=compact keeps them"
+                "table; cleanup.policy=compact keeps them, but refuses records without a key"
             )
         self._losses = Losses(client, options, None, events.warn)
         self.definition = checked_definition(client, self.topic, events.warn)

@@ -6,7 +6,7 @@ longer than three periods. The topics of earlier releases have no period until t
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftlog.text.shell import shell_command
@@ -39,6 +39,6 @@ def period_ms_of(configs: Mapping[str, str]) -> int | None:
     return None if period_ms == NO_PERIOD else period_ms
 
 
-def alter_command(topic: str, configs: Mapping[str, str]) -> str:
+def alter_command(topics: Sequence[str], configs: Mapping[str, str]) -> str:
     options = [word for name, value in configs.items() for word in ("-c", f"{name}={value}")]
-    return shell_command("raftlog", "topics", "alter", *options, names=[topic])
+    return shell_command("raftlog", "topics", "alter", *options, names=topics)

@@ -525,8 +525,8 @@ def obstacle(change: Change, *, partition_count: int) -> str | None:
         return None
     if change.op != TRUNCATE:
         return (
-            "the change has no key; give the source table a primary key, delete the topic, "
-            "and start its capture with --accept-loss"
+            "the change has no key; give the source table a primary key and a new snapshot. "
+            "Only `sink --upsert` copies a table without one, if `raftlog capture` describes it"
         )
     if partition_count > 1 and change.event_us is None:
         return "the truncation has no ts_us to order it among the partitions; use one partition"
@@ -538,7 +538,8 @@ def warn_of_deleted_start(topic: Topic, warn: Callable[[str], None]) -> None:
     if any(kept.start for kept in topic.offsets.values()):
         warn(
             f"{topic.name}: its oldest records were deleted, so rows may be missing, unless it has "
-            "a whole snapshot after them. cleanup.policy=compact prevents that"
+            "a whole snapshot after them. "
+            "cleanup.policy=compact prevents that, but refuses records without a key"
         )
 
 

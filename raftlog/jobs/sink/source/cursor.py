@@ -120,7 +120,8 @@ class Cursor:
         except NotAuthorized:
             self.events.warn(
                 f"{self.topic.name}: without DESCRIBE_CONFIGS on it, "
-                "the sink can't notice deletes that compaction removes during a long pause"
+                "the sink can't notice deletes that compaction removes during a long pause, "
+                "and does not erase deleted values from old files and bad records"
             )
             return Retention()
 
