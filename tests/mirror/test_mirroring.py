@@ -17,8 +17,12 @@ from mirror_helpers import (
     transactional,
 )
 
+from raftlog.admin.queries.groups import may_list_all_groups
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
 from raftlog.jobs.mirror import reporting
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 
@@ -394,3 +398,8 @@ def test_the_offsets_of_markers_are_not_reported_as_lost(pair: Pair, topic: str)
     assert "lost" not in "".join(run_here(*query))
     pair.command("promote", topic, "-y")
     assert "lost" not in "".join(run_here(*query))
+
+
+def test_a_source_that_has_never_had_a_group_answers_in_time() -> None:
+    with Cluster(1) as source, Brokers(Session(source.bootstrap_servers, timeout_s=4)) as brokers:
+        assert may_list_all_groups(brokers)

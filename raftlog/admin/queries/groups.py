@@ -91,15 +91,16 @@ def may_list_all_groups(brokers: Brokers) -> bool:
 
     The user needs Describe on the cluster, or on all groups.
     """
+    # This comes first, because DescribeGroups waits for seconds if there has never been a group.
+    if ApiKey.DESCRIBE_CLUSTER in brokers.client().supported_versions():
+        fields = {"include_cluster_authorized_operations": True}
+        answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, fields)
+        if answer.cluster_authorized_operations & 1 << Operation.DESCRIBE:
+            return True
     # Only an ACL for all groups is likely to match this name. Any broker checks the ACLs, so skip
     # FindCoordinator, which would create `__consumer_offsets`.
     (group,) = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": ["~any"]}).groups
-    if group.error_code != Code.GROUP_AUTHORIZATION_FAILED:
-        return True
-    if ApiKey.DESCRIBE_CLUSTER not in brokers.client().supported_versions():
-        return False
-    answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
-    return bool(answer.cluster_authorized_operations & 1 << Operation.DESCRIBE)
+    return bool(group.error_code != Code.GROUP_AUTHORIZATION_FAILED)
 
 
 def describe_group(brokers: Brokers, name: str) -> GroupDescription | None:
