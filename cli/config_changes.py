@@ -24,8 +24,7 @@ from raftlog.admin.queries.configs import (
 )
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
-from raftlog.config.successors import RETENTION_LIMITS
-from raftlog.records.captured.erasure import alter_command
+from raftlog.records.captured.erasure import NO_RETENTION, alter_command
 
 from .command import CommandSession
 from .outcomes import Outcome, report
@@ -67,10 +66,10 @@ def change(
         if not failed and (topic := given[SET].get(TOPIC_NAME)):
             _check_dead_letter_topic(brokers, topic, resources[0].fields["name"])
     if altered := [name for name in tables if name not in failed]:
-        undo = alter_command(altered, dict.fromkeys(RETENTION_LIMITS, "-1"))
         print_warning(
             "raftlog: with cleanup.policy=compact,delete, retention also deletes the newest record "
-            f"of a key, such as a current row of a captured table; to keep them, run: {undo}"
+            "of a key, such as a current row of a captured table; "
+            f"to keep them, run: {alter_command(altered, NO_RETENTION)}"
         )
     for name in unknown:
         print_warning(f"raftlog: there is no config {name!r}; check its spelling")
@@ -97,11 +96,10 @@ def _tables_at_risk(
     brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
 ) -> list[str]:
     """Return the topics that keep every key only until these changes give them a retention."""
-    adds_limit = any(each.name in RETENTION_LIMITS and each.value != "-1" for each in changes)
-    if not adds_limit or any(each.name == "cleanup.policy" for each in changes):
+    if not any(each.name in NO_RETENTION and each.value != "-1" for each in changes):
         return []
     topics = [each.name for each in resources if each.kind == TOPIC]
-    unlimited = {"cleanup.policy": "compact,delete", **dict.fromkeys(RETENTION_LIMITS, "-1")}
+    unlimited = {"cleanup.policy": "compact,delete", **NO_RETENTION}
     found = visible_configs(brokers, TOPIC, topics, list(unlimited))
     return [name for name, configs in found.items() if configs == unlimited]
 

@@ -93,8 +93,9 @@ def may_list_all_groups(brokers: Brokers) -> bool:
     """
     # This comes first, because DescribeGroups waits for seconds if there has never been a group.
     if ApiKey.DESCRIBE_CLUSTER in brokers.client().supported_versions():
-        fields = {"include_cluster_authorized_operations": True}
-        answer = brokers.ask(ApiKey.DESCRIBE_CLUSTER, fields)
+        answer = brokers.ask(
+            ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True}
+        )
         if answer.cluster_authorized_operations & 1 << Operation.DESCRIBE:
             return True
     # Only an ACL for all groups is likely to match this name. Any broker checks the ACLs, so skip

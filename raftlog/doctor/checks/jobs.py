@@ -187,8 +187,7 @@ def job_notes(facts: Facts) -> list[str]:
 def erasure_notes(facts: Facts) -> Iterator[str]:
     """Yield notes on the captured topics without an erasure period, one for each command."""
     alike: dict[tuple[bool, str], list[str]] = {}
-    links = [link for job in facts.jobs or () if job.kind == "capture" for link in job.links]
-    linked = {link.target for link in links}
+    linked = {one.target for job in facts.jobs or () if job.kind == "capture" for one in job.links}
     schemas = {topic.rpartition(".")[0] for topic in linked}
     for topic in sorted(facts.topic_settings or ()):
         own = {name: facts.topic_setting(topic, name) or "" for name in (PERIOD, HISTORY)}
@@ -201,8 +200,7 @@ def erasure_notes(facts: Facts) -> Iterator[str]:
         configs = erasure_configs({HISTORY: history}, has_key=is_compacted)
         cost = "also empty the topics and copies of dropped or renamed tables"
         if not is_compacted:
-            kept = duration_text(int(configs["retention.ms"]) / 1000)
-            cost += f", and delete all events after {kept}, even those of current rows"
+            cost += ", and let retention delete all events, even those of current rows"
         yield (
             f"what the database has deleted may stay in {some(topics, 'topic')} and in copies "
             f"(`raftlog docs capture`, under Erasure). Erasure would {cost}. "

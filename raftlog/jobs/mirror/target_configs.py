@@ -63,9 +63,8 @@ class TargetConfigs:
     def _overrides_for(self, source: Mapping[str, str]) -> Mapping[str, str]:
         """A retention for all topics must not delete the current rows of a captured table."""
         is_table = keeps_every_key(source.get) and "delete" in source[POLICY]
-        if is_table and self._names_limit and POLICY not in self._overrides:
-            return {**self._overrides, **UNLIMITED}
-        return self._overrides
+        is_spared = is_table and self._names_limit and POLICY not in self._overrides
+        return {**self._overrides, **UNLIMITED} if is_spared else self._overrides
 
     def follow(
         self, name: TopicName, topic: SourceTopic, present: Mapping[str, Config]

@@ -15,6 +15,7 @@ DAY_MS: Final = 24 * 3600 * 1000
 PERIOD: Final = "max.compaction.lag.ms"
 PERIOD_MS_DEFAULT: Final = 9 * DAY_MS
 NO_PERIOD: Final = 2**63 - 1
+NO_RETENTION: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 HISTORY: Final = "min.compaction.lag.ms"
 
 
@@ -27,11 +28,7 @@ def erasure_configs(own: Mapping[str, str], *, has_key: bool) -> dict[str, str]:
     if not has_key:
         return configs | {"cleanup.policy": "delete", "retention.ms": str(14 * DAY_MS)}
     # `delete` only allows DeleteRecords. Retention would remove rows that the table still has.
-    return configs | {
-        "cleanup.policy": "compact,delete",
-        "retention.ms": "-1",
-        "retention.bytes": "-1",
-    }
+    return configs | {"cleanup.policy": "compact,delete"} | NO_RETENTION
 
 
 def period_ms_of(configs: Mapping[str, str]) -> int | None:
