@@ -48,6 +48,7 @@ LIMITS: Final = FetchLimits(256 * 1024, 8 * 1024 * 1024)
 LINKS_BYTES_MAX: Final = 500_000  # A report must fit into a record.
 PLAIN_BYTES_MAX: Final = 4096  # A longer report is compressed.
 UNKNOWN: Final = "unknown"
+WRONG_CLOCK: Final = "its report is from the future: this machine's or a broker's clock is wrong"
 # Reports of earlier releases have no `alerts`. These words identify them among the warnings.
 EARLIER_ALERTS: Final = re.compile(r"(is|are) not copied|are held back|^no topic ")
 
@@ -178,7 +179,7 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
     warnings = status.warnings
     if age_s < 0:
         # Such a report would otherwise look fresh for as long as the clocks differ.
-        warnings += ("its report is from the future: this machine's or a broker's clock is wrong",)
+        warnings += (WRONG_CLOCK,)
     left_s = status.retention_left_s
     return replace(
         status,

@@ -2,6 +2,20 @@
 import "./refresh.js";
 import "./keys.js";
 
+// A second press would repeat a change, and its answer would replace that of the first press.
+const PENDING_MS = 30_000; // The user may have stopped the request, which no event tells.
+const pending = new Set();
+
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if (form.getAttribute("method") !== "post") return;
+  const change = JSON.stringify([form.getAttribute("action"), ...new FormData(form, event.submitter)]);
+  if (pending.has(change)) return event.preventDefault();
+  pending.add(change);
+  setTimeout(() => pending.delete(change), PENDING_MS);
+});
+addEventListener("pagehide", () => pending.clear());
+
 document.addEventListener("click", async (event) => {
   const button = event.target.closest("[data-copy]");
   if (!button) return;

@@ -11,7 +11,7 @@ from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS, SIZE_IS_NEAR
 from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
 from raftlog.pipeline.positions import is_near
-from raftlog.pipeline.status import LIVE_STATES, JobState, JobStatus
+from raftlog.pipeline.status import LIVE_STATES, WRONG_CLOCK, JobState, JobStatus
 from raftlog.records.captured.erasure import (
     HISTORY,
     PERIOD,
@@ -69,6 +69,12 @@ TROUBLES: Final[Mapping[JobState, Trouble]] = {
         (CHECK,),
     ),
 }
+SEEMS_DEAD: Final = Trouble(
+    Level.PROBLEM,
+    "may be dead",
+    f"Its state is unknown, because {WRONG_CLOCK}.",
+    (Fix("raftlog jobs", "after correcting the clock: shows its state"),),
+)
 
 
 def check_jobs(facts: Facts) -> Iterator[Finding]:
@@ -76,6 +82,8 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
     for job in facts.jobs or ():
         subject = f"job {job.name}"
         trouble = TROUBLES.get(job.state)
+        if job.state == "dead" and WRONG_CLOCK in job.warnings:
+            trouble = SEEMS_DEAD
         if trouble is not None:
             meaning = f"{trouble.meaning} {_last_report(job)}"
             text = f"{subject} {trouble.text}"

@@ -24,6 +24,8 @@ from raftlog.console.map.boxes import boxes_of, broken_steps
 from raftlog.console.map.survey import Samples, rates_of, survey
 from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
+from raftlog.doctor.checks.jobs import check_jobs
+from raftlog.doctor.facts import Facts
 from raftlog.doctor.findings import Finding, Level
 from raftlog.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
 from raftlog.jobs.runtime.job_file import Job
@@ -130,6 +132,22 @@ def test_bookkeeping_is_hidden_and_rights_apply(browser: TestClient, path: str) 
     assert "_jobs.lake" in everything
     assert not re.search("salaries|payroll", everything)
     assert browser.get("/jobs/payroll").status_code == 404
+
+
+def test_an_unreadable_job_is_not_called_healthy(site: Site, browser: TestClient) -> None:
+    site.report("audit", "sink", "stuck")
+    site.admin.create_acls("ANONYMOUS", operations=["describe", "delete"], topics="_jobs.audit")
+    browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
+    assert "The state of 1 job is unknown" in browser.get("/pipeline?search=audit").text
+    assert "authorization failed" in browser.get("/jobs/audit").text
+    site.admin.delete_topic("_jobs.audit")
+
+
+def test_a_wrong_clock_is_named_as_the_cause(site: Site) -> None:
+    report = replace(status.read_status(site.brokers, "lake"), links=())
+    (problem,) = check_jobs(Facts(jobs=[status.as_seen_at(report, now_ms=0)]))
+    assert "clock is wrong" in problem.meaning
+    assert [fix.command for fix in problem.fixes] == ["raftlog jobs"]
 
 
 def test_pages_name_their_owner(site: Site, browser: TestClient) -> None:

@@ -35,6 +35,14 @@ WATCH_PLOTS: Final = """() => {
         return new Plot({...options, hooks}, ...rest);
     }, Plot);
 }"""
+# Returns for each press whether it has sent the form.
+PRESS_TWICE: Final = """button => {
+    const sent = [];
+    addEventListener("submit", event => sent.push(!event.defaultPrevented));
+    button.click();
+    button.click();
+    return sent;
+}"""
 
 pytestmark = [pytest.mark.long, needs_chromium]
 
@@ -136,12 +144,29 @@ def test_failed_jobs_are_explained_and_retried(
     if not ordered:
         check_looks(page, tmp_path)
 
-    enter(page, "Retry all")
+    # The second press must send nothing: its "retried 0" would replace the first answer.
+    assert page.locator("#retry").evaluate(PRESS_TWICE) == [True, False]
     expect(page.locator("p[role=status]")).to_have_text("retried 2 dead letters")
     expect(page.locator(".failures .tag")).to_have_text(["closed", "closed"])
     jobs: list[Any] = []
     work_off(admin_cluster, name, jobs.append, ordered=ordered)
     assert sorted(job.value for job in jobs) == [b"invoice 1", b"invoice 2"]
+
+
+def test_deleted_letters_are_shown_until_their_loss_is_accepted(
+    page: Page, admin: Admin, admin_cluster: Cluster
+) -> None:
+    name = unique("billing")
+    admin.create_topic(name)
+    admin.produce(name, ["invoice 1", "invoice 2"])
+    work_off(admin_cluster, name, refuse)
+    admin.delete_records(f"dlq.{name}", before_offset=2)
+    page.goto(f"/groups/{name}/deliveries")
+    expect(page.locator("#deleted")).to_contain_text("Up to 2 dead letters can't be retried")
+    enter(page, "Dismiss …")
+    enter(page, "Dismiss for good")
+    expect(page.locator("p[role=status]")).to_be_visible()
+    assert 'id="deleted"' not in page.request.get(f"/groups/{name}/deliveries").text()
 
 
 def test_only_confirmed_letters_are_dismissed_and_only_readers_see_them(
