@@ -40,3 +40,11 @@ def test_a_status_has_the_alerts_of_the_work() -> None:
     reporter = runner._Reporter(Job("a", "sink", {}), Mock(), None, print, TASK)
     status = reporter._status(MagicMock(health=health))
     assert (status.warnings, status.alerts) == (("a note", "act now"), ("act now",))
+
+
+def test_an_error_does_not_reveal_a_string_of_the_query() -> None:
+    task = Mock(destination=None, origin=None, query="select id + 'pepper', 'x' from t")
+    reporter = runner._Reporter(Job("a", "sql", {}), Mock(), None, print, task)
+    worker = MagicMock(health=Mock(wraps=Health(now_s=0)))
+    worker.health.state.return_value = ("retrying", "Could not convert 'pepper' or 'n/a'")
+    assert reporter._status(worker).last_error == "Could not convert '***' or 'n/a'"

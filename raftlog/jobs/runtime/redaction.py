@@ -70,6 +70,14 @@ class Redaction:
         return self(bare).strip()[:QUERY_CHARS_MAX]
 
 
+def without_strings(text: str, *, query: str) -> str:
+    """Hide the strings of a query where a text, such as an error of DuckDB, quotes them."""
+    for found in SQL_TEXT.finditer(query):
+        if found[0].startswith("'") and len(found[0].strip("'")) >= ANYWHERE_CHARS_MIN:
+            text = text.replace(found[0], f"'{HIDDEN}'")
+    return text
+
+
 def _group_of(secret: str) -> str:
     group = f"({re.escape(secret)})"
     return group if len(secret) >= ANYWHERE_CHARS_MIN else rf"(?<!\w){group}(?!\w)"

@@ -30,7 +30,7 @@ from raftlog.pipeline.status import (
 
 from .health import Health
 from .job_file import Job
-from .redaction import Redaction
+from .redaction import Redaction, without_strings
 from .retries import Retries
 from .standby import SESSION_S, Election
 from .work import Alert, Destination, Difference, OnReport, PossibleLoss, Stopped, Task, WorkReport
@@ -291,7 +291,7 @@ class _Reporter:
         )
 
     def _public(self, text: str) -> str:
-        return self._redact(text)[:TEXT_CHARS_MAX]
+        return self._redact(without_strings(text, query=self._task.query or ""))[:TEXT_CHARS_MAX]
 
 
 def _tables_of(status: JobStatus) -> list[str]:
