@@ -166,10 +166,9 @@ class Cluster:
 
     def close(self) -> None:
         with self._lock:
-            idle = self._idle
-            self._idle = []
-        for _, brokers in idle:
-            brokers.close()
+            for _, brokers in self._idle:
+                brokers.close()
+            self._idle.clear()
 
     async def _timed_ask(self, function: Callable[..., Any], *arguments: Any) -> Answer:
         started_s = time.monotonic()
@@ -179,13 +178,14 @@ class Cluster:
 
     def _cache_answer(self, name: Hashable, task: asyncio.Task[Answer]) -> None:
         """Cache the answer, unless `forget` was called since the request began."""
-        is_current = self._in_flight.get(name) is task
-        if is_current:
-            del self._in_flight[name]
-        if task.cancelled() or task.exception() is not None or not is_current:
+        has_failed = task.cancelled() or task.exception() is not None
+        if self._in_flight.get(name) is not task:
             return
-        self._answers[name] = task.result()
-        self._answers.move_to_end(name)
+        del self._in_flight[name]
+        # After an error, the old answer would hide an outage, a deletion or a revoked right.
+        self._answers.pop(name, None)
+        if not has_failed:
+            self._answers[name] = task.result()
         while len(self._answers) > ANSWERS_KEPT_MAX:
             self._answers.popitem(last=False)
 
@@ -198,14 +198,11 @@ class Cluster:
         brokers = self._acquire()
         try:
             result = function(brokers, *arguments, **options)
-        except ClientError as error:
-            if isinstance(error, Unreachable):
-                brokers.close()
-            else:
+        except BaseException as error:
+            if isinstance(error, ClientError) and not isinstance(error, Unreachable):
                 self._release(brokers)
-            raise
-        except BaseException:
-            brokers.close()
+            else:
+                brokers.close()
             raise
         self._release(brokers)
         return result
@@ -213,21 +210,11 @@ class Cluster:
     def _acquire(self) -> Brokers:
         """Take connections from the pool, or create them. Close those that have expired."""
         with self._lock:
-            now_s = time.monotonic()
-            expired = [
-                brokers for since_s, brokers in self._idle if now_s - since_s > CONNECTION_KEPT_S
-            ]
-            self._idle = [
-                (since_s, brokers)
-                for since_s, brokers in self._idle
-                if now_s - since_s <= CONNECTION_KEPT_S
-            ]
-            found = None
-            if self._idle:
-                _, found = self._idle.pop()
-        for brokers in expired:
-            brokers.close()
-        return found or Brokers(self.session)
+            # The pool is in the order of release, so the expired ones are first.
+            while self._idle and time.monotonic() - self._idle[0][0] > CONNECTION_KEPT_S:
+                _, expired = self._idle.pop(0)
+                expired.close()
+            return self._idle.pop()[1] if self._idle else Brokers(self.session)
 
     def _release(self, brokers: Brokers) -> None:
         with self._lock:

@@ -10,6 +10,7 @@ import json
 import random
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
 from raftlog.console import reading
 from raftlog.console.accounts import Accounts, needs_key
-from raftlog.console.cluster import Workers
+from raftlog.console.cluster import Cluster, Workers
 from raftlog.console.lists import Column, listed
 from raftlog.console.markup import preview, readable
 from raftlog.console.odd import odd_records
@@ -270,3 +271,17 @@ def test_records_that_differ_from_the_others() -> None:
         (0, 60 + place): note for place, (_, note) in enumerate(odd) if note
     }
     assert odd_records(records[-12:-3]) == {}, "too few to know what is usual"
+
+
+def test_a_failed_refresh_ends_a_cached_answer() -> None:
+    def refuse(_brokers: object) -> str:
+        raise InvalidArgument("revoked")
+
+    async def visit() -> None:
+        cluster = Cluster(Session("127.0.0.1:1"), workers)  # No request is sent.
+        await cluster.known("page", lambda _brokers: "old", fresh_s=3600)
+        await asyncio.wait([cluster._ask_once("page", refuse)])
+        await cluster.known("page", refuse, fresh_s=3600)
+
+    with closing(Workers()) as workers, pytest.raises(InvalidArgument, match="revoked"):
+        asyncio.run(visit())
