@@ -10,13 +10,12 @@ from collections.abc import Callable, Hashable
 from typing import Any, NamedTuple, TypeVar
 
 from starlette.requests import Request
-from starlette.responses import Response
 
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import NotAuthorized, Refused
 from raftlog.codes import Code
 from raftlog.text.shell import shell_command
 
-from .page import AUTHORIZATION_FAILED, cluster_of, done
+from .page import cluster_of
 
 T = TypeVar("T")
 
@@ -47,7 +46,7 @@ async def seen(
                 "This cluster has no authorizer: everybody who reaches it may do everything.",
                 "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
             )
-        if error.code in AUTHORIZATION_FAILED:
+        if isinstance(error, NotAuthorized):
             user = request.state.account.user
             return Hidden(
                 f"{user or 'You'} may not see this. An administrator can allow it:",
@@ -62,22 +61,3 @@ def allow_command(user: str, operation: str) -> str:
     if user.startswith("-"):
         return shell_command("raftlog", "acls", "allow", "--cluster", names=[user, operation])
     return shell_command("raftlog", "acls", "allow", user, operation, "--cluster")
-
-
-async def changed(
-    request: Request,
-    path: str,
-    notice: str,
-    function: Callable[..., ClientError | None],
-    *arguments: Any,
-    **options: Any,
-) -> Response:
-    """Change the cluster, and redirect to `path` with the notice or with the error.
-
-    `function(brokers, …)` may also return its error.
-    """
-    try:
-        problem = await cluster_of(request).do(function, *arguments, **options)
-    except ClientError as error:
-        problem = error
-    return done(path, notice) if problem is None else done(path, problem=str(problem))

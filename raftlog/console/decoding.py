@@ -13,6 +13,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.ids import SCHEMAS_TOPIC
+from raftlog.pipeline.own_topics import has_topic
 from raftlog.records.schemas.registry_access import LOCAL, open_registry
 from raftlog.registry.embedded import start_registry
 
@@ -50,15 +51,11 @@ async def registry_of(request: Request) -> str | None:
     if state.registry is None and cluster.session.config is None:
         # Pages also work without a registry, for example if its packages are not installed.
         with suppress(ClientError, RaftlogError):
-            if await cluster.ask(_has_schemas_topic):
+            if await cluster.ask(has_topic, SCHEMAS_TOPIC):
                 await cluster.run(start_registry)
                 state.registry = LOCAL
     url: str | None = state.registry
     return url
-
-
-def _has_schemas_topic(brokers: Brokers) -> bool:
-    return not brokers.metadata([SCHEMAS_TOPIC]).topics[0].error_code
 
 
 async def decoder_of(request: Request, topic: str) -> Decoder | None:
@@ -69,12 +66,11 @@ async def decoder_of(request: Request, topic: str) -> Decoder | None:
     url = await registry_of(request)
     if url is None:
         return None
-    cluster = cluster_of(request)
-
-    def make(_brokers: Brokers) -> Decoder:
-        return open_registry(cluster.session, url).decoder([topic])
-
-    return await cluster.known(("decoder", topic), make, fresh_s=FRESH_S)
+    return await cluster_of(request).known(
+        ("decoder", topic),
+        lambda brokers: open_registry(brokers.session, url).decoder([topic]),
+        fresh_s=FRESH_S,
+    )
 
 
 async def has_schema(request: Request, topic: str) -> bool:
@@ -83,12 +79,11 @@ async def has_schema(request: Request, topic: str) -> bool:
     Raises ClientError.
     """
     url = await registry_of(request)
-    cluster = cluster_of(request)
-
-    def ask(_brokers: Brokers) -> bool:
-        return url is not None and open_registry(cluster.session, url).has_schema(topic)
-
-    return url is not None and await cluster.known(("schema", topic), ask, fresh_s=SCHEMA_FRESH_S)
+    return url is not None and await cluster_of(request).known(
+        ("schema", topic),
+        lambda brokers: open_registry(brokers.session, url).has_schema(topic),
+        fresh_s=SCHEMA_FRESH_S,
+    )
 
 
 async def marks_of(request: Request, topic: str, formats: Iterable[SchemaId | str]) -> list[Mark]:

@@ -44,7 +44,7 @@ def cells_of(value: bytes | None, chosen: Sequence[str]) -> Cells | None:
     if value is None or len(value) > PARSED_BYTES_MAX:
         return None
     try:
-        document = _object_of(value)
+        document = object_of(value)
         fields = {
             path: field_of(document, path)
             for path in (*islice(_paths_in(document), FIELDS_MAX), *chosen, "op")
@@ -58,7 +58,7 @@ def cells_of(value: bytes | None, chosen: Sequence[str]) -> Cells | None:
         return None
 
 
-def _object_of(value: bytes) -> dict[str, Any]:
+def object_of(value: bytes) -> dict[str, Any]:
     """Parse a value that is a JSON object. Raises ValueError, RecursionError."""
     document = exact_json.loads(value) if value.lstrip()[:1] == b"{" else None
     if not isinstance(document, dict):
@@ -139,7 +139,7 @@ def csv_fields(record: Consumed, columns: Sequence[str]) -> bytes:
     A value that is not a JSON object goes into the last column, so that it is not lost.
     """
     try:
-        document = _object_of(record.value or b"")
+        document = object_of(record.value or b"")
         fields = [field_of(document, path) for path in columns]
         texts = [
             "" if field is MISSING or field is None else exact_json.text_of(field)

@@ -6,7 +6,6 @@ import math
 import threading
 import time
 from collections import deque
-from functools import lru_cache
 from typing import Final
 
 from raftlog.admin.connected import connect
@@ -20,7 +19,6 @@ from raftlog.doctor.group_progress import GroupProgress, GroupWatch
 from .cluster import PAUSE_FACTOR
 from .rates import GAP_S
 
-GROUPS_MAX: Final = 50
 SAMPLES_MAX: Final = 900
 
 
@@ -32,7 +30,7 @@ class History:
         self._lock = threading.Lock()
         self._watch = GroupWatch()
         self._samples: deque[tuple[float, int | None]] = deque(maxlen=SAMPLES_MAX)
-        self._due_s = math.inf  # A later sample follows a time that nobody has watched.
+        self._due_s = math.inf  # If the next sample is later than this, the plot has a gap.
 
     def sample(self, brokers: Brokers) -> GroupProgress:
         """Ask the cluster for the group, and add a sample. Raises ClientError."""
@@ -58,16 +56,6 @@ class History:
             "time": [round(time_s, 1) for time_s, _ in samples],
             "lag": [lag for _, lag in samples],
         }
-
-
-class Histories:
-    """The histories of the groups that were viewed most recently."""
-
-    def __init__(self) -> None:
-        self._history_of = lru_cache(maxsize=GROUPS_MAX)(History)
-
-    def of(self, name: str) -> History:
-        return self._history_of(name)
 
 
 def described(brokers: Brokers, name: str) -> GroupDescription:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from typing import Final, NamedTuple
 
-from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
+from raftlog.admin.queries.configs import BROKER, Resource, config_values
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.text.addresses import parse_servers
@@ -61,16 +62,12 @@ def metrics_by_node(brokers: Brokers, size_bytes_max: int) -> dict[int, bytes | 
     """
     found: dict[int, bytes | None] = {}
     for broker in brokers.retry(lambda: brokers.metadata(())).brokers:
-        try:
-            configs = describe_configs(brokers, Resource(BROKER, str(broker.node_id)), [LISTENER])
-            listeners = [config.value for config in configs if config.value]
-            if listeners:
-                port = parse_servers(listeners[0])[0].port
+        found[broker.node_id] = None
+        with suppress(ClientError, ValueError):
+            configs = config_values(brokers, Resource(BROKER, str(broker.node_id)), [LISTENER])
+            if listener := configs.get(LISTENER):
+                port = parse_servers(listener)[0].port
                 found[broker.node_id] = metrics_at(broker.host, port, size_bytes_max)
-            else:
-                found[broker.node_id] = None
-        except (ClientError, ValueError):
-            found[broker.node_id] = None
     return found
 
 

@@ -7,11 +7,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from raftlog.records.text.lines import Consumed
+
+from .fields import object_of
+from .markup import cut
 
 RECORDS_MIN: Final = 10  # With fewer, it is not clear which types are usual.
 USUAL_SHARE: Final = 0.9
@@ -21,7 +25,7 @@ NAMES: Final = {
     str: "a text",
     bool: "true or false",
     int: "a number",
-    float: "a number",
+    msgspec.Raw: "a number",
     list: "a list",
     dict: "an object",
     type(None): "null",
@@ -33,32 +37,19 @@ def odd_records(records: Sequence[Consumed]) -> dict[tuple[int, int], str]:
 
     An example is `total is a text, not a number`. Only complete JSON objects are compared.
     """
-    documents = {
-        (record.partition, record.offset): document
-        for record in records
-        if (document := object_of(record.value)) is not None
-    }
-    if len(documents) < RECORDS_MIN:
+    kinds = {}
+    for record in records:
+        with suppress(ValueError, RecursionError):  # It was shortened, or it is no JSON object.
+            document = object_of(record.value or b"")
+            kinds[record.partition, record.offset] = dict(kinds_in(document))
+    if len(kinds) < RECORDS_MIN:
         return {}
-    kinds = {place: dict(kinds_in(document)) for place, document in documents.items()}
     counts = Counter(item for each in kinds.values() for item in each.items())
     usual = {
-        path: kind
-        for (path, kind), count in counts.items()
-        if count >= USUAL_SHARE * len(documents)
+        path: kind for (path, kind), count in counts.items() if count >= USUAL_SHARE * len(kinds)
     }
     notes = {place: list(differences(found, usual)) for place, found in kinds.items()}
-    return {place: ", ".join(each[:NOTES_MAX]) for place, each in notes.items() if each}
-
-
-def object_of(value: bytes | None) -> dict[str, Any] | None:
-    if value is None or value[:1] != b"{":
-        return None
-    try:
-        document = msgspec.json.decode(value)
-    except (ValueError, RecursionError):  # It was shortened, or it is no JSON.
-        return None
-    return document if isinstance(document, dict) else None
+    return {place: cut(", ".join(each[:NOTES_MAX])) for place, each in notes.items() if each}
 
 
 def kinds_in(

@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from raftlog.client.errors import ClientError, InvalidArgument, NotFound, Refused, Unreachable
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import (
+    ClientError,
+    InvalidArgument,
+    NotAuthorized,
+    NotFound,
+    SubjectForbidden,
+    Unreachable,
+)
 from raftlog.records.fetching.unpacking import DamagedBatch
 from raftlog.text.display import counted, duration_text, iso_time, printable, size_text
 
+from .accounts import Account
 from .cluster import Busy, Cluster
 from .markup import preview, readable
 from .proxied import ROOT
-
-if TYPE_CHECKING:
-    from .accounts import Account
 
 FORM_BYTES_MAX: Final = 20_000_000
 FORM_FIELDS_MAX: Final = 2_000
@@ -33,8 +38,6 @@ MESSAGE_LENGTH_MAX: Final = 800
 REFRESH_HEADER: Final = "x-refresh"  # It marks requests that only update parts of a page.
 NEEDS_ESCAPE: Final = re.compile("[/%~]")
 TILDE_ESCAPE: Final = re.compile("~([0-9A-F]{2})")
-# Kafka's error codes for a topic, a group, the cluster and a transactional id.
-AUTHORIZATION_FAILED: Final = frozenset({29, 30, 31, 53})
 
 T = TypeVar("T")
 
@@ -95,6 +98,17 @@ def done(path: str, notice: str = "", *, problem: str = "") -> Response:
                 name, quote(text[:MESSAGE_LENGTH_MAX]), max_age=60, httponly=True, samesite="lax"
             )
     return response
+
+
+async def changed(
+    request: Request, path: str, notice: str, change: Callable[[Brokers], object]
+) -> Response:
+    """Change the cluster, and redirect to `path` with the notice or with the error."""
+    try:
+        await cluster_of(request).do(change)
+    except ClientError as error:
+        return done(path, problem=str(error))
+    return done(path, notice)
 
 
 async def form_of(request: Request) -> dict[str, str]:
@@ -195,16 +209,12 @@ def first_of(servers: str) -> str:
     return f"{first} and {len(others)} more" if others else first
 
 
-def json_response(value: Any) -> Response:
-    return Response(json.dumps(value, separators=(",", ":")), media_type="application/json")
-
-
 def status_of(error: ClientError) -> int:
     """The HTTP status for an error of the cluster or of the user."""
     if isinstance(error, (Unreachable, Busy)):
         return 503
     if isinstance(error, DamagedBatch):
         return 502
-    if isinstance(error, Refused) and error.code in AUTHORIZATION_FAILED:
+    if isinstance(error, (NotAuthorized, SubjectForbidden)):
         return 403
     return 404 if isinstance(error, NotFound) else 400

@@ -140,16 +140,13 @@ def main() -> None:
     lower_own_priority()
     try:
         result = result_of(job)
-    except ClientError as error:
-        problem = too_large(job.limits) if isinstance(error, OutOfMemory) else error
+    except (OutOfMemory, MemoryError):
+        result = Result(problem=str(too_large(job.limits)))
+    except (ClientError, RaftlogError) as error:
         result = Result(
-            problem=cut(str(problem), TEXT_CHARS_MAX),
+            problem=cut(str(error), TEXT_CHARS_MAX),
             status=403 if isinstance(error, NotAuthorized) else 400,
         )
-    except RaftlogError as error:
-        result = Result(problem=cut(str(error), TEXT_CHARS_MAX))
-    except MemoryError:
-        result = Result(problem=str(too_large(job.limits)))
     except Exception as error:
         result = Result(problem=cut(f"unexpected {type(error).__name__}: {error}", TEXT_CHARS_MAX))
     sys.stdout.buffer.write(msgspec.json.encode(result))

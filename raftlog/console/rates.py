@@ -9,17 +9,18 @@ import threading
 import time
 from collections import deque
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from raftlog.admin.queries.log_dirs import directories_of
+from raftlog.admin.queries.log_dirs import replica_sizes
 from raftlog.admin.queries.offsets import LATEST, known_offsets, local_starts
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 
+from .cluster import PAUSE_FACTOR
+
 PAUSE_S: Final = 2.0
-# The pause is at least this multiple of the time that a sample takes.
-PAUSE_FACTOR: Final = 10
 SAMPLES_MAX: Final = 300
 GAP_S: Final = 10.0  # After a longer time without a sample, a plot has a gap.
 PAST_S: Final = 600
@@ -107,14 +108,11 @@ def growth(
 def sizes_of(brokers: Brokers) -> dict[TopicPartition, int]:
     """The size of the largest replica of each partition. Empty if this user may not know it."""
     found: dict[TopicPartition, int] = {}
-    for node_id in brokers.node_ids():
-        try:
-            rows = directories_of(brokers, node_id, None, is_patient=False)
-        except ClientError:
-            return {}
-        for item in (item for row in rows for item in row.replicas):
-            key = TopicPartition(item.topic, item.partition)
-            found[key] = max(found.get(key, 0), item.size_bytes)
+    with suppress(ClientError):
+        sizes = replica_sizes(brokers, brokers.node_ids(), None)
+        for (_, topic, partition), size_bytes in sizes.items():
+            key = TopicPartition(topic, partition)
+            found[key] = max(found.get(key, 0), size_bytes)
     return found
 
 

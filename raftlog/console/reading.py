@@ -219,9 +219,7 @@ def next_step(step: int, *, seconds: float) -> int:
 
 def size_of(record: Consumed) -> int:
     size_bytes = len(record.key or b"") + len(record.value or b"")
-    if record.headers:
-        size_bytes += sum(len(name) + len(value or b"") for name, value in record.headers)
-    return size_bytes
+    return size_bytes + sum(len(name) + len(value or b"") for name, value in record.headers)
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> str:

@@ -30,7 +30,7 @@ class Rows:
         # The latest record, before and after decoding.
         self._decoded: tuple[Consumed, Consumed] | None = None
         self._cells: dict[tuple[int, int], Cells | None] = {}
-        self._schemas: dict[tuple[int, int], SchemaId] = {}
+        self._schemas: dict[tuple[int, int], SchemaId | None] = {}
 
     def decode(self, raw: Consumed) -> Consumed:
         decoded = raw if self._decoder is None else self._decoder(raw)
@@ -41,23 +41,14 @@ class Rows:
         place = (record.partition, record.offset)
         self.has_window_header |= WINDOW_HEADER in dict(record.headers)
         value = shortened(record.value)
-        schema = self._value_schema(record)
-        if schema is not None:
-            self._schemas[place] = schema
+        # `read_page` stops decoding when that takes too long.
+        if self._decoder and self._decoded and self._decoded[1] is record:
+            self._schemas[place] = self._decoder.schemas_of(*self._decoded).get("value")
         # Parse a long value before its end is dropped. Short ones are parsed only if they are
         # shown.
         if value != record.value:
             self._cells[place] = cells_of(record.value, self._chosen)
         return record._replace(key=shortened(record.key), value=value, headers=[])
-
-    def _value_schema(self, record: Consumed) -> SchemaId | None:
-        """Return the schema of the value, if `decode` has just returned this record."""
-        if not self._decoder or self._decoded is None:
-            return None
-        raw, decoded = self._decoded
-        if decoded is not record:
-            return None
-        return self._decoder.schemas_of(raw, decoded).get("value")
 
     def cells(self, record: Consumed) -> Cells | None:
         """Return the fields of a shortened record, or None if its value is no JSON object."""

@@ -92,7 +92,7 @@ def _in_short(pipeline: Pipeline, job: JobStatus, finding: Finding) -> Finding:
 
 
 def _advised(pipeline: Pipeline, job: JobStatus, cause: str) -> Iterator[Fix]:
-    """Yield the commands that a cause names. None is cut from it, because it may quote a record."""
+    """Build the commands that a cause names. Never copy them from it: it may quote a record."""
     if (topic := _errors_topic(pipeline, job)) and topic in cause:
         yield Fix(shell_command("raftlog", "consume", names=[topic]), "shows the bad records")
         delete = shell_command("raftlog", "topics", "delete", names=[topic])

@@ -135,7 +135,7 @@ def is_cordoned(directories: Sequence[LogDirectory]) -> bool:
 
 
 def replica_sizes(
-    brokers: Brokers, node_ids: Sequence[int], topics: dict[str, list[int]]
+    brokers: Brokers, node_ids: Sequence[int], topics: dict[str, list[int]] | None
 ) -> dict[tuple[int, str, int], int]:
     """Sizes in bytes by (broker, topic, partition).
 

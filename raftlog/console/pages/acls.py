@@ -15,9 +15,9 @@ from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 
-from ..access import Hidden, changed, seen
+from ..access import Hidden, seen
 from ..lists import Column, listed
-from ..page import done, fields_of, form_of, linked, render
+from ..page import changed, done, fields_of, form_of, linked, render
 
 PATH: Final = "/access/acls"
 # The resource types, each with the name of its argument in Admin's methods.

@@ -33,25 +33,14 @@ from raftlog.text.shell import shell_command
 from ..markup import cut, shortened
 from ..node_metrics import deliveries_of
 from ..page import cluster_of, done, form_of, if_possible, name_of, path_part, render
-from ..reading import Found, encode_offsets, read_page
+from ..reading import Found, read_page
 from .group import progress_of
-from .records import Query, bounds_for, parse_query
+from .records import Query, bounds_for, ends_of, parse_query
 
 FRESH_S: Final = 5.0
 LETTERS_MAX: Final = 20
 SEARCH_S: Final = 1.0  # Several groups may share a topic for their dead letters.
 HEADER_CHARS_MAX: Final = 1000
-
-
-class Letter(NamedTuple):
-    """A dead letter.
-
-    `about` has its headers without their prefix: `topic`, `partition`, `offset`, `delivery.count`,
-    `message`, `exception` and `host`.
-    """
-
-    record: Consumed
-    about: Mapping[str, str]
 
 
 class Open(NamedTuple):
@@ -114,10 +103,8 @@ async def deliveries(request: Request) -> Response:
         topic_problem=topic_problem,
         configs=configs,
         topic=topic,
-        letters=[letter_of(record) for record in found.records] if found else [],
-        older=encode_offsets({key: end for key, (_, end) in found.rest.items()})
-        if found and not found.is_complete
-        else "",
+        letters=[(record, headers_of(record)) for record in found.records] if found else [],
+        older=ends_of(found.rest) if found and not found.is_complete else "",
         reason_of=reason_of,
         problem=problem,
     )
@@ -143,7 +130,7 @@ def count_open(brokers: Brokers, group: str, topic: str) -> Open:
 def reason_of(letter: Consumed) -> str:
     """Return the worker's exception, or else what the broker knows."""
     exception = failure_in(letter.headers).shortened().exception
-    return exception or letter_of(letter).about.get("message", "unknown")
+    return exception or headers_of(letter).get("message", "unknown")
 
 
 def read_letters(brokers: Brokers, group: str, query: Query) -> Found:
@@ -161,13 +148,13 @@ def read_letters(brokers: Brokers, group: str, query: Query) -> Found:
     )
 
 
-def letter_of(record: Consumed) -> Letter:
-    texts = {
-        name.removeprefix(HEADER): value.decode(errors="replace")
-        for name, value in record.headers
+def headers_of(letter: Consumed) -> dict[str, str]:
+    """Return the headers of a dead letter without their prefix, such as `topic` and `message`."""
+    return {
+        name.removeprefix(HEADER): cut(value.decode(errors="replace"), HEADER_CHARS_MAX)
+        for name, value in letter.headers
         if name.startswith(HEADER) and value
     }
-    return Letter(record, {name: cut(text, HEADER_CHARS_MAX) for name, text in texts.items()})
 
 
 async def close_letters(request: Request) -> Response:
@@ -203,8 +190,7 @@ def dismiss(brokers: Brokers, group: str, end: str) -> str:
         letters.end_at(msgspec.json.decode(end, type=Position))
     except msgspec.DecodeError:
         raise InvalidArgument("the form names no dead letters: press Dismiss again") from None
-    count = sum(1 for _ in letters)
-    letters.close_all()
+    count = letters.dismiss()
     return f"dismissed {counted(count, 'dead letter')}"
 
 

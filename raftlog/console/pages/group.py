@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from raftlog.admin.connected import connect
@@ -28,20 +29,20 @@ from raftlog.ids import TopicPartition
 from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
 from raftlog.text.display import counted
 
-from ..lags import Histories, History
+from ..lags import History
 from ..page import (
     check_confirmed,
     cluster_of,
     done,
     form_of,
     if_possible,
-    json_response,
     linked,
     name_of,
     path_part,
     render,
 )
 
+HISTORIES_MAX: Final = 50  # Per user, for the groups that were viewed last.
 SAMPLE_S: Final = 2.0
 KIND_S: Final = 5.0
 START = "start"
@@ -69,8 +70,8 @@ class Move(NamedTuple):
 
 
 def history_of(request: Request, name: str) -> History:
-    histories: Histories = cluster_of(request).kept("histories", Histories)
-    return histories.of(name)
+    histories = cluster_of(request).kept("histories", lambda: lru_cache(HISTORIES_MAX)(History))
+    return histories(name)
 
 
 async def progress_of(request: Request, name: str) -> GroupProgress:
@@ -107,7 +108,7 @@ async def lag(request: Request) -> Response:
     """The lag over time, for the plot."""
     name = name_of(request, "group")
     await progress_of(request, name)
-    return json_response(history_of(request, name).columns())
+    return JSONResponse(history_of(request, name).columns())
 
 
 async def reset(request: Request) -> Response:

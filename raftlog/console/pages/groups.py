@@ -92,8 +92,6 @@ async def rows_of(cluster: Cluster, *, needs_lag: bool) -> list[GroupSummary]:
 async def members_of(request: Request, rows: Sequence[GroupSummary]) -> dict[str, int]:
     """Return the number of members of each group that can be described. Raises ClientError."""
     names = tuple(row.name for row in rows)
-    if not names:
-        return {}
     return await cluster_of(request).known(("members", names), count_members, names)
 
 

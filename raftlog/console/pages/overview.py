@@ -8,7 +8,7 @@ from collections import Counter
 from typing import Any, Final, NamedTuple
 
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from raftlog.admin.queries.cluster import registered_brokers
@@ -26,7 +26,7 @@ from raftlog.pipeline.owners import is_bookkeeping
 from .. import archive
 from ..cluster import Cluster
 from ..node_metrics import memory_by_node
-from ..page import cluster_of, json_response, render
+from ..page import cluster_of, render
 from ..rates import Rates
 from .groups import list_groups
 
@@ -177,7 +177,7 @@ async def rates(request: Request) -> Response:
     cluster = cluster_of(request)
     history: Rates = cluster.kept("rates", Rates)
     await cluster.known("rates", history.look, fresh_s=history.pause_s)
-    return json_response(history.columns())
+    return JSONResponse(history.columns())
 
 
 ROUTES: Final = (Route("/", overview), Route("/attention", attention), Route("/rates", rates))

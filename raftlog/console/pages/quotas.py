@@ -14,8 +14,8 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.protocol.quotas import QuotaKey
 
-from ..access import Hidden, changed, seen
-from ..page import done, form_of, render
+from ..access import Hidden, seen
+from ..page import changed, done, form_of, render
 
 PATH: Final = "/access/quotas"
 MEANINGS: Final = {

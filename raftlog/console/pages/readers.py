@@ -14,12 +14,11 @@ from raftlog.admin.group_results import GroupDescription, GroupPartition
 from raftlog.admin.groups import GroupAdmin
 from raftlog.admin.queries.groups import SHARE, committed_by_group
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
 from raftlog.doctor.group_progress import reader_of
 
 from ..cluster import Cluster
 from ..lists import Column, listed
-from ..page import cluster_of, render
+from ..page import cluster_of, if_possible, render
 
 
 class Reader(NamedTuple):
@@ -73,10 +72,7 @@ async def readers_of(cluster: Cluster, topic: str) -> list[Reader]:
 
 async def late_readers(cluster: Cluster, topic: str, partition: int, offset: int) -> list[Reader]:
     """Return the groups visible to this user that have not committed past this record."""
-    try:
-        found = await readers_of(cluster, topic)
-    except ClientError:
-        return []
+    found = await if_possible(readers_of(cluster, topic)) or []
     return [
         reader
         for reader in found

@@ -12,8 +12,6 @@ from starlette.routing import Route
 
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.offsets import OFFSET_MAX
-from raftlog.admin.queries.partitions import Choice, choose_partitions
-from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotFound
 from raftlog.client.session import Session
 from raftlog.codes import Code
@@ -28,6 +26,7 @@ from ..page import REFRESH_HEADER, cluster_of, done, form_of, path_part, render_
 from ..reading import read_page
 from ..record_form import fields_of_record, record_of_fields
 from .readers import late_readers
+from .records import Query, bounds_for
 
 if TYPE_CHECKING:
     from raftlog.records.schemas.codec import Part, SchemaId
@@ -56,7 +55,8 @@ async def find(request: Request, partition: int, offset: int) -> Consumed:
     """
     topic = request.path_params["topic"]
     cluster = cluster_of(request)
-    await cluster.ask(check_partition, topic, partition)
+    # This fails for a partition that is not visible. A read would only wait for it.
+    await cluster.ask(bounds_for, Query(topic, partitions=(partition,)))
     bounds = {TopicPartition(topic, partition): (offset, offset + 1)} if offset < OFFSET_MAX else {}
     found = await cluster.run(read_page, bounds, count=1, is_newest_first=True, seconds=READ_S)
     if not found.records:
@@ -66,13 +66,6 @@ async def find(request: Request, partition: int, offset: int) -> Consumed:
             "or is not there yet",
         )
     return found.records[0]
-
-
-def check_partition(brokers: Brokers, topic: str, partition: int) -> None:
-    """Raise ClientError if the partition is not visible. A read would only wait for it."""
-    choose_partitions(
-        brokers.retry(lambda: brokers.metadata([topic])), [Choice(topic, (partition,))]
-    )
 
 
 async def opened(request: Request, partition: int, offset: int) -> Opened:

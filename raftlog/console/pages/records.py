@@ -394,19 +394,15 @@ def ends_of(bounds: Bounds) -> str:
 def older_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
     """The address of the page with older records, None if there are none."""
     if query.is_newest_first:
-        ends = {key: end for key, (_, end) in found.rest.items()}
-        has_more = not found.is_complete
-    else:
-        ends = {key: start for key, (start, _) in bounds.items()}
-        has_more = any(ends.values())
-    return neighbour(request, before=encode_offsets(ends)) if has_more else None
+        return None if found.is_complete else neighbour(request, before=ends_of(found.rest))
+    starts = {key: start for key, (start, _) in bounds.items()}
+    return neighbour(request, before=encode_offsets(starts)) if any(starts.values()) else None
 
 
 def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
     """The address of the page with newer records, None if this one has the newest."""
     if query.is_newest_first:
-        ends = {key: end for key, (_, end) in bounds.items()}
-        return neighbour(request, after=encode_offsets(ends)) if query.before is not None else None
+        return neighbour(request, after=ends_of(bounds)) if query.before is not None else None
     starts = {key: start for key, (start, _) in found.rest.items()}
     return None if found.is_complete else neighbour(request, after=encode_offsets(starts))
 

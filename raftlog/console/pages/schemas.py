@@ -13,7 +13,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.client.errors import SubjectForbidden
 from raftlog.client.session import Session
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.contexts import ENDS, unqualified
@@ -51,10 +50,8 @@ async def required_registry(request: Request) -> str:
 async def schemas(request: Request) -> Response:
     url = await required_registry(request)
 
-    def ask(session: Session) -> list[str]:
-        return open_registry(session, url).subjects()
-
-    listing = listed(request, await cluster_of(request).run(ask), COLUMNS, name=str)
+    subjects = await cluster_of(request).run(lambda session: open_registry(session, url).subjects())
+    listing = listed(request, subjects, COLUMNS, name=str)
     return render(request, "pages/schemas.html", listing=listing, topic_of=topic_of)
 
 
@@ -82,10 +79,7 @@ async def schema(request: Request) -> Response:
             "changes": differences(old=old.text, new=new.text),
         }
 
-    try:
-        found = await cluster_of(request).run(ask)
-    except SubjectForbidden as error:
-        raise HTTPException(403, str(error)) from None
+    found = await cluster_of(request).run(ask)
     return render(request, "pages/schema.html", subject=subject, topic=topic_of(subject), **found)
 
 

@@ -15,6 +15,7 @@ from starlette.routing import Route
 from raftlog.client.errors import ClientError
 from raftlog.errors import ConfigError
 from raftlog.extras import require
+from raftlog.pipeline.owners import is_bookkeeping
 from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.registry.embedded import start_registry
 
@@ -46,7 +47,7 @@ async def sql(request: Request) -> Response:
     topics: list[str] = []
     if not text:
         rows = await rows_of(cluster_of(request))
-        topics = [row.name for row in rows if not row.name.startswith("_")]
+        topics = [row.name for row in rows if not is_bookkeeping(row.name)]
     return await render_aside(
         request,
         "pages/sql.html",

@@ -19,7 +19,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.codes import Code
 from raftlog.text.display import counted
 
-from ..page import cluster_of, done, form_of, path_part, render
+from ..page import check_confirmed, cluster_of, done, form_of, path_part, render
 
 
 async def create_form(request: Request) -> Response:
@@ -74,9 +74,8 @@ async def delete(request: Request) -> Response:
     topic = request.path_params["topic"]
     fields = await form_of(request)
     path = f"/topics/{path_part(topic)}/settings"
-    if fields.get("name", "").strip() != topic:
-        return done(path, problem=f"nothing was deleted: type {topic} to confirm")
     try:
+        check_confirmed(fields, topic)
         if fields.get("what") == "records":
             await cluster_of(request).do(delete_records, topic)
             return done(path, f"all records of {topic} were deleted")

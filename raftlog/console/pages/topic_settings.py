@@ -18,7 +18,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.text.display import duration_text, size_text
 
-from ..page import cluster_of, done, form_of, path_part, render
+from ..page import cluster_of, done, form_of, if_possible, path_part, render
 
 NO_LIMIT: Final = 2**63 - 1
 
@@ -30,7 +30,7 @@ async def settings(request: Request) -> Response:
     shown = [row for row in rows if search in row["name"] or search in row["documentation"].lower()]
     chosen = [row for row in shown if row["source"] == TOPIC]
     others = [row for row in shown if row["source"] != TOPIC]
-    deletion = await cluster_of(request).ask(deletion_of, name)
+    deletion = await if_possible(cluster_of(request).ask(deletion_of, name))
     return render(
         request,
         "pages/topic_settings.html",
@@ -77,14 +77,9 @@ def configs_of(brokers: Brokers, name: str) -> list[dict[str, Any]]:
     ]
 
 
-def deletion_of(brokers: Brokers, name: str) -> Deletion | None:
-    """Return what "Delete all records" would delete, or None if the request fails."""
-    try:
-        return count_deletion(
-            brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST)
-        )
-    except ClientError:
-        return None
+def deletion_of(brokers: Brokers, name: str) -> Deletion:
+    """Return what "Delete all records" would delete. Raises ClientError."""
+    return count_deletion(brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST))
 
 
 def meaning(config: Config) -> str:

@@ -23,9 +23,9 @@ from ..damage import damaged_counts
 from ..decoding import Mark, decoder_of, marks_of
 from ..fields import offered
 from ..page import cluster_of, if_possible, render
-from ..reading import read_page
 from ..rows import Rows
 from .readers import readers_of
+from .records import OLDEST, Query, read
 from .topic_settings import configs_of
 from .topics import SIZES_FRESH_S, sizes_by_topic
 
@@ -129,24 +129,12 @@ def outline_of(brokers: Brokers, name: str) -> Outline:
 
 async def content_of(request: Request, name: str, bounds: Bounds) -> Content:
     """Summarize the first record and the last records. Raises ClientError."""
-    cluster = cluster_of(request)
     rows = Rows(await decoder_of(request, name), ())
-    first = await cluster.run(
-        read_page,
-        bounds,
-        count=1,
-        is_newest_first=False,
-        shorten=Rows(None, ()).shorten,
-        seconds=SAMPLE_S,
+    first = await read(
+        request, Query(name, OLDEST), bounds, count=1, seconds=SAMPLE_S, rows=Rows(None, ())
     )
-    last = await cluster.run(
-        read_page,
-        bounds,
-        count=SAMPLE_RECORDS,
-        is_newest_first=True,
-        decode=rows.decode,
-        shorten=rows.shorten,
-        seconds=SAMPLE_S,
+    last = await read(
+        request, Query(name), bounds, count=SAMPLE_RECORDS, seconds=SAMPLE_S, rows=rows
     )
     formats = [rows.format(record) for record in last.records if record.value is not None]
     return Content(

@@ -85,14 +85,13 @@ async def topics(request: Request) -> Response:
         COLUMNS,
         name=lambda row: row["name"],
     )
+    on_page = tuple(row["name"] for row in listing.rows)
     if not is_sorted_by_records:  # Count only the topics on this page, which is faster.
-        names = tuple(row["name"] for row in listing.rows)
-        counts = await cluster.known_soon(("counts", names), count_records, names) or {}
+        counts = await cluster.known_soon(("counts", on_page), count_records, on_page) or {}
         listing = listing._replace(
             rows=[row | {RECORDS: counts.get(row["name"])} for row in listing.rows]
         )
 
-    on_page = tuple(row["name"] for row in listing.rows)
     tiered = await cluster.known_soon(
         ("tiered", on_page), tiered_among, on_page, fresh_s=archive.FRESH_S
     )

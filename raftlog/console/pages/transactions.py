@@ -17,9 +17,8 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 
-from ..access import changed
 from ..lists import Column, listed
-from ..page import cluster_of, done, form_of, render
+from ..page import changed, cluster_of, done, form_of, render
 
 PATH: Final = "/access/transactions"
 OPEN_SHOWN_MAX: Final = 50
@@ -36,10 +35,8 @@ async def transactions(request: Request) -> Response:
         "transactions", lambda brokers: connect(TransactionAdmin, brokers).list_transactions()
     )
     names = tuple(row.transactional_id for row in rows if row.state == ONGOING)
-    ongoing: list[TransactionDescription] = []
-    if names:
-        shown = names[:OPEN_SHOWN_MAX]
-        ongoing = await cluster.known(("open transactions", *shown), described, shown)
+    shown = names[:OPEN_SHOWN_MAX]
+    ongoing = await cluster.known(("open transactions", *shown), described, shown)
     hanging, problems = (
         await cluster.ask(find_hanging) if "hanging" in request.query_params else (None, {})
     )

@@ -15,9 +15,9 @@ from raftlog.admin.users import MECHANISMS, User, UserAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 
-from ..access import Hidden, changed, seen
+from ..access import Hidden, seen
 from ..lists import Column, listed
-from ..page import check_confirmed, done, form_of, name_of, path_part, render
+from ..page import changed, check_confirmed, done, form_of, name_of, path_part, render
 
 LIST_PATH: Final = "/access"
 TAB: Final = ("Access", LIST_PATH)

@@ -57,7 +57,4 @@ class DeadLetterAdmin(Connected):
         """
         from .letters import open_letters
 
-        letters = open_letters(self._brokers, group)
-        count = sum(1 for _ in letters)
-        letters.close_all()
-        return count
+        return open_letters(self._brokers, group).dismiss()

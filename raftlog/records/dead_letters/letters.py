@@ -120,6 +120,12 @@ class OpenLetters:
             set_share_offsets(self._brokers, self._position_group, changed)
         self._stored = dict(self.position.offsets)
 
+    def dismiss(self) -> int:
+        """Close all letters without a retry, and return their number."""
+        count = sum(1 for _ in self)
+        self.close_all()
+        return count
+
     def close_all(self) -> None:
         """Store the position after the last letter."""
         self._advance(self._ends)
