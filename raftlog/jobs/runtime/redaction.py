@@ -16,6 +16,7 @@ from .job_file import VARIABLE, Job, with_variables
 # A shorter secret is hidden only as a whole word, or it would be found in most lines.
 ANYWHERE_CHARS_MIN: Final = 4
 QUERY_CHARS_MAX: Final = 20_000
+QUOTED: Final = re.compile(r"(?<!\w)'.*?'(?!\w)")  # An apostrophe within a word is no quote.
 # The parts of SQL that can hold any text. One that is not closed reaches to the end. Comments can
 # be nested, so one that contains the start of another reaches to the end too.
 SQL_TEXT: Final = re.compile(
@@ -75,6 +76,9 @@ def without_strings(text: str, *, query: str) -> str:
     for found in SQL_TEXT.finditer(query):
         if found[0].startswith("'") and len(found[0].strip("'")) >= ANYWHERE_CHARS_MIN:
             text = text.replace(found[0], f"'{HIDDEN}'")
+            # A quoted value may contain the string, as the result of `'salt' || id` does.
+            for value in QUOTED.findall(text):
+                text = text.replace(value, value.replace(found[0].strip("'"), HIDDEN))
     return text
 
 

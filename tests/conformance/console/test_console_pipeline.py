@@ -29,7 +29,7 @@ from raftlog.doctor.facts import Facts
 from raftlog.doctor.findings import Finding, Level
 from raftlog.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
 from raftlog.jobs.runtime.job_file import Job
-from raftlog.jobs.runtime.redaction import Redaction
+from raftlog.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.pipeline import status
 from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.testing import Cluster
@@ -210,6 +210,12 @@ def test_a_query_is_shown_without_secrets(part: str, monkeypatch: pytest.MonkeyP
     shown = Redaction(Job("a", "sql", {"sql": ["${PIN}"]})).query(f"select id, {part} from t")
     assert shown.startswith("select id,")
     assert not re.search("salt|4711", shown)
+
+
+@pytest.mark.parametrize("value", ["salt", "salt99", "O'Briensalt"])
+def test_an_error_is_shown_without_the_strings_of_its_query(value: str) -> None:
+    error = f"can't convert string '{value}' to INT32"
+    assert without_strings(error, query="select 'salt' || id") == error.replace("salt", "***")
 
 
 def test_a_database_is_shown_without_secrets() -> None:
