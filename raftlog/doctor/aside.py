@@ -6,8 +6,7 @@ import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
-from raftlog.client.errors import ClientError
+from raftlog.admin.queries.configs import broker_report
 from raftlog.errors import StorageError
 from raftlog.protocol.aside_report import CONFIG_NAME, AsideReport, Kept, StrayLog
 
@@ -24,17 +23,12 @@ def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> li
     options = ("--bootstrap-server", session.bootstrap_servers, *login)
     found = []
     for node in brokers.node_ids():
-        for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]):
-            if config.name != CONFIG_NAME:
-                continue
+        report = broker_report(
+            brokers, node, CONFIG_NAME, AsideReport.parse, about="records that it has set aside"
+        )
+        if report is not None:
             host = (facts.brokers or {})[node].host
-            try:
-                found.append(SetAside(node, host, AsideReport.parse(config.value or ""), options))
-            except ValueError as error:
-                raise ClientError(
-                    f"the report of broker {node} on records that it has set aside can't be read: "
-                    f"{error}"
-                ) from None
+            found.append(SetAside(node, host, report, options))
     return found
 
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
+from raftlog.admin.queries.configs import broker_report
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
 from raftlog.protocol.clocks import CONFIG_NAME, ClockReport
 
 from .facts import Clock, Facts
@@ -22,7 +21,7 @@ def clock_reports(
     found = {}
     for node in brokers.node_ids():
         asked_ms = now_ms()
-        report = _ask(brokers, node)
+        report = broker_report(brokers, node, CONFIG_NAME, ClockReport.parse, about="the clocks")
         if report is None:
             continue
         found[node] = report
@@ -32,14 +31,3 @@ def clock_reports(
             clock = Clock(f"broker {node}", report.now_ms - nearest_ms)
             facts.clocks = [*(facts.clocks or ()), clock]
     return found
-
-
-def _ask(brokers: Brokers, node: int) -> ClockReport | None:
-    for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]):
-        if config.name == CONFIG_NAME:
-            try:
-                return ClockReport.parse(config.value or "")
-            except ValueError as error:
-                problem = f"the report of broker {node} on the clocks can't be read: {error}"
-                raise ClientError(problem) from None
-    return None

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
-from raftlog.client.errors import ClientError
+from raftlog.admin.queries.configs import broker_report
 from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
 
 if TYPE_CHECKING:
@@ -19,15 +18,6 @@ def health_reports(brokers: Brokers) -> dict[int, HealthReport]:
     """
     reports = {}
     for node in brokers.node_ids():
-        configs = describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME])
-        text = next((config.value for config in configs if config.name == CONFIG_NAME), None)
-        if text is None:
-            reports[node] = HealthReport()
-            continue
-        try:
-            reports[node] = HealthReport.parse(text)
-        except ValueError as error:
-            raise ClientError(
-                f"the report of broker {node} on its health can't be read: {error}"
-            ) from None
+        report = broker_report(brokers, node, CONFIG_NAME, HealthReport.parse, about="its health")
+        reports[node] = report or HealthReport()
     return reports

@@ -22,8 +22,9 @@ from .configs import (
     Change,
     Resource,
     alter_configs,
-    describe_configs,
+    broker_report,
     describe_several,
+    hidden_config,
 )
 from .offsets import EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, known_offsets
 
@@ -49,16 +50,10 @@ def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
 
     Raises ClientError.
     """
-    found: dict[int, ArchiveReport | None] = {}
-    for node in brokers.node_ids():
-        text = _hidden_config(brokers, node, CONFIG_NAME)
-        try:
-            found[node] = None if text is None else ArchiveReport.parse(text)
-        except ValueError as error:
-            raise ClientError(
-                f"the report of broker {node} on the archive can't be read: {error}"
-            ) from None
-    return found
+    return {
+        node: broker_report(brokers, node, CONFIG_NAME, ArchiveReport.parse, about="the archive")
+        for node in brokers.node_ids()
+    }
 
 
 def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> Answer | None:
@@ -68,7 +63,7 @@ def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> Answer 
     """
     deadline_s = monotonic_s() + wait_s
     # This loop needs no sleep, because the broker pauses before a pending answer.
-    while (text := _hidden_config(brokers, node, question)) is not None:
+    while (text := hidden_config(brokers, node, question)) is not None:
         try:
             answer = Answer.parse(text)
         except ValueError as error:
@@ -109,11 +104,6 @@ def failed_stores(
         if answer is not None and (answer.is_pending or answer.error):
             return {node: answer}
     return {}
-
-
-def _hidden_config(brokers: Brokers, node: int, name: str) -> str | None:
-    configs = describe_configs(brokers, Resource(BROKER, str(node)), [name])
-    return next((config.value or "" for config in configs if config.name == name), None)
 
 
 def tiered_among(brokers: Brokers, topics: Sequence[str]) -> list[str]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, InvalidArgument, Refused
@@ -15,6 +15,7 @@ from raftlog.text.times import NUMBER_LENGTH_MAX
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
+Report = TypeVar("Report")
 
 TOPIC: Final = "topic"
 BROKER: Final = "broker"
@@ -350,3 +351,22 @@ def value_of(name: str, text: str) -> str:
         return config_value(name, text)
     except ValueError as error:
         raise InvalidArgument(f"{name}: {error}") from None
+
+
+def hidden_config(brokers: Brokers, node_id: int, name: str) -> str | None:
+    """Return a config that a broker shows only if it is asked for by name, or None."""
+    configs = describe_configs(brokers, Resource(BROKER, str(node_id)), [name])
+    return next((config.value or "" for config in configs if config.name == name), None)
+
+
+def broker_report(
+    brokers: Brokers, node_id: int, name: str, parse: Callable[[str], Report], *, about: str
+) -> Report | None:
+    """Return the report in a hidden config, or None if the broker has none. Raises ClientError."""
+    text = hidden_config(brokers, node_id, name)
+    try:
+        return None if text is None else parse(text)
+    except ValueError as error:
+        raise ClientError(
+            f"the report of broker {node_id} on {about} can't be read: {error}"
+        ) from None

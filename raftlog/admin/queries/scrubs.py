@@ -13,7 +13,7 @@ from raftlog.protocol.repair_requests import VERSION, ScrubAction
 from raftlog.protocol.scrub_report import CONFIG_NAME, ScrubReport
 
 from .cluster import registered_brokers
-from .configs import BROKER, Resource, describe_configs
+from .configs import broker_report
 
 IS_DOWN: Final = "it is down"
 HAS_NO_SCRUB: Final = "it runs Apache Kafka or an earlier release of raftlog"
@@ -29,16 +29,7 @@ def scrub_report(brokers: Brokers, node_id: int) -> ScrubReport | None:
 
     Raises ClientError.
     """
-    configs = describe_configs(brokers, Resource(BROKER, str(node_id)), [CONFIG_NAME])
-    text = next((config.value for config in configs if config.name == CONFIG_NAME), None)
-    if text is None:
-        return None
-    try:
-        return ScrubReport.parse(text)
-    except ValueError as error:
-        raise ClientError(
-            f"the report of broker {node_id} on its scrubs can't be read: {error}"
-        ) from None
+    return broker_report(brokers, node_id, CONFIG_NAME, ScrubReport.parse, about="its scrubs")
 
 
 def required_report(brokers: Brokers, node_id: int) -> ScrubReport:

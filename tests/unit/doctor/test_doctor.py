@@ -970,7 +970,7 @@ def test_an_unconfirmed_clock_is_compared_with_this_machine(
     facts = Facts()
     report = ClockReport(is_confirmed, {}, 40_000)
     config = SimpleNamespace(name=CLOCK_CONFIG_NAME, value=report.format())
-    with mock.patch("raftlog.doctor.clocks.describe_configs", side_effect=[[config], []]):
+    with mock.patch("raftlog.admin.queries.configs.describe_configs", side_effect=[[config], []]):
         assert clock_reports(mock.Mock(node_ids=lambda: [1, 2]), facts, now_ms=lambda: 100_000) == {
             1: report
         }
