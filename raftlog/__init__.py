@@ -65,6 +65,7 @@ The base, which the tools and the node share.
     errors.py        the exceptions of a node, with their Kafka error codes
     text/            parses and formats text: encodings, property files, times, addresses
     system/          what differs between Linux, macOS and Windows
+    grouping.py      groups values by a key
     compiled.py      lets a node load compiled versions of its busiest modules
     version.py       the version and the commit
 

@@ -20,6 +20,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.environment import Files
 from raftlog.errors import StorageError
+from raftlog.grouping import grouped
 from raftlog.ids import (
     DIRECTORY_UNASSIGNED,
     GROUP_METADATA_TOPIC,
@@ -109,10 +110,11 @@ def rebuild_topics(
         has_lost_snapshot: If True, any topic may have lost its cleanup policy.
         archived: The topics that have remote segments.
     """
-    by_topic: dict[TopicId, list[StoredReplica]] = defaultdict(list)
-    for replica in replicas:
-        if replica.topic_id not in image.deletions:
-            by_topic[replica.topic_id].append(replica)
+    by_topic = grouped(
+        (replica.topic_id, replica)
+        for replica in replicas
+        if replica.topic_id not in image.deletions
+    )
 
     # A partition without a directory here may be on any other broker.
     elsewhere = sorted(image.brokers.keys() - set(seen)) or [min(seen)]

@@ -39,6 +39,7 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.grouping import grouped
 from raftlog.ids import INTERNAL_TOPICS, MIRROR_POSITIONS_PREFIX, TopicId, TopicName
 from raftlog.restore.downloads import Downloads
 from raftlog.restore.moments import Basis, choose_basis, holder_notices, restorable_moments
@@ -265,10 +266,7 @@ class Surveyor:
             text="reading partitions",
             on_progress=self._on_progress,
         )
-        partitions: dict[TopicName, list[RestoredPartition]] = {}
-        for name in names:
-            partitions.setdefault(name.topic, []).append(found[name])
-        return partitions
+        return grouped((name.topic, found[name]) for name in names)
 
     def _former_settings(self, state: State) -> Settings:
         values = {KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS}

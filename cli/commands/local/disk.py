@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.grouping import grouped
 from raftlog.text.display import iso_time, size_text
 from raftlog.text.numbers import parse_size
 
@@ -195,8 +196,6 @@ def _show_kept(plan: FreeingPlan) -> None:
 
     Each reason is printed once, because an archive that is down affects all partitions.
     """
-    places: dict[str, list[str]] = {}
-    for kept in plan.kept:
-        places.setdefault(kept.reason, []).append(f"{kept.name} from offset {kept.offset}")
+    places = grouped((kept.reason, f"{kept.name} from offset {kept.offset}") for kept in plan.kept)
     for reason, several in places.items():
         print_warning(f"the segments of {', '.join(several)} are kept: {reason}")

@@ -12,6 +12,7 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
+from raftlog.grouping import grouped
 from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, TopicPartition
 from raftlog.protocol.acls import Operation
 
@@ -153,10 +154,7 @@ def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDe
 
 def by_coordinator(coordinators: Mapping[str, int]) -> dict[int, list[str]]:
     """Return the groups of each coordinator, from the coordinator of each group."""
-    names: dict[int, list[str]] = {}
-    for name, node_id in coordinators.items():
-        names.setdefault(node_id, []).append(name)
-    return names
+    return grouped((node_id, name) for name, node_id in coordinators.items())
 
 
 def _is_described(group: Fields) -> bool:

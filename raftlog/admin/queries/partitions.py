@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from raftlog.client.errors import InvalidArgument, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
+from raftlog.grouping import grouped as grouped
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.text.times import NUMBER_LENGTH_MAX
 
@@ -195,14 +196,6 @@ def no_such_topic(name: str) -> NotFound:
 
 def _range(numbers: Sequence[int]) -> str:
     return f"0 to {numbers[-1]}" if numbers else "none"
-
-
-def grouped(partitions: Sequence[TopicPartition]) -> dict[str, list[int]]:
-    """Return partition numbers by topic, the form that most requests need."""
-    topics: dict[str, list[int]] = {}
-    for topic, number in partitions:
-        topics.setdefault(topic, []).append(number)
-    return topics
 
 
 def partitions_text(partitions: Sequence[TopicPartition]) -> str:

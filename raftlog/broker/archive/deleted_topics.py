@@ -31,12 +31,13 @@ from raftlog.broker.archive.renewals import QUIET_FAILURES, period_ms
 from raftlog.core.archive.backups import BACKUPS
 from raftlog.core.archive.envelope import NewerFormat
 from raftlog.core.archive.objects import topic_folder, topic_of
-from raftlog.core.archive.progress import Entry, Progress
+from raftlog.core.archive.progress import Progress
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.state import DeletedTopic, State, encode_note
 from raftlog.core.metadata.entities import EMPTY, Topic
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
+from raftlog.grouping import grouped
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicId, TopicName
 from raftlog.slices import in_slices
 from raftlog.storage.archive.archived_backups import read_reports
@@ -148,10 +149,11 @@ class DeletedTopics:
         # Waiting for an upgrade would leave the archive without a new state.
         with suppress(NewerFormat):
             for report in await read_reports(self._archive.store, notice=logger.warning):
-                entries: dict[TopicId, list[Entry]] = {}
-                for entry in report.entries:
-                    if entry.topic_id in topic_ids:
-                        entries.setdefault(entry.topic_id, []).append(entry)
+                entries = grouped(
+                    (entry.topic_id, entry)
+                    for entry in report.entries
+                    if entry.topic_id in topic_ids
+                )
                 for topic_id, own in entries.items():
                     found.setdefault(topic_id, []).append(replace(report, entries=own))
                 await asyncio.sleep(0)

@@ -17,12 +17,12 @@ from raftlog.broker.transactions.shared_requests import (
     GatheredRequests,
     ItemApi,
     PartitionErrors,
-    by_topic,
 )
 from raftlog.core.coordinators.transactions.shard import WriteMarkers
 from raftlog.core.log.producers import EndMarker
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode, RequestTimedOut
+from raftlog.grouping import grouped
 from raftlog.ids import NO_NODE, NodeId, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
@@ -138,7 +138,7 @@ def _encode(ends: Sequence[TransactionEnd]) -> dict[str, Any]:
                 "transaction_result": end.marker.committed,
                 "topics": [
                     {"name": topic, "partition_indexes": indexes}
-                    for topic, indexes in by_topic(end.partitions).items()
+                    for topic, indexes in grouped(end.partitions).items()
                 ],
                 "coordinator_epoch": end.marker.coordinator_epoch,
                 "transaction_version": end.transaction_version,

@@ -19,7 +19,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, RaftlogError
-from raftlog.ids import NodeId, TopicName, TopicPartition
+from raftlog.ids import NodeId, TopicPartition
 from raftlog.protocol.apis import api_name
 from raftlog.protocol.messages import Fields
 
@@ -153,11 +153,3 @@ class GatheredRequests(Generic[Item]):
                     )
             queue.in_flight_count -= 1
             self._flush(node_id, queue)
-
-
-def by_topic(partitions: Iterable[TopicPartition]) -> dict[TopicName, list[int]]:
-    """Return the numbers of the partitions of each topic."""
-    topics: dict[TopicName, list[int]] = {}
-    for topic, partition in partitions:
-        topics.setdefault(topic, []).append(partition)
-    return topics

@@ -18,13 +18,13 @@ from raftlog.broker.transactions.shared_requests import (
     GatheredRequests,
     ItemApi,
     PartitionErrors,
-    by_topic,
 )
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.coordinators.transactions.transaction import Producer
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode, error_for
+from raftlog.grouping import grouped
 from raftlog.ids import NO_NODE, TRANSACTION_STATE_TOPIC, NodeId, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
@@ -134,7 +134,7 @@ def _encode(items: Sequence[AddPartitions]) -> dict[str, Any]:
                 "verify_only": item.verify_only,
                 "topics": [
                     {"name": topic, "partitions": numbers}
-                    for topic, numbers in by_topic(item.partitions).items()
+                    for topic, numbers in grouped(item.partitions).items()
                 ],
             }
             for item in items

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftlog.admin.queries.partitions import partitions_text
+from raftlog.grouping import grouped
 from raftlog.ids import TRANSACTION_STATE_TOPIC
 from raftlog.pipeline.positions import Reason
 from raftlog.text.display import counted, duration_text, printable
@@ -192,10 +192,7 @@ def backlog_notes(facts: Facts) -> list[str]:
 
 
 def _by_group(facts: Facts) -> dict[str, list[Reading]]:
-    found: dict[str, list[Reading]] = defaultdict(list)
-    for reading in sorted(facts.readings or ()):
-        found[reading.group].append(reading)
-    return found
+    return grouped((reading.group, reading) for reading in sorted(facts.readings or ()))
 
 
 def _describe(group: str, option: str) -> str:

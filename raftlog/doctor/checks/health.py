@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 
+from raftlog.grouping import grouped
 from raftlog.text.display import counted, duration_text
 from raftlog.text.shell import shell_command
 
@@ -61,10 +61,11 @@ def check_cleaners(facts: Facts) -> Iterator[Finding]:
 
 def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
     """Report leaders that run, but whose followers have left the ISR because they can't fetch."""
-    cut_off: dict[int, list[Partition]] = defaultdict(list)
-    for partition in facts.partitions or ():
-        if cut_off_followers(facts, partition):
-            cut_off[partition.leader].append(partition)
+    cut_off = grouped(
+        (partition.leader, partition)
+        for partition in facts.partitions or ()
+        if cut_off_followers(facts, partition)
+    )
     for leader, partitions in sorted(cut_off.items()):
         names = [partition.name for partition in partitions]
         followers = sorted({node for each in partitions for node in cut_off_followers(facts, each)})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
+from raftlog.grouping import grouped
 from raftlog.text.addresses import is_loopback
 from raftlog.text.shell import shell_command, with_options
 
@@ -101,7 +102,5 @@ def _unnamed_disks(facts: Facts) -> Iterator[Finding]:
 
 def _shared(facts: Facts, nodes: Iterable[int]) -> dict[str | int, list[int]]:
     """Return the machines that have several of these nodes, and those nodes."""
-    found: dict[str | int, list[int]] = defaultdict(list)
-    for node in sorted(nodes):
-        found[facts.machine_of(node)].append(node)
+    found = grouped((facts.machine_of(node), node) for node in sorted(nodes))
     return {machine: members for machine, members in found.items() if len(members) > 1}

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from raftlog.grouping import grouped
 from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.text.addresses import is_loopback, is_one_machine
 from raftlog.text.display import counted
 
-from ..facts import Facts, Reading
+from ..facts import Facts
 from ..findings import Finding, Fix, Level, some
 from .clients import job_fixes, reset_command
 from .settings import TOPIC, for_topics
@@ -57,9 +57,7 @@ def power_notes(facts: Facts) -> list[str]:
 
 def check_offsets_beyond_end(facts: Facts) -> Iterator[Finding]:
     """Report groups whose committed offset has outlived the records before it."""
-    by_group: dict[str, list[Reading]] = defaultdict(list)
-    for reading in sorted(facts.beyond_end or ()):
-        by_group[reading.group].append(reading)
+    by_group = grouped((reading.group, reading) for reading in sorted(facts.beyond_end or ()))
     for group, readings in by_group.items():
         names = [reading.partition for reading in readings]
         count = sum(reading.committed - reading.end for reading in readings)

@@ -7,7 +7,6 @@ positions.py.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -17,6 +16,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.config.successors import NO_TIME_LIMIT, RETENTION_LIMITS, TIME_LIMITS
+from raftlog.grouping import grouped
 from raftlog.ids import (
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
@@ -389,9 +389,7 @@ class NewOffsets:
     # --- records ---
 
     def write(self, chunks: Sequence[Chunk]) -> Mapping[TopicPartition, ClientError]:
-        by_topic: dict[TopicName, list[Chunk]] = defaultdict(list)
-        for chunk in chunks:
-            by_topic[chunk.key.topic].append(chunk)
+        by_topic = grouped((chunk.key.topic, chunk) for chunk in chunks)
         errors: dict[TopicName, ClientError] = {}
         for name, own in by_topic.items():
             with _noting(errors, name):

@@ -8,7 +8,6 @@ remembers where it has seen the records of each window, and looks at no offset t
 from __future__ import annotations
 
 import math
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from itertools import zip_longest
 from typing import Final, TypeAlias
@@ -16,6 +15,7 @@ from typing import Final, TypeAlias
 import numpy as np
 import pyarrow as pa
 
+from raftlog.grouping import grouped
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Scanner, Topic
 from raftlog.tables.table import TIMES_MS
@@ -104,9 +104,7 @@ class WindowIndex:
         parts = [(start_ms, kept) for start_ms, each in parts if (kept := self._retained(each))]
         while len({start_ms // self._period_ms for start_ms, _ in parts}) > WINDOWS_MAX:
             self._period_ms *= 2
-        periods = defaultdict(list)
-        for start_ms, places in parts:
-            periods[self._period_of(start_ms)].append(places)
+        periods = grouped((self._period_of(start_ms), places) for start_ms, places in parts)
         self._periods = {start_ms: _joined(each) for start_ms, each in periods.items()}
 
     def _period_of(self, start_ms: int) -> int:

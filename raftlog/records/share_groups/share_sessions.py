@@ -16,6 +16,7 @@ from raftlog.client.errors import ClientError, Refused
 from raftlog.client.session import Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
+from raftlog.grouping import grouped
 from raftlog.ids import EPOCH_MAX, TopicPartition
 from raftlog.records.fetching.broker_threads import Address, BrokerThreads, Request
 from raftlog.records.fetching.leaders import PASSING_CODES, SLOW_S, Leaders
@@ -147,9 +148,7 @@ class ShareSessions:
         sent = session.places if session.epoch else frozenset()
         session.places = places.union(acknowledgements)
         added: Acknowledgements = dict.fromkeys(sorted(places - sent), ())
-        forgotten: dict[Any, list[int]] = defaultdict(list)
-        for topic_id, number in sent - session.places:
-            forgotten[topic_id].append(number)
+        forgotten = grouped(sent - session.places)
         fields = {
             "max_wait": wait_ms,
             "min_bytes": 1,

@@ -14,6 +14,7 @@ from google.protobuf.descriptor_pb2 import (
     FileDescriptorProto,
 )
 
+from raftlog.grouping import grouped
 from raftlog.registry.formats.limits import Work
 from raftlog.registry.formats.needs import Need, unmet
 
@@ -176,11 +177,11 @@ def _oneof_problems(old: DescriptorProto, new: DescriptorProto) -> Iterator[str]
 
 def _oneofs(message: DescriptorProto) -> dict[str, list[int]]:
     """Return the field numbers of each oneof, without the synthetic ones of proto3's `optional`."""
-    found: dict[str, list[int]] = {}
-    for field in message.field:
-        if field.HasField("oneof_index") and not field.proto3_optional:
-            found.setdefault(message.oneof_decl[field.oneof_index].name, []).append(field.number)
-    return found
+    return grouped(
+        (message.oneof_decl[field.oneof_index].name, field.number)
+        for field in message.field
+        if field.HasField("oneof_index") and not field.proto3_optional
+    )
 
 
 def _name(field: FieldDescriptorProto, *, is_map: bool) -> str:

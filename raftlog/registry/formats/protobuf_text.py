@@ -18,6 +18,7 @@ from google.protobuf.descriptor_pb2 import (
     ServiceDescriptorProto,
 )
 
+from raftlog.grouping import grouped
 from raftlog.registry.formats.protobuf_names import Names, joined
 from raftlog.registry.formats.protobuf_options import Options
 from raftlog.registry.formats.protobuf_parser import (
@@ -196,9 +197,7 @@ class Writer:
     def _extensions(
         self, fields: Iterable[FieldDescriptorProto], scope: str, nested: _Nested
     ) -> list[str]:
-        by_message: dict[str, list[FieldDescriptorProto]] = {}
-        for field in fields:
-            by_message.setdefault(field.extendee, []).append(field)
+        by_message = grouped((field.extendee, field) for field in fields)
         found: list[str] = []
         for name, own in by_message.items():
             found += nested.before(own)

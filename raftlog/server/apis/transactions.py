@@ -20,13 +20,13 @@ from raftlog.broker.cluster.producer_ids import ProducerIds
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.transactions.marker_writer import MarkerWriter
 from raftlog.broker.transactions.markers import TransactionEnd
-from raftlog.broker.transactions.shared_requests import by_topic
 from raftlog.core.coordinators.regexes import compile_regex
 from raftlog.core.coordinators.transactions.transaction import BUMPING_VERSION, Producer, State
 from raftlog.core.coordinators.transactions.views import TransactionFilter, list_transactions
 from raftlog.core.log.producers import EndMarker
 from raftlog.environment import Clock
 from raftlog.errors import ApiError, ErrorCode, InvalidProducerEpoch, InvalidRequest, ProducerFenced
+from raftlog.grouping import grouped
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.network.connection import RequestContext
 from raftlog.protocol.apis import ApiKey
@@ -189,7 +189,7 @@ class TransactionHandlers:
             "producer_epoch": transaction.epoch,
             "topics": [
                 {"topic": topic, "partitions": partitions}
-                for topic, partitions in by_topic(sorted(transaction.partitions)).items()
+                for topic, partitions in grouped(sorted(transaction.partitions)).items()
             ],
         }
 
@@ -330,7 +330,7 @@ class TransactionMarkerHandlers:
                     for number in numbers
                 ],
             }
-            for topic, numbers in by_topic(errors).items()
+            for topic, numbers in grouped(errors).items()
         ]
         return {"producer_id": asked.producer_id, "topics": topics}
 
@@ -356,9 +356,8 @@ def _partitions(topics: Iterable[Fields]) -> list[TopicPartition]:
 
 
 def _by_topic(codes: Mapping[TopicPartition, ErrorCode]) -> list[dict[str, Any]]:
-    topics: dict[str, list[dict[str, Any]]] = {}
-    for (topic, partition), code in codes.items():
-        topics.setdefault(topic, []).append(
-            {"partition_index": partition, "partition_error_code": code}
-        )
+    topics = grouped(
+        (topic, {"partition_index": partition, "partition_error_code": code})
+        for (topic, partition), code in codes.items()
+    )
     return [{"name": topic, "results_by_partition": results} for topic, results in topics.items()]

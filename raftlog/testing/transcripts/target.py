@@ -11,6 +11,7 @@ from typing import Any, Final
 from raftlog.client.async_brokers import AsyncBrokers
 from raftlog.client.lookups import GROUP, TRANSACTION, leaders_in
 from raftlog.errors import UnsupportedVersion
+from raftlog.grouping import grouped
 from raftlog.ids import NO_NODE, NodeId, TopicPartition
 from raftlog.network.peer_login import Login
 from raftlog.protocol.apis import ApiKey, api_name
@@ -126,9 +127,10 @@ class Target:
             partitions_field = next(
                 name for name, value in vars(topic).items() if isinstance(value, tuple)
             )
-            by_leader: dict[NodeId, list[Any]] = defaultdict(list)
-            for partition in getattr(topic, partitions_field):
-                by_leader[self._leader_of(topic, partition)].append(partition)
+            by_leader = grouped(
+                (self._leader_of(topic, partition), partition)
+                for partition in getattr(topic, partitions_field)
+            )
             for node_id, partitions in by_leader.items():
                 parts[node_id].append(_with(topic, partitions_field, partitions))
         return {node_id: _with(request, topics_field, topics) for node_id, topics in parts.items()}

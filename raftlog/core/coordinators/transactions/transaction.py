@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raftlog.grouping import grouped
 from raftlog.ids import NO_TIMESTAMP, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from raftlog.protocol.declarations import Int8, Int16, Int32, Int64, Stored, String, Versions
@@ -100,9 +101,7 @@ def _load_partitions(topics: tuple[TopicPartitions, ...] | None) -> frozenset[To
 
 
 def _dump_partitions(partitions: frozenset[TopicPartition]) -> tuple[TopicPartitions, ...]:
-    by_topic: dict[str, list[int]] = {}
-    for topic, partition in sorted(partitions):
-        by_topic.setdefault(topic, []).append(partition)
+    by_topic = grouped(sorted(partitions))
     return tuple(TopicPartitions(topic, tuple(numbers)) for topic, numbers in by_topic.items())
 
 

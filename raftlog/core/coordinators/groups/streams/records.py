@@ -17,6 +17,7 @@ from msgspec import Struct, field
 
 from raftlog.core.coordinators.groups.records import ByGroup, ByMember, RecordKind
 from raftlog.core.coordinators.groups.streams.topology import Topology
+from raftlog.grouping import grouped
 from raftlog.protocol.declarations import (
     Int8,
     Int32,
@@ -51,10 +52,7 @@ class TaskIds(Struct, frozen=True):
 
 def by_subtopology(tasks: Iterable[Task]) -> dict[str, list[int]]:
     """Return the partitions of each subtopology, both in order."""
-    found: dict[str, list[int]] = {}
-    for subtopology_id, partition in sorted(tasks):
-        found.setdefault(subtopology_id, []).append(partition)
-    return found
+    return grouped(sorted(tasks))
 
 
 def _load_tasks(ids: Iterable[TaskIds]) -> frozenset[Task]:
