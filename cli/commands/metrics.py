@@ -11,7 +11,7 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.client.errors import file_error
+from raftlog.client.errors import file_errors
 from raftlog.local.monitoring.grafana import dashboard_json
 
 from ..command import CommandSession, command
@@ -44,10 +44,8 @@ def dashboard(
     if output is None:
         print_text(text)
         return
-    try:
+    with file_errors(output):
         output.write_text(text + "\n", encoding="utf-8")
-    except OSError as error:
-        raise file_error(output, error) from None
 
 
 @command(app, "jobs", "metrics jobs", "metrics jobs --listen 0.0.0.0 -b kafka.example.com:9092")

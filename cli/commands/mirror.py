@@ -15,7 +15,7 @@ from raftlog.admin.queries.configs import value_of
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.brokers import Brokers
 from raftlog.client.default_cluster import choose_cluster
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import InvalidArgument, as_invalid_argument
 from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
@@ -191,10 +191,8 @@ def mirror(
 
 
 def _parse_rate(text: str) -> int:
-    try:
+    with as_invalid_argument("--rate:"):
         size_bytes = parse_size(text.removesuffix("/s"))
-    except ValueError as error:
-        raise InvalidArgument(f"--rate: {error}") from None
     if size_bytes <= 0:
         raise InvalidArgument("--rate must be more than 0")
     return size_bytes

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import InvalidArgument, as_invalid_argument
 from raftlog.ids import TopicPartition
 from raftlog.text.numbers import parse_size
 
@@ -68,10 +68,8 @@ def directories_from(
 
 def rate_of(throttle: int | str | None) -> int:
     """Return a throttle in bytes per second. 0 means no limit."""
-    try:
+    with as_invalid_argument("throttle"):
         rate = throttle
         if isinstance(throttle, str):
             rate = parse_size(throttle.strip().removesuffix("/s"))
-    except ValueError as error:
-        raise InvalidArgument(f"throttle {error}") from None
     return 0 if rate is None else min(whole_number(rate, "throttle", minimum=0), RATE_MAX)

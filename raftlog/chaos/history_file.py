@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftlog.client.errors import file_error
+from raftlog.client.errors import file_errors
 from raftlog.text.compression import lines_in
 from raftlog.text.decoding import NotText, decode_line
 
@@ -16,12 +16,9 @@ def check_history(path: Path) -> histories.Verdict:
 
     Raises ClientError, RaftlogError.
     """
-    try:
-        with path.open("rb") as file:
-            operations = histories.parse(
-                decode_line(line, f"{path}, line {number}")
-                for number, line in enumerate(lines_in(file, str(path)), 1)
-            )
-    except (OSError, NotText) as error:
-        raise file_error(path, error) from None
+    with file_errors(path, NotText), path.open("rb") as file:
+        operations = histories.parse(
+            decode_line(line, f"{path}, line {number}")
+            for number, line in enumerate(lines_in(file, str(path)), 1)
+        )
     return histories.check(operations)

@@ -27,7 +27,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.client.errors import ClientError, InvalidArgument, file_errors
 from raftlog.system.processes import CAN_LIMIT_FILES, CAN_PAUSE
 from raftlog.text.decoding import NotText, read_text
 
@@ -171,10 +171,8 @@ def load_all() -> dict[str, Scenario]:
 def load(name: str) -> Scenario:
     """Load a scenario by its name or the path of its file. Raises InvalidArgument."""
     if name.lower().endswith(SCENARIO_SUFFIX):
-        try:
+        with file_errors(name, NotText):
             return parse(read_text(name), Path(name).name)
-        except (OSError, NotText) as error:
-            raise file_error(name, error) from None
     scenarios = load_all()
     if name not in scenarios:
         raise InvalidArgument(

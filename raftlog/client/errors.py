@@ -158,3 +158,22 @@ def file_error(path: Path | str, error: Exception) -> ClientError:
     The path is not added to a NotText, whose message already has it.
     """
     return ClientError(str(error) if isinstance(error, NotText) else f"{path}: {reason_of(error)}")
+
+
+@contextlib.contextmanager
+def file_errors(path: Path | str, *others: type[Exception]) -> Iterator[None]:
+    """Raise `file_error` in place of an OSError, or of an error of the other types."""
+    kinds: tuple[type[Exception], ...] = (OSError, *others)
+    try:
+        yield
+    except kinds as error:
+        raise file_error(path, error) from None
+
+
+@contextlib.contextmanager
+def as_invalid_argument(prefix: str) -> Iterator[None]:
+    """Raise InvalidArgument in place of a ValueError, with `prefix` before its message."""
+    try:
+        yield
+    except ValueError as error:
+        raise InvalidArgument(f"{prefix} {error}") from None

@@ -14,7 +14,7 @@ from pathlib import Path
 from raftlog.system.files import open_file, patiently, sync_directory, sync_file
 from raftlog.system.permissions import copy_access, inherit_owner
 
-from .errors import ClientError, file_error
+from .errors import ClientError, file_error, file_errors
 
 
 def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
@@ -60,7 +60,5 @@ def keeping_owner(paths: Iterable[Path], *, owner_of: Path | None = None) -> Ite
         yield
     finally:
         for path in paths:
-            try:
+            with file_errors(path):
                 inherit_owner(path, owner_of)
-            except OSError as error:
-                raise file_error(path, error) from None

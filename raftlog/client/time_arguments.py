@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftlog.text import times
 
-from .errors import InvalidArgument
+from .errors import as_invalid_argument
 
 
 def parse_timestamp(text: str, option: str) -> int:
@@ -12,10 +12,8 @@ def parse_timestamp(text: str, option: str) -> int:
 
     Returns milliseconds. Raises InvalidArgument.
     """
-    try:
+    with as_invalid_argument(option):
         return times.parse_time(text)
-    except ValueError as error:
-        raise InvalidArgument(f"{option} {error}") from None
 
 
 def parse_duration(text: str, option: str) -> int:
@@ -23,7 +21,5 @@ def parse_duration(text: str, option: str) -> int:
 
     Returns milliseconds. Raises InvalidArgument.
     """
-    try:
+    with as_invalid_argument(option):
         return times.parse_duration(text)
-    except ValueError as error:
-        raise InvalidArgument(f"{option} {error}") from None

@@ -16,7 +16,7 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.client.errors import ClientError, InvalidArgument, file_errors
 
 from .intervals import with_durations
 from .pandas_index import with_index
@@ -40,11 +40,8 @@ def save(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> in
     """Write a new file, and return the number of rows. Raises ClientError."""
     check_new(path)
     write = write_csv if path.suffix.lower() == ".csv" else _write_parquet
-    try:
-        with _new_file(path) as file:
-            return write(file, schema, batches)
-    except (OSError, pa.ArrowException) as error:
-        raise file_error(path, error) from None
+    with file_errors(path, pa.ArrowException), _new_file(path) as file:
+        return write(file, schema, batches)
 
 
 @contextmanager

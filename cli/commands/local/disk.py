@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import InvalidArgument, as_invalid_argument
 from raftlog.grouping import grouped
 from raftlog.text.display import iso_time, size_text
 from raftlog.text.numbers import parse_size
@@ -107,10 +107,8 @@ def free(
     """
     from raftlog.local.nodes.full_disk import free_disk
 
-    try:
+    with as_invalid_argument("--size"):
         size_bytes = None if size is None else parse_size(size)
-    except ValueError as error:
-        raise InvalidArgument(f"--size {error}") from None
     if size_bytes is not None and size_bytes <= 0:
         raise InvalidArgument("--size must be more than 0")
     plan = free_disk(

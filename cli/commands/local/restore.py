@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from raftlog.client.errors import Interrupted, InvalidArgument
+from raftlog.client.errors import Interrupted, as_invalid_argument
 from raftlog.client.progress import Progress
 from raftlog.text.display import counted, duration_text, iso_time
 from raftlog.text.times import parse_time
@@ -300,10 +300,8 @@ def parse_at(text: str | None) -> At:
 
     if text is None:
         return None
-    try:
+    with as_invalid_argument("--at:"):
         return LATEST if text == LATEST else parse_time(text)
-    except ValueError as error:
-        raise InvalidArgument(f"--at: {error}") from None
 
 
 def show_moments(session: CommandSession, archive: str, settings: dict[str, str], at: At) -> int:

@@ -8,7 +8,7 @@ from typing import Final
 from zoneinfo import available_timezones
 
 from raftlog.admin.connected import connect
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import InvalidArgument, as_invalid_argument
 from raftlog.extras import needed_for
 from raftlog.jobs.query.options import MEMORY_BYTES_DEFAULT, UTC, WINDOW_START, Options
 from raftlog.jobs.runtime.work import OnReport, Task, Work
@@ -24,20 +24,16 @@ WINDOW_MS_MIN: Final = 10
 
 
 def parse_window(text: str | None) -> int | None:
-    try:
+    with as_invalid_argument("--window:"):
         size_ms = None if text is None else parse_duration(text)
-    except ValueError as error:
-        raise InvalidArgument(f"--window: {error}") from None
     if size_ms is not None and size_ms < WINDOW_MS_MIN:
         raise InvalidArgument(f"--window must be at least {WINDOW_MS_MIN}ms")
     return size_ms
 
 
 def parse_memory(text: str | None) -> int:
-    try:
+    with as_invalid_argument("--memory:"):
         return MEMORY_BYTES_DEFAULT if text is None else parse_size(text)
-    except ValueError as error:
-        raise InvalidArgument(f"--memory: {error}") from None
 
 
 def parse_zone(text: str | None) -> str | None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from raftlog.client.errors import ClientError, file_error
+from raftlog.client.errors import ClientError, file_error, file_errors
 from raftlog.text.decoding import NotText, read_text
 
 
@@ -30,8 +30,5 @@ def write_plan(path: Path, document: Mapping[str, Any]) -> None:
 
     Raises ClientError if the file exists, because it may be the only way to undo an earlier move.
     """
-    try:
-        with path.open("x", encoding="utf-8") as file:
-            file.write(json.dumps(document) + "\n")
-    except OSError as error:
-        raise file_error(path, error) from None
+    with file_errors(path), path.open("x", encoding="utf-8") as file:
+        file.write(json.dumps(document) + "\n")

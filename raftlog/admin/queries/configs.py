@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, InvalidArgument, Refused
+from raftlog.client.errors import ClientError, InvalidArgument, Refused, as_invalid_argument
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.text.numbers import config_value
@@ -347,10 +347,8 @@ def value_of(name: str, text: str) -> str:
 
     Raises InvalidArgument.
     """
-    try:
+    with as_invalid_argument(f"{name}:"):
         return config_value(name, text)
-    except ValueError as error:
-        raise InvalidArgument(f"{name}: {error}") from None
 
 
 def hidden_config(brokers: Brokers, node_id: int, name: str) -> str | None:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftlog.client.errors import ClientError, file_error
+from raftlog.client.errors import ClientError, file_error, file_errors
 from raftlog.client.files import replace_file
 from raftlog.ids import REPLICATION_MAX, new_kafka_id
 from raftlog.text import properties
@@ -127,14 +127,12 @@ def edit_properties(path: Path, changes: Mapping[str, str | None]) -> None:
 
     None removes a setting. All other lines stay as they are. Raises ClientError.
     """
-    try:
+    with file_errors(path, ValueError):
         text = properties.read_text(path)
         if properties.is_conf(path, text):
             edited = properties.edit_conf(text, changes)
         else:
             edited = properties.edit_properties(text, changes)
-    except (OSError, ValueError) as error:
-        raise file_error(path, error) from None
     if edited != text:
         replace_file(path, edited, keeps_access=True)
 

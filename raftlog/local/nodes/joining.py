@@ -22,7 +22,7 @@ from raftlog.admin.queries.cluster import (
     static_configs,
 )
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.client.errors import ClientError, InvalidArgument, file_errors
 from raftlog.client.files import keeping_owner
 from raftlog.ids import MACHINE_SETTING
 from raftlog.local.files.archive_options import OF_S3
@@ -467,15 +467,13 @@ def _provide_security(client_config: Path | None, directory: Path) -> Path:
 
     # Fill a temporary folder and rename it, so that `security` is never incomplete.
     unfinished = target.with_name(f"{FOLDER}.new")
-    try:
+    with file_errors(target):
         unfinished.mkdir(parents=True, exist_ok=True)
         for name in (*NODE_FILES, *CLIENT_FILES):
             if (source / name).is_file():
                 copy_file(source / name, unfinished / name)
         sync_directory(unfinished)
         patiently(unfinished.rename, target)
-    except OSError as error:
-        raise file_error(target, error) from None
     return key
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raftlog.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.client.errors import ClientError, InvalidArgument, file_error, file_errors
 from raftlog.client.files import replace_file
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
@@ -66,10 +66,8 @@ def issue_node_certificate(
         )
     config = config / CONFIG_FILE if os.path.isfile(config / CONFIG_FILE) else config
     correct_paths_of_node(config, warn=warn)
-    try:
+    with file_errors(config, ValueError):
         settings = load(read_text(config), environ=os.environ)
-    except (OSError, ValueError) as error:
-        raise file_error(config, error) from None
     path, authority, present = _find_certificate(settings, config, authority_key)
 
     old_names = [] if drop_old_names else hosts_in(present)
@@ -106,10 +104,8 @@ def _renew_authority(authority: Authority, trusted: Path) -> None:
     renewed = authority.renewed().certificate.strip()
     client_files = [path for pattern in CLIENT_FILES for path in trusted.parent.glob(pattern)]
     for path in (trusted, *client_files):
-        try:
+        with file_errors(path, ValueError):
             text = changed = read_text(path)
-        except (OSError, ValueError) as error:
-            raise file_error(path, error) from None
         for block in authority.own_in(text):
             # Client properties have the certificate on a single line.
             changed = changed.replace(

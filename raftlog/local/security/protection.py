@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftlog.client.errors import ClientError, file_error
+from raftlog.client.errors import ClientError, file_error, file_errors
 from raftlog.client.files import replace_file
 from raftlog.local.files.node_files import (
     ALL_ADDRESSES,
@@ -233,10 +233,8 @@ def issue_certificate(authority: Authority, path: Path, hosts: Iterable[str]) ->
 
 def trusting(authority: Path) -> dict[str, str]:
     """Return client properties that embed an authority's certificate. Raises ClientError."""
-    try:
+    with file_errors(authority):
         words = authority.read_text(encoding="ascii", errors="ignore").split()
-    except OSError as error:
-        raise file_error(authority, error) from None
     return {"ssl.truststore.type": "PEM", "ssl.truststore.certificates": " ".join(words)}
 
 

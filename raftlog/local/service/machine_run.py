@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.client.errors import InvalidArgument, file_errors
 from raftlog.config.variables import variable_of
 from raftlog.local.files.machine_files import checked_configs, unusable_brokers
 from raftlog.local.files.node_files import OF_ONE_NODE, read_properties, why_unreadable
@@ -156,10 +156,8 @@ def run_machine(
         MachineNode(_node_id(config), node_command(config, overrides=overrides, log_path=log_path))
         for config in configs
     ]
-    try:
+    with file_errors(log_path or directory):
         set_up_logging(nodes[0].node_id, None if log_path is None else LogFile(log_path))
-    except OSError as error:
-        raise file_error(log_path or directory, error) from None
     machine = Machine(
         [*nodes, *_without_settings(directory)], silence_s_max=service_manager.watchdog_timeout_s()
     )

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from raftlog.client.errors import ClientError, file_error, reason_of
+from raftlog.client.errors import ClientError, file_errors, reason_of
 from raftlog.client.files import replace_file
 from raftlog.client.progress import Status
 from raftlog.local.processes import STOP_TIMEOUT_S
@@ -43,12 +43,10 @@ def locked(directory: Path) -> Iterator[None]:
 
     Raises ClientError if another `raftlog up` uses it.
     """
-    try:
+    with file_errors(directory):
         directory.mkdir(parents=True, exist_ok=True)
         # Append mode keeps the process id of the lock's owner. The `with` below closes the file.
         file = open(directory / LOCK_FILE, "a+", encoding="ascii")  # noqa: SIM115
-    except OSError as error:
-        raise file_error(directory, error) from None
     with file:
         if not _take_lock(file.fileno()):
             down = shell_command("raftlog", "down", "--dir", directory)

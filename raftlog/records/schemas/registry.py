@@ -28,7 +28,7 @@ from raftlog.client.errors import (
     SubjectForbidden,
     Transient,
     Unreachable,
-    file_error,
+    file_errors,
 )
 from raftlog.records.text.lines import Record, Refuse
 from raftlog.registry.contexts import DEFAULT_CONTEXT, context_of, qualified
@@ -514,10 +514,8 @@ def schema_in(file: Path, argument: str) -> Schema:
             f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, "
             "or .proto for Protobuf"
         )
-    try:
+    with file_errors(file, NotText):
         return Schema(kind, read_text(file), {})
-    except (OSError, NotText) as error:
-        raise file_error(file, error) from None
 
 
 def checked_format(schema: Schema) -> Format:

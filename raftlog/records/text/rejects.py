@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Self
 
-from raftlog.client.errors import file_error
+from raftlog.client.errors import file_errors
 from raftlog.text.display import counted
 
 PROBLEMS_REPORTED_MAX: Final = 20
@@ -38,10 +38,8 @@ class Rejects(RefusedLines):
         self.path = path
         self._warn = warn
         self.count = 0
-        try:
+        with file_errors(path):
             self._file = path.open("xb")
-        except OSError as error:
-            raise file_error(path, error) from None
 
     def __enter__(self) -> Self:
         return self
