@@ -16,9 +16,11 @@ from .client_base import (
     POLL_RECORDS_MAX,
     Spec,
     Stop,
+    generations,
     note,
+    unique_values,
 )
-from .history import IDS_PER_PROCESS, Recorder
+from .history import Recorder
 
 RESTART_PAUSE_S: Final = 0.3
 CLOSE_TIMEOUT_S: Final = 10.0
@@ -36,13 +38,8 @@ async def _produce(spec: Spec, stop: Stop) -> int:
     After a failed batch, aiokafka skips its sequence numbers, so the cluster would refuse all later
     batches.
     """
-    values = iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
-    generation = 0
-    while not stop:
-        generation += 1
-        recorder = Recorder(
-            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
-        )
+    values = unique_values(spec)
+    for recorder in generations(spec, stop):
         try:
             producer = await started_producer(spec)
         except Exception as error:

@@ -25,9 +25,11 @@ from .client_base import (
     Spec,
     Stop,
     copy_fields,
+    generations,
     note,
+    unique_values,
 )
-from .history import IDS_PER_PROCESS, Recorder
+from .history import Recorder
 
 
 def copy(spec: Spec, stop: Stop) -> int:
@@ -37,14 +39,8 @@ def copy(spec: Spec, stop: Stop) -> int:
 
 
 async def _copy(spec: Spec, stop: Stop) -> None:
-    values = iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
-    generation = 0
-    is_complete = False
-    while not stop and not is_complete:
-        generation += 1
-        recorder = Recorder(
-            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
-        )
+    values = unique_values(spec)
+    for recorder in generations(spec, stop):
         async with contextlib.AsyncExitStack() as clients:
             try:
                 # The order matters: the new producer ends the transaction of the last one, and then
@@ -59,7 +55,8 @@ async def _copy(spec: Spec, stop: Stop) -> None:
                 consumer = new_consumer(spec, group_id=spec.group, isolation_level="read_committed")
                 clients.push_async_callback(_stop, consumer)
                 await consumer.start()
-                is_complete = await _Copier(spec, recorder, consumer, producer).run(stop, values)
+                if await _Copier(spec, recorder, consumer, producer).run(stop, values):
+                    return
             except Exception as error:
                 note(spec, f"copy: {error!r}")
                 await asyncio.sleep(COPY_PAUSE_S)

@@ -9,8 +9,11 @@ import json
 import signal
 import sys
 import time
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from typing import Any, Final
+
+from .history import IDS_PER_PROCESS, Recorder
 
 # After this time without a response, the outcome of a write is unknown.
 DELIVERY_TIMEOUT_MS: Final = 8000
@@ -118,3 +121,21 @@ class Stop:
 def note(spec: Spec, text: str) -> None:
     """Write a line to the log of the clients."""
     print(f"{time.monotonic_ns()} {spec.name}: {text}", file=sys.stderr, flush=True)
+
+
+def unique_values(spec: Spec) -> Iterator[int]:
+    """Return the values that a client sends. No other client of the run has any of them."""
+    return iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
+
+
+def generations(spec: Spec, stop: Stop) -> Iterator[Recorder]:
+    """Yield a recorder for each new producer of a client, until SIGTERM.
+
+    The order of writes is checked per process, and a new producer id has an order of its own.
+    """
+    generation = 0
+    while not stop:
+        generation += 1
+        yield Recorder(
+            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
+        )

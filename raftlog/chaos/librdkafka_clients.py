@@ -23,9 +23,11 @@ from .client_base import (
     POLL_RECORDS_MAX,
     Spec,
     Stop,
+    generations,
     note,
+    unique_values,
 )
-from .history import IDS_PER_PROCESS, Recorder
+from .history import Recorder
 
 # If a write times out that may have been stored, librdkafka sends the following ones again under a
 # new producer epoch, which may duplicate them. So the time-out of its idempotent producer is longer
@@ -72,14 +74,8 @@ def client_settings(spec: Spec, **more: Any) -> dict[str, Any]:
 
 def produce(spec: Spec, stop: Stop) -> int:
     """Send unique values to all partitions in turn. A producer with a fatal error is replaced."""
-    generation = 0
-    values = iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
-    while not stop:
-        generation += 1
-        # The order of writes is checked per process, and a new producer id has an order of its own.
-        recorder = Recorder(
-            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
-        )
+    values = unique_values(spec)
+    for recorder in generations(spec, stop):
         _ProducerLoop(spec, recorder).run(stop, lambda: next(values))
     return 0
 

@@ -20,9 +20,11 @@ from .client_base import (
     Spec,
     Stop,
     copy_fields,
+    generations,
     note,
+    unique_values,
 )
-from .history import IDS_PER_PROCESS, Recorder
+from .history import Recorder
 from .librdkafka_clients import ADMIN_TIMEOUT_S, client_settings, record_poll
 
 SESSION_TIMEOUT_MS: Final = 6000
@@ -32,21 +34,18 @@ def copy(spec: Spec, stop: Stop) -> int:
     """Mirror the topic until SIGTERM. The last copier ends when everything is mirrored."""
     from confluent_kafka import KafkaException
 
-    values = iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
-    generation = 0
-    is_complete = False
-    while not stop and not is_complete:
-        generation += 1
-        recorder = Recorder(
-            spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
-        )
+    values = unique_values(spec)
+    for recorder in generations(spec, stop):
         copier = _Copier(spec, recorder)
+        is_complete = False
         try:
             is_complete = copier.run(stop, values)
         except KafkaException as error:
             note(spec, f"copy: {error}")
             stop.sleep(COPY_PAUSE_S)
         copier.consumer.close()
+        if is_complete:
+            break
     return 0
 
 

@@ -27,6 +27,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from raftlog.background import cancel_and_wait
 from raftlog.system.loops import new_loop
 
 CONTROLLER: Final = "controller"
@@ -199,9 +200,7 @@ class Links(Network):
         try:
             await asyncio.wait(pipes, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for pipe in pipes:
-                pipe.cancel()
-            await asyncio.gather(*pipes, return_exceptions=True)
+            await cancel_and_wait(pipes)
             target_writer.transport.abort()
 
     async def _pipe(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 from raftlog.admin.arguments import Names, names_of
 from raftlog.client.errors import InvalidArgument
@@ -23,6 +24,18 @@ from .checks.settings import replication_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
+
+# The notes in their order, each with its check. Ignoring a check also hides its notes.
+NOTES: Final = (
+    ("archive", archive_notes),
+    ("defaults", replication_notes),
+    ("durability", power_notes),
+    ("jobs", job_notes),
+    ("jobs", erasure_notes),
+    ("lost-records", marker_notes),
+    ("lag", backlog_notes),
+    ("dead-letter-topics", dead_letter_notes),
+)
 
 
 def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
@@ -80,20 +93,9 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     versions = [f"checked with {RELEASE}", *version_notes(facts)]
     notes = [*versions, *facts.notes]
     routine = versions if all_run(facts, RELEASE) else []
-    if "archive" not in ignored:
-        notes += archive_notes(facts)
-    if "defaults" not in ignored:
-        notes += replication_notes(facts)
-    if "durability" not in ignored:
-        notes += power_notes(facts)
-    if "jobs" not in ignored:
-        notes += [*job_notes(facts), *erasure_notes(facts)]
-    if "lost-records" not in ignored:
-        notes += marker_notes(facts)
-    if "lag" not in ignored:
-        notes += backlog_notes(facts)
-    if "dead-letter-topics" not in ignored:
-        notes += dead_letter_notes(facts)
+    for check, notes_of in NOTES:
+        if check not in ignored:
+            notes += notes_of(facts)
     if "scrubs" not in ignored:
         scrubs = scrub_notes(facts)
         notes += scrubs + repair_notes(facts)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
+from raftlog.background import cancel_and_wait
 from raftlog.client.progress import OnProgress, Progress
 
 MANIFESTS_AT_ONCE: Final = 64
@@ -39,6 +40,4 @@ async def for_each(
     try:
         await asyncio.gather(*workers)
     finally:
-        for worker in workers:
-            worker.cancel()
-        await asyncio.gather(*workers, return_exceptions=True)
+        await cancel_and_wait(workers)

@@ -8,7 +8,7 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.background import BackgroundTasks
+from raftlog.background import BackgroundTasks, cancel_and_wait
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
 from raftlog.config.types import text_of
@@ -130,9 +130,7 @@ class NodeStarter:
                 await self.kill(node_id)
         # A cancelled task may start another one. `Cluster.call` limits the time for this.
         while waiting := asyncio.all_tasks() - {asyncio.current_task()}:
-            for task in waiting:
-                task.cancel()
-            await asyncio.gather(*waiting, return_exceptions=True)
+            await cancel_and_wait(waiting)
 
     def _remove(self, node_id: NodeId) -> tuple[Node, CrashableEnvironment]:
         if node_id not in self.running:

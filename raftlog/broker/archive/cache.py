@@ -11,6 +11,7 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from raftlog.background import cancel_and_wait
 from raftlog.errors import StoreError
 
 # The concurrent loads in one lane. Each holds a block, or the indexes of a segment.
@@ -106,6 +107,4 @@ class Cache:
 
     async def close(self) -> None:
         tasks = [task for loads in self._lanes.values() for task in loads.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(tasks)

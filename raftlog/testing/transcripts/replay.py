@@ -20,6 +20,7 @@ import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from raftlog.background import cancel_and_wait
 from raftlog.errors import ErrorCode, UnsupportedVersion
 from raftlog.network.peer_login import Login
 from raftlog.network.peers import PeerUnreachable
@@ -162,9 +163,7 @@ class _Replay:
                     in_flight.append((answered, task))
             await asyncio.gather(*(task for answered, task in in_flight if answered < sys.maxsize))
         finally:
-            for _, task in in_flight:
-                task.cancel()
-            await asyncio.gather(*(task for _, task in in_flight), return_exceptions=True)
+            await cancel_and_wait([task for _, task in in_flight])
 
     def _is_sent(self, exchange: Exchange) -> bool:
         """True if the request is replayed. The module's docstring lists the exceptions."""
