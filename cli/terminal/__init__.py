@@ -4,7 +4,6 @@ output.py         tables, JSON, errors, questions and progress: start here
 signals.py        Ctrl-C and SIGTERM
 markdown.py       shows the pages of the manual
 damage_table.py   the table of damaged and repaired offsets
-background.py     `up --detach`
 chaos_view.py     the output during a chaos run
 prepared_node.py  the output of the commands that prepare a node
 """

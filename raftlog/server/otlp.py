@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from itertools import islice
 from typing import Any, Final
 
-from raftlog.core.telemetry.points import Point
+from raftlog.core.telemetry.instances import Point
 from raftlog.environment import Buffer
 from raftlog.errors import InvalidRecord
 

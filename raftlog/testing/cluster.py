@@ -27,10 +27,9 @@ from raftlog.testing.clock import ClusterClock
 from raftlog.testing.faults.faults import FAILING_SYNC, FULL, Fault, Faults
 from raftlog.testing.faults.requests import Selection
 from raftlog.testing.host import forks, scratch, threads
-from raftlog.testing.host.loops import new_event_loop
+from raftlog.testing.host.loops import new_event_loop, silence
 from raftlog.testing.host.ports import HOST, ReservedPorts
 from raftlog.testing.host.scratch import ScratchFiles
-from raftlog.testing.host.silence import silence
 from raftlog.testing.inspection import Inspector, Record
 from raftlog.testing.nodes import READY_TIMEOUT_MS, NodeStarter
 from raftlog.testing.registry import ClusterRegistry

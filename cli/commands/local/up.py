@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import signal
 import sys
+from collections.abc import Callable
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from raftlog.local.monitoring.prometheus import how_to_watch
+from raftlog.local.processes import raftlog_command
 from raftlog.local.up.running import LOG_OF_UP
 from raftlog.local.up.up import Stop, open_cluster, run_cluster
 from raftlog.local.up.up_options import UpOptions
+from raftlog.server.log_file import LogFile
+from raftlog.system import background
 from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command
 from ...exits import EXIT_OK
 from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
-from ...terminal.background import go_to_background
 from ...terminal.output import print_text, print_warning
 from ...terminal.signals import check_interrupted
 from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
@@ -170,7 +174,7 @@ def up(
         registry=registry,
         registry_port=registry_port,
     )
-    release = go_to_background(options.directory / LOG_OF_UP) if detach else None
+    release = _go_to_background(options.directory / LOG_OF_UP) if detach else None
     with open_cluster(options, warn=print_warning) as cluster:
         if cluster.files.protection is not None and not session.as_json:
             print_text(cluster.files.protection.how_to_connect())
@@ -192,3 +196,17 @@ def up(
         with view_class(cluster, release=release) as view:
             run_cluster(cluster, view, stop)
     return EXIT_OK
+
+
+def _go_to_background(log_path: Path) -> Callable[[], LogFile]:
+    """Continue the command in a new process that outlives this one.
+
+    In the new process, this returns a function to call when the cluster is ready. The original
+    process ends after that call. Until then, the new process writes to the same terminal, so that
+    users see what happens, and why a start has failed. Afterwards it writes to the log file, which
+    the function returns.
+    """
+    release = background.detach(raftlog_command(*sys.argv[1:]))
+    if isinstance(release, int):
+        raise typer.Exit(release)
+    return lambda: release(lambda: LogFile(log_path))

@@ -1,5 +1,4 @@
 """Metrics that clients push to the broker (KIP-714).
 
-instances.py   the clients, their subscriptions and their last metrics: start here
-points.py      one value of a metric
+instances.py   the clients, their subscriptions and their last metrics
 """

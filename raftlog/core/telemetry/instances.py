@@ -15,7 +15,6 @@ from msgspec import Struct
 from raftlog.config.client_metrics import ALL_METRICS, INTERVAL_MS_DEFAULT, ClientMetricsConfig
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_CLIENT_METRICS
-from raftlog.core.telemetry.points import Point
 from raftlog.errors import (
     ApiError,
     ErrorCode,
@@ -50,6 +49,18 @@ ACCEPTED_COMPRESSIONS: Final = (
 _ASKS_AGAIN: Final = frozenset(
     {ErrorCode.unknown_subscription_id, ErrorCode.unsupported_compression_type}
 )
+
+
+class Point(NamedTuple):
+    """The last value of a metric with these attributes.
+
+    A counter only grows, until the client restarts.
+    """
+
+    name: str
+    attributes: tuple[tuple[str, str], ...]
+    value: float
+    is_counter: bool
 
 
 class Subscription(NamedTuple):

@@ -20,7 +20,6 @@ Start with CHECKS below, which names every check and the facts that it needs.
     clocks.py         clocks that differ
     versions.py       notes on the versions that the brokers run
     archive_first.py  suggests a restore before any fix that gives up data
-    full_disk.py      the fix for a node that has stopped with a full disk
 """
 
 from __future__ import annotations

@@ -12,7 +12,6 @@ from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Directory, Facts, Growth
 from ..findings import Finding, Fix, Level, listed
-from .full_disk import fixes_while_stopped
 from .nodes import start_fix
 from .replicas import INTERNAL
 
@@ -84,7 +83,7 @@ def check_space(facts: Facts) -> Iterator[Finding]:
                 "and other brokers must take over its partitions."
             ),
             (
-                *(fixes_while_stopped(facts, disk, topic) if is_low else ()),
+                *(_fixes_while_stopped(facts, disk, topic) if is_low else ()),
                 Fix(
                     shell_command(
                         "raftlog", "cluster", "log-dirs", "--broker", nodes[0], "--replicas"
@@ -178,3 +177,23 @@ def seconds_until_full(free_bytes: float, growths: Iterable[Growth]) -> float:
         now_s = end_s
         left.pop(0)
     return float("inf")
+
+
+def _fixes_while_stopped(facts: Facts, disk: Sequence[Directory], topic: str) -> tuple[Fix, ...]:
+    """Return the commands that need no running node, if `doctor DIR` has read this disk."""
+    if any(directory.host for directory in disk):  # These brokers have answered, so they run.
+        return ()
+    place = next((directory for directory in disk if directory.largest == topic), disk[0])
+    is_refused = keeps_every_key(lambda name: facts.topic_setting(topic, name))
+    command = shell_command(
+        "raftlog", "disk", "free", *with_options([place.path, "TOPIC" if is_refused else topic])
+    )
+    return (
+        Fix(
+            command,
+            (
+                "if the node has stopped: shows which old records it can delete. "
+                "The other commands need a running node"
+            ),
+        ),
+    )

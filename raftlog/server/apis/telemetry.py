@@ -18,8 +18,12 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Settings
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.metadata.records import RESOURCE_CLIENT_METRICS
-from raftlog.core.telemetry.instances import ACCEPTED_COMPRESSIONS, RESERVED_IDS, ClientInstances
-from raftlog.core.telemetry.points import Point
+from raftlog.core.telemetry.instances import (
+    ACCEPTED_COMPRESSIONS,
+    RESERVED_IDS,
+    ClientInstances,
+    Point,
+)
 from raftlog.environment import Clock
 from raftlog.errors import CorruptMessage, InvalidRecord, MessageTooLarge
 from raftlog.network.connection import RequestContext

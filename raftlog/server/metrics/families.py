@@ -12,7 +12,7 @@ from itertools import accumulate
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.telemetry.points import Point
+from raftlog.core.telemetry.instances import Point
 from raftlog.environment import ConnectionSlots
 from raftlog.ids import NodeId
 from raftlog.network.latencies import BUCKETS_S as LATENCY_BUCKETS_S

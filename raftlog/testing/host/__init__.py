@@ -10,5 +10,4 @@ sockets.py          sockets that keep working under pytest-socket
 crashable_node.py   `kill -9` and broken disks for a node without its own process
 forks.py            releases the cluster's files and sockets in a forked child
 scratch.py          temporary directories, and files without fsync
-silence.py          suppresses log lines while the cluster closes
 """

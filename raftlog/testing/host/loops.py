@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -44,3 +46,28 @@ def _slower_loop() -> asyncio.AbstractEventLoop:
 def _run_in_thread(_: object, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
     """Replace `run_in_executor`, whose threads would be greenlets."""
     return in_thread(partial(function, *args))
+
+
+@contextlib.contextmanager
+def silence(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Drop what raftlog and asyncio log on one event loop.
+
+    Nodes that are killed together would otherwise report that the others are gone.
+    """
+
+    def is_wanted(_: logging.LogRecord) -> bool:
+        return asyncio._get_running_loop() is not loop
+
+    known = logging.root.manager.loggerDict.items()
+    loggers = [
+        logger
+        for name, logger in known
+        if name.partition(".")[0] in ("raftlog", "asyncio") and isinstance(logger, logging.Logger)
+    ]
+    for logger in loggers:
+        logger.addFilter(is_wanted)
+    try:
+        yield
+    finally:
+        for logger in loggers:
+            logger.removeFilter(is_wanted)

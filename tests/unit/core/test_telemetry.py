@@ -13,8 +13,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.core.telemetry import instances as telemetry
-from raftlog.core.telemetry.instances import ClientInstances
-from raftlog.core.telemetry.points import Point
+from raftlog.core.telemetry.instances import ClientInstances, Point
 from raftlog.errors import (
     ApiError,
     InvalidConfig,

@@ -16,7 +16,7 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import (
     Sum,
 )
 
-from raftlog.core.telemetry.points import Point
+from raftlog.core.telemetry.instances import Point
 from raftlog.errors import InvalidRecord
 from raftlog.server import otlp
 
