@@ -53,8 +53,7 @@ def _reported_problem(brokers: Brokers) -> str | None:
 
     reports = [report for report in archive_reports(brokers).values() if report is not None]
     problems = [each for report in reports if not report.is_read_only for each in report.problems]
-    for kind in (REFUSED, FULL, CLAIM):
-        for problem in problems:
-            if problem.kind == kind:
-                return problem.error
-    return None
+    errors = (
+        each.error for kind in (REFUSED, FULL, CLAIM) for each in problems if each.kind == kind
+    )
+    return next(errors, None)
