@@ -19,7 +19,7 @@ from raftlog.server.node import Node
 from raftlog.testing.clock import AdvancedClock, date_new_records
 from raftlog.testing.faults.faults import Faults
 from raftlog.testing.host.crashable_node import CrashableEnvironment
-from raftlog.testing.host.ports import HOST, ReservedPorts
+from raftlog.testing.host.ports import ReservedPorts, role_settings
 from raftlog.text.lists import join_list
 
 VOTERS_MAX: Final = 5  # Further nodes are brokers only.
@@ -145,22 +145,9 @@ class NodeStarter:
             self._network.hold_while_down(port)
 
     def _settings_of(self, node_id: NodeId) -> Settings:
-        broker_port, controller_port = self.ports[node_id]
-        voters = self._node_ids[:VOTERS_MAX]
-        is_voter = node_id in voters
         replication_factor = str(min(3, len(self._node_ids)))
-        listeners = f"PLAINTEXT://{HOST}:{broker_port}"
-        if is_voter:
-            listeners += f",CONTROLLER://{HOST}:{controller_port}"
-        voter_addresses = []
-        for voter in voters:
-            _, voter_port = self.ports[voter]
-            voter_addresses.append(f"{voter}@{HOST}:{voter_port}")
         own = {
-            "node.id": str(node_id),
-            "process.roles": "broker,controller" if is_voter else "broker",
-            "listeners": listeners,
-            "controller.quorum.voters": ",".join(voter_addresses),
+            **role_settings(node_id, self._node_ids[:VOTERS_MAX], self.ports),
             "log.dirs": join_list([f"{self._directory}/node-{node_id}"]),
             "default.replication.factor": replication_factor,
             "offsets.topic.replication.factor": replication_factor,

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import socket
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from raftlog.environment import ListeningSocket
@@ -135,3 +135,24 @@ class _Listening:
 
     async def wait_closed(self) -> None:
         await self._server.wait_closed()
+
+
+def role_settings(
+    node_id: int, voters: Sequence[int], ports: Mapping[int, Sequence[int]]
+) -> dict[str, str]:
+    """Return a node's id, roles and addresses. Each node has a broker and a controller port."""
+    broker_port, controller_port = ports[node_id]
+    is_voter = node_id in voters
+    listeners = f"PLAINTEXT://{HOST}:{broker_port}"
+    if is_voter:
+        listeners += f",CONTROLLER://{HOST}:{controller_port}"
+    voter_addresses = []
+    for voter in voters:
+        _, voter_port = ports[voter]
+        voter_addresses.append(f"{voter}@{HOST}:{voter_port}")
+    return {
+        "node.id": str(node_id),
+        "process.roles": "broker,controller" if is_voter else "broker",
+        "listeners": listeners,
+        "controller.quorum.voters": ",".join(voter_addresses),
+    }

@@ -14,6 +14,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.server.node import Node
 from raftlog.testing.host.crashable_node import CrashableEnvironment
+from raftlog.testing.host.ports import role_settings
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
@@ -244,20 +245,8 @@ class SimulatedCluster:
         return resume
 
     def _settings_of(self, node_id: int) -> Settings:
-        broker_port, controller_port = self._ports[node_id]
-        is_voter = node_id in self.voters
-        listeners = f"PLAINTEXT://127.0.0.1:{broker_port}"
-        if is_voter:
-            listeners += f",CONTROLLER://127.0.0.1:{controller_port}"
-        voter_addresses = []
-        for voter in self.voters:
-            _, voter_port = self._ports[voter]
-            voter_addresses.append(f"{voter}@127.0.0.1:{voter_port}")
         own = {
-            "node.id": str(node_id),
-            "process.roles": "broker,controller" if is_voter else "broker",
-            "listeners": listeners,
-            "controller.quorum.voters": ",".join(voter_addresses),
+            **role_settings(node_id, self.voters, self._ports),
             "log.dirs": f"/node-{node_id}",
             "broker.rack": rack_of(node_id),
         }

@@ -81,11 +81,10 @@ def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
             subscription = read_subscription(member.metadata(protocol))
             named = by_id(read_assignment(member.assignment), update.context.image)
         except ValueError as error:
-            text = (
+            raise GroupIdNotFound(
                 f"Cannot upgrade the classic group {group_id} to consumer group because the "
                 "embedded consumer protocol is malformed."
-            )
-            raise GroupIdNotFound(text) from error
+            ) from error
         # The leader may have assigned a partition twice: the first member keeps it.
         places = [place for place in places_of(named) if place not in taken]
         taken.update(places)

@@ -258,11 +258,10 @@ class StreamsGroup(MemberGroup[StreamsMember]):
             return
         member = self.member(request.member_id)
         if not in_transaction and request.version < MEMBER_EPOCHS_FROM:
-            text = (
+            raise UnsupportedVersion(
                 f"OffsetCommit version {MEMBER_EPOCHS_FROM} or above must be used by members "
                 "using the streams group protocol"
             )
-            raise UnsupportedVersion(text)
 
         # The member may not know its newest epoch yet. An older one is accepted if the member has
         # owned all these tasks since that epoch (KIP-1251).

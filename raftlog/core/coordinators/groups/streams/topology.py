@@ -140,11 +140,10 @@ def _subtopology(fields: Any) -> Subtopology:
     )
     for topic in subtopology.changelogs:
         if topic.partitions != 0:
-            text = (
+            raise StreamsInvalidTopology(
                 f"Changelog topic {topic.name} must have an undefined partition count, "
                 f"but it is set to {topic.partitions}."
             )
-            raise StreamsInvalidTopology(text)
     if not any(subtopology.sources()):
         raise StreamsInvalidTopology(
             f"No source topics found for subtopology {subtopology.subtopology_id}"
