@@ -113,7 +113,8 @@ def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int) -> bytes:
     content = bytearray(f"{','.join(map(quoted, reader.schema.names))}\r\n".encode())
     for batch in reader:
         for row in zip(*map(csv_cells, batch.columns), strict=True):
-            content += f"{','.join(row)}\r\n".encode(errors="backslashreplace")
+            line = ",".join(row) or '""'  # Many programs would skip an empty line.
+            content += f"{line}\r\n".encode(errors="backslashreplace")
             if len(content) > size_bytes_max:
                 raise ClientError(
                     f"the file would have more than {size_text(size_bytes_max)}; "

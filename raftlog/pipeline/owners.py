@@ -27,11 +27,11 @@ from raftlog.ids import (
     CAPTURE_TOPIC_PREFIX,
     GAPS_TOPIC_PREFIX,
     JOB_TOPIC_PREFIX,
-    MIRROR_CONFIGS,
     MIRROR_MARK,
     MIRROR_ORIGIN_CONFIG,
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
+    MIRROR_STOP_CONFIG,
     SCHEMAS_TOPIC,
     SINK_MARK,
     SQL_ERRORS_SUFFIX,
@@ -175,7 +175,8 @@ class Pipeline:
 
     @cached_property
     def mirror_configs(self) -> dict[str, dict[str, str]]:
-        return visible_configs(self.brokers, TOPIC, self.metadata, MIRROR_CONFIGS)
+        names = (MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, MIRROR_ORIGIN_CONFIG)
+        return visible_configs(self.brokers, TOPIC, self.metadata, names)
 
     def mirror_config(self, topic: str, name: str) -> str:
         return self.mirror_configs.get(topic, {}).get(name, "")

@@ -22,7 +22,7 @@ from raftlog.admin.queries.offsets import (
     local_starts,
 )
 from raftlog.admin.queries.partitions import grouped, partitions_in
-from raftlog.client.brokers import Brokers
+from raftlog.client.brokers import Brokers, Leaders
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_CONFIGS, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
@@ -30,13 +30,7 @@ from raftlog.records.identity import shared_ends
 
 from .positions import Position, Retention, SizeLimit, Source, is_same_topic
 
-CONFIGS: Final = (
-    "cleanup.policy",
-    "retention.ms",
-    "retention.bytes",
-    "delete.retention.ms",
-    *MIRROR_CONFIGS,
-)
+CONFIGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms")
 LIMITS: Final = FetchLimits(32 * 1024, 4 * 1024 * 1024, wait_ms=200)
 
 
@@ -47,19 +41,23 @@ def sources_of(
 
     The sources lack `tail` and `is_unread_compacted`, which only the reader itself can find.
     """
-    ends = known_offsets(brokers, list(positions), LATEST)
-    starts = known_offsets(brokers, list(ends), EARLIEST)
+    leaders = brokers.leaders({key.topic for key in positions}) if positions else {}
+    ends = known_offsets(brokers, list(positions), LATEST, leaders=leaders)
+    starts = known_offsets(brokers, list(ends), EARLIEST, leaders=leaders)
     if not starts:
         return {}
     names = sorted({key.topic for key in starts})
     topics = brokers.retry(lambda: brokers.metadata(names)).topics
     ids = {each.name: str(each.topic_id) for each in topics if getattr(each, "topic_id", None)}
     configs = visible_configs(brokers, TOPIC, names, CONFIGS)
+    # A topic with another id may be a mirror of the one that was read.
+    replaced = {key for key in starts if not is_same_topic(positions[key].topic_id, ids.get(key.topic))}
+    mirrors = visible_configs(brokers, TOPIC, {key.topic for key in replaced}, MIRROR_CONFIGS)
     epochs = {
         key: each.epoch
         for key, each in positions.items()
         if key in starts and each.epoch is not None
-        if is_same_topic(each.topic_id, ids.get(key.topic))  # A mirror has its own epochs.
+        if key not in replaced  # A mirror has its own epochs.
     }
     answers = epoch_ends(brokers, epochs) if epochs else {}
     expiring = {
@@ -67,14 +65,14 @@ def sources_of(
         for key, start in starts.items()
         if Retention.of(configs[key.topic]).records_ms is not None
     }
-    times_ms = _first_times_ms(brokers, expiring)
+    times_ms = _first_times_ms(brokers, expiring, leaders)
     limits = size_limits(brokers, ends, lambda topic, name: configs.get(topic, {}).get(name))
     return {
         key: Source(
             key,
             range(start, ends[key]),
             topic_id=ids.get(key.topic),
-            shared_end=shared_ends(configs[key.topic], {key.partition: ends[key]})
+            shared_end=shared_ends(mirrors.get(key.topic, {}), {key.partition: ends[key]})
             .get(positions[key].topic_id or "", {})
             .get(key.partition),
             epoch_end=end if isinstance(end := answers.get(key), EpochEnd) else None,
@@ -116,7 +114,7 @@ def size_limits(
 
 
 def _first_times_ms(
-    brokers: Brokers, unread: Mapping[TopicPartition, range]
+    brokers: Brokers, unread: Mapping[TopicPartition, range], leaders: Leaders
 ) -> dict[TopicPartition, int | None]:
     """Return the timestamps of the first committed records. Markers are no records."""
     times_ms = {}
@@ -124,7 +122,7 @@ def _first_times_ms(
     asked: dict[TopicPartition, int] = {}
     while wanted and wanted != asked:
         asked, wanted = wanted, {}
-        answers = fetch_partitions(brokers, asked, LIMITS, retry_s=0, is_committed=True)
+        answers = fetch_partitions(brokers, asked, LIMITS, retry_s=0, leaders=leaders, is_committed=True)
         for key, fetched in answers.items():
             if isinstance(fetched, ClientError):
                 continue

@@ -18,7 +18,7 @@ from raftlog.pipeline.assessment import jobs_in
 from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.pipeline.status import JobStatus
 
-from ..cluster import Cluster
+from ..cluster import PAUSE_FACTOR, Cluster
 from ..rates import GAP_S, growth
 
 FRESH_S: Final = 2.0
@@ -47,6 +47,7 @@ async def survey_of(cluster: Cluster) -> Survey:
 
 def survey(brokers: Brokers, samples: Samples) -> Survey:
     """Look at the cluster, and add a sample. Raises ClientError."""
+    started_s = time.monotonic()
     pipeline = Pipeline(brokers)
     jobs = jobs_in(pipeline)
     readers = [
@@ -62,7 +63,7 @@ def survey(brokers: Brokers, samples: Samples) -> Survey:
         {job.name: problems_of(pipeline, job) for job in jobs},
         pipeline.listed | summaries,
         {name: len(topic.partitions) for name, topic in pipeline.metadata.items()},
-        rates_of(samples, _offsets(pipeline, summaries), now_s=time.monotonic()),
+        rates_of(samples, _offsets(pipeline, summaries), started_s=started_s, now_s=time.monotonic()),
     )
 
 
@@ -82,12 +83,14 @@ def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:
     return offsets
 
 
-def rates_of(samples: Samples, offsets: Offsets, *, now_s: float) -> dict[str, float]:
+def rates_of(samples: Samples, offsets: Offsets, *, started_s: float, now_s: float) -> dict[str, float]:
     """Add a sample, and return each subject's growth since its oldest recent sample."""
+    # The cache asks a large or distant cluster less often.
+    recent_s = GAP_S + 2 * PAUSE_FACTOR * (now_s - started_s)
     oldest = {
         subject: (time_s, before)
         for time_s, sample in reversed(list(samples))
-        if 0 < now_s - time_s < GAP_S
+        if 0 < now_s - time_s < recent_s
         for subject, before in sample.items()
     }
     samples.append((now_s, offsets))

@@ -107,11 +107,12 @@ def test_topics_fold_and_a_cause_comes_before_its_effects(site: Site) -> None:
 
 def test_a_rate_needs_two_recent_samples() -> None:
     samples: Samples = deque()
+    surveys = ((0, 0, 100), (2, 2, 120), (4, 4, 120), (498, 500, 900), (523, 525, 950))
     found = [
-        rates_of(samples, {"topic a": {TopicPartition("a", 0): end}}, now_s=now_s)
-        for now_s, end in ((0, 100), (2, 120), (4, 120), (500, 900))
+        rates_of(samples, {"topic a": {TopicPartition("a", 0): end}}, started_s=started_s, now_s=now_s)
+        for started_s, now_s, end in surveys
     ]
-    assert found == [{}, {"topic a": 10}, {"topic a": 5}, {}]
+    assert found == [{}, {"topic a": 10}, {"topic a": 5}, {}, {"topic a": 2}]
 
 
 def test_each_box_leads_to_a_page(browser: TestClient) -> None:

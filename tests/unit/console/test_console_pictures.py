@@ -34,6 +34,10 @@ def test_text_stays_text_in_csv() -> None:
     ]
 
 
+def test_a_row_with_only_a_null_is_not_an_empty_line() -> None:
+    assert csv_of(pa.table({"n": [1, None]}).to_reader(), 100) == b'"n"\r\n1\r\n""\r\n'
+
+
 def test_a_csv_file_is_whole_or_refused() -> None:
     table = pa.table({"text": ["x" * 3000] * 1500})
     assert csv_of(table.to_reader(), 10**7).count(b"x" * 3000) == 1500
