@@ -51,7 +51,9 @@ def sources_of(
     ids = {each.name: str(each.topic_id) for each in topics if getattr(each, "topic_id", None)}
     configs = visible_configs(brokers, TOPIC, names, CONFIGS)
     # A topic with another id may be a mirror of the one that was read.
-    replaced = {key for key in starts if not is_same_topic(positions[key].topic_id, ids.get(key.topic))}
+    replaced = {
+        key for key in starts if not is_same_topic(positions[key].topic_id, ids.get(key.topic))
+    }
     mirrors = visible_configs(brokers, TOPIC, {key.topic for key in replaced}, MIRROR_CONFIGS)
     epochs = {
         key: each.epoch
@@ -122,7 +124,9 @@ def _first_times_ms(
     asked: dict[TopicPartition, int] = {}
     while wanted and wanted != asked:
         asked, wanted = wanted, {}
-        answers = fetch_partitions(brokers, asked, LIMITS, retry_s=0, leaders=leaders, is_committed=True)
+        answers = fetch_partitions(
+            brokers, asked, LIMITS, retry_s=0, leaders=leaders, is_committed=True
+        )
         for key, fetched in answers.items():
             if isinstance(fetched, ClientError):
                 continue

@@ -63,7 +63,9 @@ def survey(brokers: Brokers, samples: Samples) -> Survey:
         {job.name: problems_of(pipeline, job) for job in jobs},
         pipeline.listed | summaries,
         {name: len(topic.partitions) for name, topic in pipeline.metadata.items()},
-        rates_of(samples, _offsets(pipeline, summaries), started_s=started_s, now_s=time.monotonic()),
+        rates_of(
+            samples, _offsets(pipeline, summaries), started_s=started_s, now_s=time.monotonic()
+        ),
     )
 
 
@@ -83,7 +85,9 @@ def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:
     return offsets
 
 
-def rates_of(samples: Samples, offsets: Offsets, *, started_s: float, now_s: float) -> dict[str, float]:
+def rates_of(
+    samples: Samples, offsets: Offsets, *, started_s: float, now_s: float
+) -> dict[str, float]:
     """Add a sample, and return each subject's growth since its oldest recent sample."""
     # The cache asks a large or distant cluster less often.
     recent_s = GAP_S + 2 * PAUSE_FACTOR * (now_s - started_s)

@@ -7,9 +7,8 @@ const SERIES_MAX = 8; // The stylesheet has this many colours.
 const BARS_MAX = 30;
 const STEP_TOLERANCE = 1.2; // Days and months differ in length.
 const TIME = /^\d{4}-\d\d-\d\d(T[\d:.]+(Z|[+-]\d\d:\d\d)?)?$/;
-// For each distance between ticks in seconds: the label, and what a new year, month or day adds.
-const DATE = "\n{YYYY}-{MM}-{DD}";
-const TICKS = [[86400, "{YYYY}-{MM}-{DD}"], ...[[60, ""], [1, ":{ss}"], [0.001, ":{ss}.{fff}"]].map(([step, rest]) => [step, `{HH}:{mm}${rest}`, DATE, null, DATE, null, null, null, 1])];
+const DAY_S = 86400;
+const PRECISION = 1e-12; // uPlot can loop for ever on an axis whose ends are relatively closer than this.
 
 const chart = document.getElementById("chart");
 const result = document.getElementById("result");
@@ -114,11 +113,26 @@ function drawPlot(x, y, split) {
   ];
 }
 
+// uPlot's own labels are an hour wrong while the browser's zone changes to or from summer time.
+function utcText(seconds) {
+  return new Date(Math.round(seconds * 1000)).toISOString().replace("T", " ");
+}
+
+function timeLabels(_plot, ticks, _axis, _space, step) {
+  const date = (tick) => utcText(tick).slice(0, 10);
+  if (step >= DAY_S) return ticks.map((tick) => date(tick + DAY_S / 2)); // The nearest midnight.
+  const end = step >= 60 ? 16 : step >= 1 ? 19 : 23;
+  return ticks.map((tick, index) => {
+    const time = utcText(tick).slice(11, end);
+    return index && date(tick) === date(ticks[index - 1]) ? time : `${time}\n${date(tick)}`;
+  });
+}
+
 function optionsOf(x, names) {
   const isTime = x.kind === "time";
   const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
   const value = (_plot, number) => number?.toLocaleString("en", { maximumSignificantDigits: 15 }) ?? "–";
-  const margin = (low, high) => (high - low) / 40 || (isTime ? 60 : 1);
+  const margin = (low, high) => Math.max((high - low) / 40 || (isTime ? 60 : 1), Math.abs(high) * PRECISION);
   const padded = (low, high) => [low - margin(low, high), high + margin(low, high)];
   return {
     width: drawing.clientWidth,
@@ -130,11 +144,11 @@ function optionsOf(x, names) {
       y: { range: (_plot, low, high) => (low || high ? [Math.min(low * 1.1, 0), Math.max(high * 1.1, 0)] : [0, 1]) },
     },
     axes: [
-      { ...axis, space: 80, size: 40, ...(isTime && { values: TICKS }) },
+      { ...axis, space: 80, size: 40, ...(isTime && { values: timeLabels }) },
       { ...axis, size: 52, values: (_plot, ticks) => ticks.map(compact.format) },
     ],
     series: [
-      isTime ? { label: `${x.name} (UTC)`, value: "{YYYY}-{MM}-{DD} {HH}:{mm}:{ss}" } : { label: x.name, value },
+      isTime ? { label: `${x.name} (UTC)`, value: (_plot, time) => (time == null ? "–" : utcText(time).slice(0, 19)) } : { label: x.name, value },
       ...names.map((label, index) => {
         const stroke = () => colour(`--series-${index}`);
         return { label, value, stroke, width: 1.5, points: { show: true, size: 5, fill: stroke }, ...(!isTime && { paths: () => null }) };
@@ -181,7 +195,9 @@ function draw() {
   const splits = new Map([joined([], x.texts), key, ...others].map((column) => [column.id, column]));
   const split = choose("series", [...splits.values()], key);
 
-  const notes = (["time", "number"].includes(x.kind) ? drawPlot : drawBars)(x, y, split);
+  // JavaScript would round 64-bit ids, and merge their rows.
+  const hasAxis = ["time", "number"].includes(x.kind) && numbersOf(x).every((place) => Math.abs(place) <= Number.MAX_SAFE_INTEGER);
+  const notes = (hasAxis ? drawPlot : drawBars)(x, y, split);
   if (result.querySelector("[data-cut]")) notes.push("The result has more rows than are drawn.");
   chart.querySelector("p").textContent = notes.filter(Boolean).join(" ");
   drawing.ariaLabel = `${y.name} by ${x.name}. The table has the values.`;

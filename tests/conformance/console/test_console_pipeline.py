@@ -109,7 +109,9 @@ def test_a_rate_needs_two_recent_samples() -> None:
     samples: Samples = deque()
     surveys = ((0, 0, 100), (2, 2, 120), (4, 4, 120), (498, 500, 900), (523, 525, 950))
     found = [
-        rates_of(samples, {"topic a": {TopicPartition("a", 0): end}}, started_s=started_s, now_s=now_s)
+        rates_of(
+            samples, {"topic a": {TopicPartition("a", 0): end}}, started_s=started_s, now_s=now_s
+        )
         for started_s, now_s, end in surveys
     ]
     assert found == [{}, {"topic a": 10}, {"topic a": 5}, {}, {"topic a": 2}]

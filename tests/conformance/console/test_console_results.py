@@ -10,6 +10,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
 import pytest
 from command_line import CommandLine, output, unique
@@ -30,7 +31,7 @@ START_MS: Final = 1_767_225_600_000
 # Keeps the values that a chart has last drawn.
 WATCH_PLOTS: Final = """() => {
     const Plot = uPlot;
-    const hooks = {draw: [plot => window.drawn = plot.data.slice(1)]};
+    const hooks = {draw: [plot => window.drawn = plot.data.slice(1), plot => window.plot = plot]};
     uPlot = Object.assign(function (options, ...rest) {
         return new Plot({...options, hooks}, ...rest);
     }, Plot);
@@ -86,7 +87,7 @@ def page(address: str) -> Iterator[Page]:
     expect.set_options(timeout=TIMEOUT_MS)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
-        opened = browser.new_page(base_url=address, timezone_id="Asia/Tokyo")
+        opened = browser.new_page(base_url=address, timezone_id="America/New_York")
         opened.set_default_timeout(TIMEOUT_MS)
         opened.on("pageerror", lambda error: errors.append(str(error)))
         opened.on("console", lambda message: messages.append(message.text))
@@ -244,6 +245,21 @@ def test_a_result_is_drawn_and_downloaded(page: Page, tmp_path: Path) -> None:
         enter(page, "Download CSV")
     lines = download.value.path().read_text(encoding="utf-8").splitlines()
     assert lines[:3] == ['"shop","profit"', '"007",30', '"\'=A1",-10']
+
+
+def test_a_chart_keeps_utc_and_long_ids_exact(page: Page) -> None:
+    columns = (
+        "timestamp '2026-03-08 02:00' + to_hours(range) summer, (1::bigint << 60) + range id, 1 n"
+    )
+    page.goto(f"/sql?query=select {quote(columns)} from range(3)")
+    page.evaluate(WATCH_PLOTS)
+    enter(page, "Chart")
+    expect(page.locator("#chart canvas")).to_be_visible()
+    painted(page)
+    page.evaluate("plot.setLegend({idx: 0})")
+    expect(page.locator(".u-value").first).to_have_text("2026-03-08 02:00:00")
+    page.locator("select[name=x]").select_option(label="id")
+    expect(page.locator(".bars .data")).to_have_text([str(2**60 + n) for n in range(3)])
 
 
 def test_a_captured_topic_shows_its_rows(page: Page, admin: Admin, tmp_path: Path) -> None:
