@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
+from psycopg.errors import InsufficientPrivilege
 from raftlog_cli.commands.docs import read_page
 
 from raftlog.jobs.capture import catalog
@@ -114,6 +115,14 @@ def has_all_rows(pipeline: Pipeline, table: str) -> bool:
     return sorted(tuple(row.values()) for row in rows) == sorted(
         pipeline.database.run(f"TABLE {table}")
     )
+
+
+def test_other_readers_may_not_publish_tables(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    set_up(pipeline)
+    database.run(*on("t", PLAIN))
+    with pytest.raises(InsufficientPrivilege, match="function publish"):
+        database.run(f"SET ROLE pg_read_all_data; SELECT raftlog_{database.name}.publish('t')")
 
 
 def test_with_the_set_up_each_migration_works_and_is_followed(pipeline: Pipeline) -> None:

@@ -149,6 +149,29 @@ def test_a_table_that_began_empty_is_erased_but_not_one_that_was_left_out(
     assert [pipeline.ops(each) for each in ("t", "renamed", "old")] == ["", "rr", "r"]
 
 
+def test_a_dropped_table_is_erased_if_a_view_has_its_name_or_it_is_no_longer_named(
+    pipeline: Pipeline, pass_days: Callable[[float], None], tmp_path: Path
+) -> None:
+    database = pipeline.database
+    names = ("t", "left_out", "named", "t_view")
+    lake = Lake("delta", tmp_path / "lake")
+    sink = ("sink", pipeline.topic("t_view"), *lake.option, "--upsert", "--until-end")
+    for name in names:
+        database.run(f"CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (1)")
+    pipeline.capture(*names)
+    pipeline.capture("t*", "named", "--accept-loss")
+    database.run("DROP TABLE left_out, named, t_view; CREATE VIEW t_view AS TABLE t")
+    assert "no changes of views" in pipeline.capture("t", "t_view", status=1)
+    pipeline.capture("t*")
+    assert "was dropped" in pipeline.command(*sink)
+    assert lake.column("id") == [1]
+    pass_days(10)
+    pipeline.capture("t*")
+    pipeline.command(*sink)
+    assert [pipeline.ops(each) for each in names] == ["r", "r", "", ""]
+    assert lake.column("id") == []
+
+
 def test_a_clock_that_was_behind_does_not_empty_a_dropped_table_early(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:

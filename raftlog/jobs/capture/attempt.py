@@ -151,9 +151,10 @@ class Attempt:
                 publication_xmin=publication.xmin,
                 publication_owner_oid=publication.owner_oid,
             )
+        followed = {name for name, known in self._state.tables.items() if known.is_followed}
         self._tables.review(survey)
         server = self._database.server()
-        unerased = list(self._eraser.review(survey, database_ms=server.now_ms))
+        unerased = list(self._eraser.review(survey, followed, database_ms=server.now_ms))
         pending = self._tables.pending(survey)
         self._writer.commit()
         if self._stream is not None:

@@ -37,7 +37,13 @@ FROM pg_type t JOIN bases USING (oid) WHERE typbasetype = 0
 NAMES_QUERY: Final = """
 SELECT c.oid, nspname || '.' || relname, relkind IN ('r', 'p') AND NOT relispartition
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$)'
+"""
+# It finds views and foreign tables too, so that the capture can say why it refuses them.
+OIDS_QUERY: Final = """
+SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^(pg_|information_schema$)'
+    AND nspname || '.' || relname = ANY(%s)
 """
 # Each table with all its partitions. A deferrable key is left out: it allows duplicates for a
 # moment, and PostgreSQL does not use it as a replica identity.
@@ -248,8 +254,12 @@ class Table:
 
 
 def table_names(connection: Connection) -> dict[str, tuple[int, bool]]:
-    """Return the OID of each table and view, and whether a pattern may choose it."""
+    """Return the OID of each table, and whether a pattern may choose it."""
     return {name: (oid, is_plain) for oid, name, is_plain in connection.execute(NAMES_QUERY)}
+
+
+def oids_of(connection: Connection, names: Iterable[str]) -> set[int]:
+    return {oid for (oid,) in connection.execute(OIDS_QUERY, [list(names)])}
 
 
 def read_tables(connection: Connection, oids: list[int], publication: str) -> dict[str, Table]:

@@ -18,7 +18,7 @@ from psycopg.rows import namedtuple_row
 
 from raftlog.client.errors import ClientError
 
-from .catalog import GENERATED_VERSION, Table, read_tables, table_names
+from .catalog import GENERATED_VERSION, Table, oids_of, read_tables, table_names
 from .connections import Connection, connect, process_of
 from .copy_stream import CopyStream
 from .options import CaptureOptions
@@ -154,7 +154,7 @@ class Survey(NamedTuple):
     start_lsn: Lsn
     lsn: Lsn
     tables: dict[str, Table]
-    all_names: dict[str, int]  # The OID of each table and view.
+    all_names: dict[str, int]  # The OID of each table, wanted or not. Views are left out.
     publication: Publication | None
     locked_oids: frozenset[int] = frozenset()  # What migrations had locked after `start_lsn`.
 
@@ -342,13 +342,11 @@ class Database:
 
     def _wanted_tables(self, session: Connection) -> tuple[dict[str, Table], dict[str, int]]:
         names = table_names(session)
-        oids = [
-            oid
-            for name, (oid, is_plain) in names.items()
-            if name in self._options.tables or (is_plain and self._options.wants(name))
-        ]
+        oids = oids_of(session, self._options.tables) | {
+            oid for name, (oid, is_plain) in names.items() if is_plain and self._options.wants(name)
+        }
         all_names = {name: oid for name, (oid, _) in names.items()}
-        return read_tables(session, oids, self._options.slot), all_names
+        return read_tables(session, list(oids), self._options.slot), all_names
 
     def column_names(self, oid: int) -> dict[int, str]:
         """Return the present name of each column of a table, by `attnum`."""

@@ -30,7 +30,7 @@ from raftlog.records.captured.definitions import Snapshot
 from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT, period_ms_of
 
 from .database import Survey
-from .options import CaptureOptions
+from .options import CaptureOptions, matches
 from .rereads import Rereads
 from .state import Cut, Remains, TableState
 from .topics import topic_problem
@@ -56,12 +56,15 @@ class Eraser:
         self._rereads = rereads
         self._say = say
 
-    def review(self, survey: Survey, *, database_ms: int) -> Iterator[str]:
-        """Do what is due, and yield a warning for each table where that is not possible."""
+    def review(self, survey: Survey, followed: set[str], *, database_ms: int) -> Iterator[str]:
+        """Do what is due, and yield a warning for each table where that is not possible.
+
+        `followed` has the tables that were followed until this survey.
+        """
         now_ms = time.time_ns() // 1_000_000
         described = [each for each in self._state.tables.values() if each.description]
         for known in described:
-            remains = self._observed(known, survey, max(now_ms, database_ms))
+            remains = self._observed(known, survey, followed, max(now_ms, database_ms))
             self._state.remains[known.topic] = remains
         topics = [each.topic for each in described if self._state.remains[each.topic].oldest_ms]
         configs = visible_configs(self._brokers, TOPIC, topics, [PERIOD, "cleanup.policy"])
@@ -80,7 +83,9 @@ class Eraser:
             if problem:
                 yield f"{known.topic} keeps values that {known.name} no longer has: {problem}"
 
-    def _observed(self, known: TableState, survey: Survey, now_ms: int) -> Remains:
+    def _observed(
+        self, known: TableState, survey: Survey, followed: set[str], now_ms: int
+    ) -> Remains:
         """Return the remains of a table, with what has happened since the last review."""
         remains = self._state.remains.get(known.topic, Remains())
         assert known.description is not None
@@ -95,9 +100,11 @@ class Eraser:
             remains = replace(remains, absent_count=count)
         ends = self._state.end_offsets(known.topic)
         has_rows = any(end > snapshot.start_offsets.get(n, 0) for n, end in ends.items())
-        # The topic of a table that the user has left out stays. It may be the last copy.
+        # The topic of a table that was left out before its drop stays. It may be the last copy.
+        was_captured = known.name in followed or self._options.wants(known.name) or remains.gone_ms
+        is_excluded = any(matches(known.name, each) for each in self._options.excluded_tables)
         is_gone = (
-            has_rows and self._options.wants(known.name) and known.name not in survey.all_names
+            has_rows and was_captured and not is_excluded and known.name not in survey.all_names
         )
         gone_ms = (remains.gone_ms or now_ms) if is_gone else 0
         return replace(remains, snapshot=snapshot.number, gone_ms=gone_ms)
