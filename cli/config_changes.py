@@ -96,7 +96,8 @@ def _tables_at_risk(
     brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
 ) -> list[str]:
     """Return the topics that keep every key only until these changes give them a retention."""
-    if not any(each.name in NO_RETENTION and each.value != "-1" for each in changes):
+    adds_limit = any(each.name in NO_RETENTION and each.value != "-1" for each in changes)
+    if not adds_limit or any(each.name == "cleanup.policy" for each in changes):
         return []
     topics = [each.name for each in resources if each.kind == TOPIC]
     unlimited = {"cleanup.policy": "compact,delete", **NO_RETENTION}

@@ -193,6 +193,14 @@ def test_the_configs_of_the_user_never_expire_current_rows() -> None:
     assert event_configs(own, has_key=False)["retention.ms"] == "1000"
 
 
+def test_the_advice_for_a_table_that_lost_its_key_gets_no_warning(pipeline: Pipeline) -> None:
+    pipeline.database.run(PLAIN + "ALTER TABLE t REPLICA IDENTITY FULL")
+    pipeline.capture("*")
+    pipeline.database.run("ALTER TABLE t DROP CONSTRAINT t_pkey")
+    advice = re.findall("run: raftlog (topics alter .*)", pipeline.capture("*"))[0]
+    assert "retention.ms=-1" not in pipeline.command(*shlex.split(advice))
+
+
 def test_late_copies_continue_at_a_truncation(
     pipeline: Pipeline, pass_days: Callable[[float], None], tmp_path: Path
 ) -> None:
