@@ -30,8 +30,9 @@ SOON_S: Final = 0.1
 # An answer stays fresh for at least this multiple of the time that it took, because slow requests
 # are expensive for the cluster too.
 PAUSE_FACTOR: Final = 10
-# A stale answer is shown during its refresh, up to this multiple of its fresh time.
-STALE_FACTOR: Final = 15
+# A stale answer is shown during its refresh, for this long beyond the time that it took. So an open
+# page does not wait, and a later visit does not show what the last one saw.
+STALE_S: Final = 10.0
 
 T = TypeVar("T")
 
@@ -120,7 +121,7 @@ class Cluster:
             fresh_for_s = max(fresh_s, PAUSE_FACTOR * found.took_s)
             if age_s >= fresh_for_s:
                 self._ask_once(name, function, *arguments)
-            if age_s < STALE_FACTOR * fresh_for_s:
+            if age_s < fresh_for_s + found.took_s + STALE_S:
                 return found.value  # type: ignore[no-any-return]
         # Other pages may wait for the same request, so this caller must not cancel it.
         answer = await asyncio.shield(self._ask_once(name, function, *arguments))

@@ -18,6 +18,7 @@ from raftlog.text.display import counted
 from .survey import Survey
 
 FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become one box.
+UNCONNECTED_MIN: Final = 10  # The same for topics with neither, which may have nothing in common.
 HIDDEN_KINDS: Final = ("internal", "throwaway", "retries")
 SEVERITIES: Final = {Level.WARNING: 1, Level.PROBLEM: 2}
 ORIGINS: Final = {"capture": "database", "mirror": "cluster"}
@@ -82,8 +83,11 @@ def broken_steps(boxes: Iterable[Box]) -> list[Box]:
 
     def rank(box: Box) -> tuple[int, bool, int]:
         before = reached([box], lambda each: each.inputs)
-        # A step that runs with a warning does not explain why a later one has stopped.
-        return -box.severity, box.state == "running", sum(bool(each.problems) for each in before)
+        # A retry is only a warning, but the data stops there.
+        severity = SEVERITIES[Level.PROBLEM] if box.state == "retrying" else box.severity
+        # A step that still runs does not explain why a later one has stopped.
+        is_running = box.state in ("running", "differs")
+        return -severity, is_running, sum(bool(each.problems) for each in before)
 
     return sorted((box for box in boxes if box.problems), key=rank)
 
@@ -149,6 +153,14 @@ class _Builder:
         if box.state != "running" and box.lag and box.lag > markers_max:
             cause = f"It is {counted(box.lag, 'record')} behind. Start its {members}."
             box.problems.append(Finding(Level.WARNING, f"group {name} has no {members}", cause))
+        elif (role.kind, box.state) == ("consumer", "running") and (
+            partition := self._survey.still.get(f"group {name}")
+        ):
+            cause = (
+                f"Records wait in {partition}, where it has committed nothing for over a minute. "
+                "A consumer may hang or fail. The group's page looks for the reason."
+            )
+            box.problems.append(Finding(Level.WARNING, f"group {name} stands still", cause))
 
     def add_topics(self, names: Iterable[str]) -> None:
         alike = defaultdict(list)
@@ -158,7 +170,8 @@ class _Builder:
             writers = (owner,) if owner else tuple(self._writers[name])
             alike[role.kind, writers, tuple(self._readers[name])].append(name)
         for (kind, writers, readers), topics in alike.items():
-            for part in [topics] if len(topics) >= FOLDED_MIN else [[each] for each in topics]:
+            is_folded = len(topics) >= (FOLDED_MIN if writers or readers else UNCONNECTED_MIN)
+            for part in [topics] if is_folded else [[each] for each in topics]:
                 box = self._add_folded(kind, part)
                 for writer in writers:
                     writer.feed(box)

@@ -23,10 +23,13 @@ from ..rates import GAP_S, growth
 
 FRESH_S: Final = 2.0
 SAMPLES_MAX: Final = 10  # A rate spans several surveys, because readers commit in bursts.
+STILL_S: Final = 60.0  # Kafka Connect commits once a minute.
 
 # The offsets of each subject. Subjects are named as in findings: `topic orders`, `group billing`.
 Offsets: TypeAlias = dict[str, dict[TopicPartition, int]]
 Samples: TypeAlias = deque[tuple[float, Offsets]]
+# When a group was first seen to lag at an offset.
+Waits: TypeAlias = dict[tuple[str, TopicPartition, int], float]
 
 
 class Survey(NamedTuple):
@@ -37,15 +40,16 @@ class Survey(NamedTuple):
     summaries: dict[str, GroupSummary]
     partition_counts: dict[str, int]
     rates: dict[str, float]  # Offsets a second, for each subject that was measured twice.
+    still: dict[str, TopicPartition]  # The groups that stand still, as subjects, and where.
 
 
 async def survey_of(cluster: Cluster) -> Survey:
     """Raises ClientError."""
     samples: Samples = cluster.kept("map", lambda: deque(maxlen=SAMPLES_MAX))
-    return await cluster.known("map", survey, samples, fresh_s=FRESH_S)
+    return await cluster.known("map", survey, samples, cluster.kept("waits", dict), fresh_s=FRESH_S)
 
 
-def survey(brokers: Brokers, samples: Samples) -> Survey:
+def survey(brokers: Brokers, samples: Samples, waits: Waits) -> Survey:
     """Look at the cluster, and add a sample. Raises ClientError."""
     started_s = time.monotonic()
     pipeline = Pipeline(brokers)
@@ -56,6 +60,7 @@ def survey(brokers: Brokers, samples: Samples) -> Survey:
         if role.reads and not role.job
     ]
     summaries = {each.name: each for each in summaries_with_lag(brokers, readers)}
+    offsets = _offsets(pipeline, summaries)
     return Survey(
         pipeline.topics,
         pipeline.groups,
@@ -63,9 +68,8 @@ def survey(brokers: Brokers, samples: Samples) -> Survey:
         {job.name: problems_of(pipeline, job) for job in jobs},
         pipeline.listed | summaries,
         {name: len(topic.partitions) for name, topic in pipeline.metadata.items()},
-        rates_of(
-            samples, _offsets(pipeline, summaries), started_s=started_s, now_s=time.monotonic()
-        ),
+        rates_of(samples, offsets, started_s=started_s, now_s=time.monotonic()),
+        still_groups(waits, offsets, now_s=time.monotonic()),
     )
 
 
@@ -83,6 +87,20 @@ def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:
             written = sum(sum(offsets[f"topic {topic}"].values()) for topic in role.reads)
             offsets[f"group {name}"] = {TopicPartition(name, 0): written - group.lag}
     return offsets
+
+
+def still_groups(waits: Waits, offsets: Offsets, *, now_s: float) -> dict[str, TopicPartition]:
+    """Update `waits`, and return the groups that have lagged at the same offset for STILL_S."""
+    current = {
+        (subject, key, offset): waits.get((subject, key, offset), now_s)
+        for subject, positions in offsets.items()
+        for key, offset in positions.items()
+        # The last offset may be a transaction's marker.
+        if offset + 1 < offsets.get(f"topic {key.topic}", {}).get(key, 0)
+    }
+    waits.clear()
+    waits.update(current)
+    return {name: key for (name, key, _), since_s in current.items() if now_s - since_s > STILL_S}
 
 
 def rates_of(

@@ -103,7 +103,7 @@ def judge_unfollowed(known: TableState, survey: Survey, *, problem: str | None) 
     if known.name not in survey.tables:
         return Verdict("stopped", "the capture no longer follows it")
     if problem is not None:
-        return Verdict("stopped", f"its topic gets no changes, because {problem}")
+        return Verdict("stopped", f"its topic gets no changes: {problem}")
     return Verdict("stopped", NEEDS_SNAPSHOT, is_repairing=True)
 
 

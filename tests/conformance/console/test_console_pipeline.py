@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import html
 import json
 import re
 import shlex
 import threading
+import time
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
@@ -20,8 +22,9 @@ from starlette.testclient import TestClient
 from raftlog import Admin, Record
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.console.map.boxes import boxes_of, broken_steps
-from raftlog.console.map.survey import Samples, rates_of, survey
+from raftlog.console.cluster import Answer
+from raftlog.console.map.boxes import Box, boxes_of, broken_steps
+from raftlog.console.map.survey import Samples, Waits, rates_of, still_groups, survey
 from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
 from raftlog.doctor.checks.jobs import check_jobs
@@ -32,6 +35,7 @@ from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.pipeline import status
 from raftlog.pipeline.links import Destination, Difference, Link
+from raftlog.pipeline.owners import Role
 from raftlog.testing import Cluster
 from raftlog.text.passwords import without_login
 from tests.browser import CHROMIUM, QUIET, needs_chromium
@@ -88,7 +92,7 @@ def browser(site: Site) -> Iterator[TestClient]:
 
 def test_topics_fold_and_a_cause_comes_before_its_effects(site: Site) -> None:
     leaderless = Finding(Level.PROBLEM, "no leader", "", subjects=("shop.b-0",))
-    boxes = boxes_of(survey(site.brokers, deque()), [leaderless])
+    boxes = boxes_of(survey(site.brokers, deque(), {}), [leaderless])
     assert {box.label: {each.label for each in box.outputs} for box in boxes if box.outputs} == {
         "db/shop": {"shop"},
         "shop": {"shop.*", "shop.orders"},
@@ -102,7 +106,7 @@ def test_topics_fold_and_a_cause_comes_before_its_effects(site: Site) -> None:
         "pong": {"sql-ping"},
         "sql-ping": {"ping"},
     }
-    assert [box.label for box in broken_steps(boxes)] == ["shop", "sum", "shop.*", "lake", MARKUP]
+    assert [box.label for box in broken_steps(boxes)] == ["shop", "shop.*", "sum", "lake", MARKUP]
 
 
 def test_a_rate_needs_two_recent_samples() -> None:
@@ -115,6 +119,35 @@ def test_a_rate_needs_two_recent_samples() -> None:
         for started_s, now_s, end in surveys
     ]
     assert found == [{}, {"topic a": 10}, {"topic a": 5}, {}, {"topic a": 2}]
+
+
+def test_a_job_that_retries_comes_before_a_bad_record() -> None:
+    query = Box("job", "sql", "a", "a", "differs", problems=[Finding(Level.PROBLEM, "", "")])
+    sink = Box("job", "sink", "b", "b", "retrying", problems=[Finding(Level.WARNING, "", "")])
+    query.feed(sink)
+    assert broken_steps([query, sink]) == [sink, query]
+
+
+def test_a_few_unconnected_topics_keep_their_names(site: Site) -> None:
+    topics = dict.fromkeys("xyz", Role("plain"))
+    found = survey(site.brokers, deque(), {})._replace(topics=topics, groups={}, jobs=[])
+    assert [box.label for box in boxes_of(found)] == ["x", "y", "z"]
+
+
+def test_a_group_stands_still_after_it_has_lagged_at_one_offset_for_a_minute() -> None:
+    waits: Waits = {}
+    key = TopicPartition("a", 0)
+    found = [
+        still_groups(waits, {"topic a": {key: end}, "group g": {key: offset}}, now_s=now_s)
+        for now_s, offset, end in ((0, 4, 5), (100, 4, 9), (130, 4, 9), (170, 4, 9), (180, 5, 9))
+    ]
+    assert found == [{}, {}, {}, {"group g": key}, {}]
+
+
+def test_a_later_visit_does_not_get_the_answer_of_the_last_one(browser: TestClient) -> None:
+    cluster = browser.app.state.accounts.owner.cluster  # type: ignore[attr-defined]
+    cluster._answers["state"] = Answer("running", at_s=time.monotonic() - 90, took_s=1)
+    assert asyncio.run(cluster.known("state", lambda _brokers: "stopped")) == "stopped"
 
 
 def test_each_box_leads_to_a_page(browser: TestClient) -> None:
