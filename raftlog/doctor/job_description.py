@@ -73,11 +73,10 @@ def problems_of(pipeline: Pipeline, job: JobStatus) -> list[Finding]:
     if job.state in TROUBLES and job.state != "dead" and job.last_error:
         cause = f"{job.last_error.rstrip('.')}.\n{TROUBLES[job.state].meaning}"
         found[0] = replace(found[0], meaning=cause)
-    if job.state == "ended" and job.lag_records:
+    if job.state == "ended" and (job.lag_records or job.kind == "mirror"):
         # The doctor is quiet about this, because it may be a nightly job. But the data stops here.
-        cause = (
-            f"It has finished or was asked to stop, and lacks {counted(job.lag_records, 'record')}."
-        )
+        # Only a running mirror can tell its lag.
+        cause = "It has finished or was asked to stop, and lacks all later records."
         fixes = start_or_retire(facts, job)
         found.append(Finding(Level.WARNING, f"{subject} does not run", cause, fixes, (subject,)))
     return [_in_short(pipeline, job, each) for each in found]

@@ -86,8 +86,11 @@ def broken_steps(boxes: Iterable[Box]) -> list[Box]:
         # A retry is only a warning, but the data stops there.
         severity = SEVERITIES[Level.PROBLEM] if box.state == "retrying" else box.severity
         # A step that still runs does not explain why a later one has stopped.
-        is_running = box.state in ("running", "differs")
-        return -severity, is_running, sum(bool(each.problems) for each in before)
+        return (
+            -severity,
+            box.state in ("running", "differs"),
+            sum(bool(each.problems) for each in before),
+        )
 
     return sorted((box for box in boxes if box.problems), key=rank)
 
@@ -150,17 +153,21 @@ class _Builder:
         box.state = f"no {members}" if summary.state in WITHOUT_MEMBERS else "running"
         # The last offset of each partition may be a transaction's marker.
         markers_max = sum(self._survey.partition_counts.get(topic, 0) for topic in role.reads)
-        if box.state != "running" and box.lag and box.lag > markers_max:
+        is_reported = any(" has no worker " in each.text for each in box.problems)
+        if box.state != "running" and not is_reported and box.lag and box.lag > markers_max:
             cause = f"It is {counted(box.lag, 'record')} behind. Start its {members}."
             box.problems.append(Finding(Level.WARNING, f"group {name} has no {members}", cause))
         elif (role.kind, box.state) == ("consumer", "running") and (
             partition := self._survey.still.get(f"group {name}")
         ):
-            cause = (
-                f"Records wait in {partition}, where it has committed nothing for over a minute. "
-                "A consumer may hang or fail. The group's page looks for the reason."
+            box.problems.append(
+                Finding(
+                    Level.WARNING,
+                    f"group {name} stands still",
+                    f"Records wait in {partition}, where it has committed nothing for a minute. "
+                    "A consumer may hang or fail. The group's page looks for the reason.",
+                )
             )
-            box.problems.append(Finding(Level.WARNING, f"group {name} stands still", cause))
 
     def add_topics(self, names: Iterable[str]) -> None:
         alike = defaultdict(list)

@@ -160,7 +160,6 @@ def diagnose(brokers: Brokers) -> Diagnosis:
 async def attention(request: Request) -> Response:
     """Show the findings of `raftlog doctor`."""
     found = await cluster_of(request).known("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
-    skipped = [each.check for each in found.skipped]
     # A cluster that is not durable would show the note on power cuts for ever.
     notes = [note for note in found.notes if not note.startswith(POWER_NOTE)]
     return render(
@@ -168,7 +167,7 @@ async def attention(request: Request) -> Response:
         "pages/attention.html",
         findings=found.findings,
         notes=[note for note in notes if note not in found.routine_notes],
-        skipped=skipped,
+        skipped=[each.check for each in found.skipped],
     )
 
 

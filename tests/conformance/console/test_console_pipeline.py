@@ -30,12 +30,13 @@ from raftlog.console.serving import make_server
 from raftlog.doctor.checks.jobs import check_jobs
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.findings import Finding, Level
+from raftlog.doctor.job_description import describe_job, problems_of
 from raftlog.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.pipeline import status
 from raftlog.pipeline.links import Destination, Difference, Link
-from raftlog.pipeline.owners import Role
+from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.testing import Cluster
 from raftlog.text.passwords import without_login
 from tests.browser import CHROMIUM, QUIET, needs_chromium
@@ -148,6 +149,12 @@ def test_a_later_visit_does_not_get_the_answer_of_the_last_one(browser: TestClie
     cluster = browser.app.state.accounts.owner.cluster  # type: ignore[attr-defined]
     cluster._answers["state"] = Answer("running", at_s=time.monotonic() - 90, took_s=1)
     assert asyncio.run(cluster.known("state", lambda _brokers: "stopped")) == "stopped"
+
+
+def test_the_data_stops_at_a_mirror_that_has_ended(site: Site) -> None:
+    job = describe_job(site.brokers, "shop").status
+    mirror = replace(job, kind="mirror", state="ended", lag_records=None)
+    assert problems_of(Pipeline(site.brokers), mirror)[-1].text == "job shop does not run"
 
 
 def test_each_box_leads_to_a_page(browser: TestClient) -> None:
