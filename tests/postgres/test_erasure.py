@@ -114,6 +114,22 @@ def test_deleted_values_leave_all_files(
             assert set(zip(Lake(form, tmp_path / form / table).column("id"))) == set(ids)
 
 
+def test_doctor_warns_of_a_retention_that_deletes_current_rows(
+    pipeline: Pipeline, cluster: Cluster
+) -> None:
+    def fixes() -> list[str]:
+        with Admin(cluster.bootstrap_servers) as admin:
+            findings = admin.diagnose().findings
+        return [each.fixes[0].command for each in findings if "current rows" in each.text]
+
+    pipeline.database.run(PLAIN)
+    pipeline.capture("t")
+    pipeline.command("topics", "alter", pipeline.topic("t"), "-c", "retention.ms=604800000")
+    (fix,) = fixes()
+    pipeline.command(*shlex.split(fix)[1:])
+    assert fixes() == []
+
+
 def test_doctor_has_the_command_for_a_topic_of_an_earlier_release(
     pipeline: Pipeline, cluster: Cluster, pass_days: Callable[[float], None]
 ) -> None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
+from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.jobs.mirror.losses import Stop
 from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS, SIZE_IS_NEAR
@@ -14,6 +16,7 @@ from raftlog.pipeline.positions import is_near
 from raftlog.pipeline.status import LIVE_STATES, WRONG_CLOCK, JobState, JobStatus
 from raftlog.records.captured.erasure import (
     HISTORY,
+    NO_RETENTION,
     PERIOD,
     alter_command,
     erasure_configs,
@@ -92,7 +95,7 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
         yield from _difference_findings(facts, job, subject)
         yield from _retention_findings(facts, job, subject)
         if job.kind == "capture":
-            yield from _capture_findings(job, subject)
+            yield from _capture_findings(facts, job, subject)
         else:
             yield from _alert_findings(facts, job, subject)
     yield from _gaps_without_job(facts)
@@ -216,7 +219,27 @@ def erasure_notes(facts: Facts) -> Iterator[str]:
         )
 
 
-def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+def _capture_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
+    expiring = [
+        topic
+        for topic in sorted({link.target for link in job.links})
+        if "compact" in (facts.topic_setting(topic, "cleanup.policy") or "")
+        and not keeps_every_key(partial(facts.topic_setting, topic))
+    ]
+    if expiring:
+        yield Finding(
+            Level.WARNING,
+            f"retention deletes current rows of {subject} from {some(expiring, 'topic')}",
+            "New copies and queries will lack the rows that have not changed for long.",
+            (
+                Fix(alter_command(expiring, NO_RETENTION), "keeps them; erasure still works"),
+                Fix(
+                    shell_command("raftlog", "jobs", "snapshot", names=[job.name, "TABLE"]),
+                    "only if rows are gone already: reads the table again",
+                ),
+            ),
+            (subject,),
+        )
     size_bytes = job.retained_wal_bytes
     size = "an unknown amount" if size_bytes is None else size_text(size_bytes)
     retained = f"Its slot retained {size} of WAL at {iso_time(job.reported_ms)}."
