@@ -17,7 +17,7 @@ from raftlog.client.errors import (
 )
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
-from raftlog.jobs.runtime.rights import erasure_problems, may_use_topic, transaction_problems
+from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.records.captured.definitions import definitions_topic
 
 from .catalog import table_names
@@ -136,11 +136,7 @@ def problems_of(
     problems += _unmatched(options, survey, requirements, state)
 
     new = [name for name in survey.tables if name not in table_problems and name not in known]
-    event_topics = {name: state.topic_of(name, prefix=options.prefix) for name in new}
-    problems += _cluster_problems(options, state, brokers, survey, event_topics)
-    return problems + (
-        erasure_problems(brokers, list(event_topics.values()), "DELETE") if is_strict else []
-    )
+    return problems + list(_cluster_problems(options, state, brokers, survey, new))
 
 
 def _can_replicate(database: Database, server: Server) -> bool:
@@ -188,13 +184,10 @@ def idle_exclusions(options: CaptureOptions, database: Database) -> list[str]:
 
 
 def _cluster_problems(
-    options: CaptureOptions,
-    state: State,
-    brokers: Brokers,
-    survey: Survey,
-    event_topics: dict[str, str],
+    options: CaptureOptions, state: State, brokers: Brokers, survey: Survey, tables: list[str]
 ) -> Iterator[str]:
     has_definitions = will_follow_migrations(options, state)
+    event_topics = {name: state.topic_of(name, prefix=options.prefix) for name in tables}
     topics = [state_partition(options.name).topic, *event_topics.values()]
     if has_definitions:
         topics.append(definitions_topic(options.prefix))

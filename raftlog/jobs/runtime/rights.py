@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.topics import create_if_missing
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized
@@ -13,10 +12,9 @@ from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.pipeline.own_topics import TOPIC_CONFIGS
 from raftlog.pipeline.status import job_topic
-from raftlog.records.captured.erasure import PERIOD, period_ms_of
 
 # The bits of the operations in a response's authorized operations.
-BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4, "DELETE": 1 << 6, "DESCRIBE_CONFIGS": 1 << 10}
+BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4, "DELETE": 1 << 6}
 GROUPS_VERSION_MAX: Final = 5  # Later versions give no operations for a group that does not exist.
 
 
@@ -43,20 +41,6 @@ def transaction_problems(brokers: Brokers, transactional_id: str) -> list[str]:
     except NotAuthorized:
         return [f"it needs WRITE on the transactional id {transactional_id}"]
     return []
-
-
-def erasure_problems(brokers: Brokers, topics: list[str], *operations: str) -> list[str]:
-    """Check that a job may read the period of captured topics, and use these operations to erase.
-
-    A topic that is known to have no period needs no further right.
-    """
-    return [
-        f"to erase deleted values, it needs {operation} on the topic {topic}"
-        for topic, configs in visible_configs(brokers, TOPIC, topics, [PERIOD]).items()
-        if not configs or period_ms_of(configs)
-        for operation in ("DESCRIBE_CONFIGS", *operations)
-        if not may_use_topic(brokers, topic, operation)
-    ]
 
 
 def may_use_topic(brokers: Brokers, topic: str, operation: str) -> bool:

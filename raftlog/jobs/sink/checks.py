@@ -10,7 +10,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, SubjectForbidden, Unreachable
 from raftlog.client.session import Session
 from raftlog.jobs.capture.options import truncation_topic
-from raftlog.jobs.runtime.rights import erasure_problems, may_use_topic
+from raftlog.jobs.runtime.rights import may_use_topic
 from raftlog.records.captured.definitions import places_text
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.newer_records import has_captured_records
@@ -50,7 +50,8 @@ def _problems_of(
     if not may_use_topic(brokers, topic, "READ"):
         return [f"it needs READ on the topic {topic}"]
     found = client.find(topic)
-    if options.registry is not None and (schemas := client.registry(options.registry)) is not None:
+    registry = options.registry
+    if registry is not None and (schemas := client.registry(registry)) is not None:
         schemas.has_schema(topic)
     if problems := [*_capture_problems(client, found, options), *store.problems()]:
         return problems
@@ -59,11 +60,7 @@ def _problems_of(
         return [f"{store.place} has the records of the topic {store.state.topic_name}"]
     if options.upserts and store.FORMAT == "postgres":
         _check_foreign_keys(store)
-    return (
-        erasure_problems(brokers, [topic])
-        if options.upserts and client.definitions.of(topic)
-        else []
-    )
+    return []
 
 
 def _capture_problems(client: TableClient, topic: Topic, options: Options) -> list[str]:
