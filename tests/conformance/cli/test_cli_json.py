@@ -201,6 +201,7 @@ ELSEWHERE = {
     "chaos format": "is a text for people",
     "metrics dashboard": "is JSON for Grafana: test_prometheus.py",
     **dict.fromkeys(("jobs list", "jobs run", "jobs check", "jobs remove"), "tests/jobs"),
+    "jobs describe": "test_console_pipeline.py",
     "mirror": "it needs two clusters: tests/mirror",
     **dict.fromkeys(
         ("capture", "jobs snapshot", "jobs verify"), "they need PostgreSQL: tests/postgres"
