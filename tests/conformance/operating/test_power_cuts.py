@@ -220,6 +220,8 @@ def test_the_doctor_names_the_risk_and_then_the_group_beyond_the_end(box: Box) -
     box.boot("--nodes", "1", "--no-durable")
     box.run("produce", "readings", stdin="lost\n" * 5)
     box.run("consume", "readings", "--group", "billing", "--from-beginning", "--count", "5")
+    # The other partitions of the new offsets topic may still be loading.
+    eventually(lambda: box.run(*doctor).count("\n") == 2, ignoring=AssertionError)
     note, verdict = box.run(*doctor).splitlines()
     assert note.startswith("a power cut can lose about the last 30 s of 2 topics (readings and")
     assert verdict == "nothing is wrong"
