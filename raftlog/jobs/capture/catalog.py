@@ -202,7 +202,7 @@ class Table:
     columns: tuple[Column, ...]  # Those that PostgreSQL streams.
     declarations: dict[str, Declaration]
     unpublished: tuple[str, ...]  # The generated columns that it does not stream.
-    virtual: tuple[str, ...]  # Those of them that are computed at each read.
+    virtual: tuple[str, ...]  # The generated columns that are computed at each read.
     unreadable: tuple[str, ...]  # The columns that the user may not SELECT.
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
     dropped_numbers: tuple[int, ...]  # The `attnum` of each column that it once had.

@@ -292,7 +292,7 @@ def test_the_map_in_a_browser(address: str) -> None:
         page.on("request", lambda request: urls.append(request.url))
         page.goto(f"{address}/pipeline")
         expect(page.locator("#arrows path")).to_have_count(14)
-        expect(page.locator("#map > .step")).to_have_count(0)  # Those of the cycle have lanes too.
+        expect(page.locator("#map > .step")).to_have_count(0)  # Steps in a cycle have lanes too.
         expect(page.locator(".first")).to_have_id("job-shop")
         expect(page.locator(".first")).to_have_css("border-top-color", "rgb(179, 38, 30)")
         page.emulate_media(color_scheme="dark")
