@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from raftlog.client.brokers import Brokers
+from raftlog.grouping import grouped
 from raftlog.ids import TopicPartition
 
 from .group_results import GroupDescription, GroupPartition, GroupSummary, Member
@@ -128,9 +129,7 @@ class Bounds:
         known = {key for each in offsets for key in each}
         leaders = brokers.leaders({key.topic for key in known})
         keys = sorted({*known, *leaders})
-        self._by_topic: dict[str, list[TopicPartition]] = {}
-        for key in keys:
-            self._by_topic.setdefault(key.topic, []).append(key)
+        self._by_topic = grouped((key.topic, key) for key in keys)
         self.ends = known_offsets(brokers, keys, LATEST, leaders=leaders)
         # The lag depends on the start only where a group has committed nothing.
         unread = {

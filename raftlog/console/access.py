@@ -13,7 +13,7 @@ from starlette.requests import Request
 
 from raftlog.client.errors import NotAuthorized, Refused
 from raftlog.codes import Code
-from raftlog.text.shell import shell_command
+from raftlog.text.shell import shell_command, with_options
 
 from .page import cluster_of
 
@@ -57,7 +57,4 @@ async def seen(
 
 def allow_command(user: str, operation: str) -> str:
     """Return the shell command that allows a user an operation on the cluster."""
-    # Such a name would be read as an option.
-    if user.startswith("-"):
-        return shell_command("raftlog", "acls", "allow", "--cluster", names=[user, operation])
-    return shell_command("raftlog", "acls", "allow", user, operation, "--cluster")
+    return shell_command("raftlog", "acls", "allow", *with_options([user, operation], "--cluster"))

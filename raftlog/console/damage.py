@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftlog.admin.queries.scrubs import scrub_reports
 from raftlog.client.brokers import Brokers
-from raftlog.ids import TopicPartition
+from raftlog.grouping import grouped
 from raftlog.records.fetching.single_fetch import Skipped
 from raftlog.text.display import offsets_text
 
@@ -26,20 +26,16 @@ async def damaged_counts(cluster: Cluster) -> Mapping[str, int]:
 
 
 def _count_damaged(brokers: Brokers) -> dict[str, int]:
-    partitions: dict[str, set[int]] = defaultdict(set)
-    for report in scrub_reports(brokers).values():
-        for found in report.damage:
-            partitions[found.topic].add(found.partition)
-    return {topic: len(numbers) for topic, numbers in partitions.items()}
+    reports = scrub_reports(brokers).values()
+    partitions = {(each.topic, each.partition) for report in reports for each in report.damage}
+    return Counter(topic for topic, _ in partitions)
 
 
 def notes_on(skipped: Sequence[Skipped]) -> list[str]:
     """Return one line for each partition of which a page has left out records."""
-    by_partition: dict[TopicPartition, list[Skipped]] = defaultdict(list)
-    for each in sorted(skipped, key=lambda each: (each.key, each.offsets.start)):
-        by_partition[each.key].append(each)
+    ordered = sorted(skipped, key=lambda each: (each.key, each.offsets.start))
     notes = []
-    for partition_skips in by_partition.values():
+    for partition_skips in grouped((each.key, each) for each in ordered).values():
         offsets = ", ".join(
             offsets_text(each.start, each.stop) for each in _joined(partition_skips)
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from typing import Final, NamedTuple
 
@@ -74,11 +74,8 @@ def metrics_by_node(brokers: Brokers, size_bytes_max: int) -> dict[int, bytes | 
 def metrics_at(host: str, port: int, size_bytes_max: int) -> bytes | None:
     """Fetch the beginning of a node's metrics over HTTP. Returns None if that fails."""
     connection = HTTPConnection(host, port, timeout=TIMEOUT_S)
-    try:
+    with closing(connection), suppress(OSError, HTTPException):
         connection.request("GET", "/metrics")
         response = connection.getresponse()
         return response.read(size_bytes_max) if response.status == 200 else None
-    except (OSError, HTTPException):
-        return None
-    finally:
-        connection.close()
+    return None

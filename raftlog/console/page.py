@@ -21,6 +21,7 @@ from raftlog.client.errors import (
     NotFound,
     SubjectForbidden,
     Unreachable,
+    as_invalid_argument,
 )
 from raftlog.records.fetching.unpacking import DamagedBatch
 from raftlog.text.display import counted, duration_text, iso_time, printable, size_text
@@ -132,15 +133,13 @@ async def fields_of(request: Request) -> list[tuple[str, str]]:
         body += part
         if len(body) > FORM_BYTES_MAX:
             raise InvalidArgument(f"the form has more than {size_text(FORM_BYTES_MAX)}")
-    try:
+    with as_invalid_argument("the form can't be read:"):
         found = parse_qsl(
             bytes(body).decode("ascii"),
             keep_blank_values=True,
             errors="strict",
             max_num_fields=FORM_FIELDS_MAX,
         )
-    except ValueError as error:
-        raise InvalidArgument(f"the form can't be read: {error}") from None
     # Browsers send every line ending as CRLF.
     return [(name, value.replace("\r\n", "\n")) for name, value in found]
 

@@ -93,12 +93,11 @@ def find_readers(brokers: Brokers, topic: str) -> list[Reader]:
     names = [group.name for group in groups if may_read(committed.get(group.name), topic)]
     # Ignore the groups that were just deleted, or that this user may not see.
     found = admin.describe_groups(names, on_error=lambda *_: None)
-    result = []
-    for group in found.values():
-        rows = [row for row in group.partitions if row.topic == topic]
-        if rows:
-            result.append(Reader(group, rows))
-    return result
+    return [
+        Reader(group, rows)
+        for group in found.values()
+        if (rows := [row for row in group.partitions if row.topic == topic])
+    ]
 
 
 def may_read(committed: Mapping[Any, int] | None, topic: str) -> bool:

@@ -28,15 +28,13 @@ async def settings(request: Request) -> Response:
     rows = await cluster_of(request).known(("settings", name), configs_of, name)
     search = request.query_params.get("search", "").strip().lower()
     shown = [row for row in rows if search in row["name"] or search in row["documentation"].lower()]
-    chosen = [row for row in shown if row["source"] == TOPIC]
-    others = [row for row in shown if row["source"] != TOPIC]
     deletion = await if_possible(cluster_of(request).ask(deletion_of, name))
     return render(
         request,
         "pages/topic_settings.html",
         topic={"topic": name},
-        chosen=chosen,
-        others=others,
+        chosen=[row for row in shown if row["source"] == TOPIC],
+        others=[row for row in shown if row["source"] != TOPIC],
         search=search,
         deletion=deletion,
     )

@@ -90,16 +90,14 @@ async def summary(request: Request) -> Response:
         if_possible(cluster.known(("places", name), archive.places_of, name)),
     )
     damaged = await damaged_counts(cluster)
-    records = None
-    if len(topic.bounds) == topic.partition_count:
-        records = sum(end - start for start, end in topic.bounds.values())
+    records = sum(end - start for start, end in topic.bounds.values())
     return render(
         request,
         "pages/topic_summary.html",
         topic={"topic": name},
         found=topic,
         damaged=damaged.get(name, 0),
-        records=records,
+        records=records if len(topic.bounds) == topic.partition_count else None,
         size_bytes=(sizes or {}).get(name),
         tiers=tiers_of(places or {}, topic.bounds),
         content=content,

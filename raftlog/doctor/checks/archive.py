@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
+from raftlog.grouping import grouped
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.protocol.archive_report import (
     CLAIM,
@@ -185,9 +186,10 @@ def _reports(facts: Facts) -> Reports:
 
 
 def _different(facts: Facts, reports: Reports) -> Iterator[Finding]:
-    urls: dict[str, list[int]] = defaultdict(list)
-    for node in sorted(facts.archives or ()):
-        urls[reports[node].url if node in reports else "not set"].append(node)
+    urls = grouped(
+        (reports[node].url if node in reports else "not set", node)
+        for node in sorted(facts.archives or ())
+    )
     tiered = (
         sorted(filter(facts.is_tiered, facts.topic_settings or ()))
         if facts.is_raftlog and urls and not reports

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import ntpath
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
+from raftlog.grouping import grouped
 from raftlog.protocol.aside_report import Kept
 from raftlog.system.shells import SHELL
 from raftlog.text.display import size_text
@@ -17,13 +17,11 @@ from ..findings import Finding, Fix, Level, listed, some
 
 def check_set_aside(facts: Facts) -> Iterator[Finding]:
     """Report replicas without room to set records aside, unrestored records, and stray logs."""
-    machines: dict[str, list[SetAside]] = defaultdict(list)
     for found in facts.set_aside or ():
         if found.report.waiting:
             yield _without_room(found)
         yield from _strays(found)
-        if found.report.kept:
-            machines[found.host].append(found)
+    machines = grouped((each.host, each) for each in facts.set_aside or () if each.report.kept)
     for host, brokers in machines.items():
         yield _not_restored(host, brokers)
 

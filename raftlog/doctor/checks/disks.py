@@ -151,12 +151,11 @@ def disks_of(directories: Sequence[Directory]) -> list[list[Directory]]:
 
 def forecasts(disk: Iterable[Directory], free_bytes: int) -> Iterator[tuple[float, float]]:
     """Yield (window, seconds until the disk is full) for each forecast within its horizon."""
-    grown: dict[float, list[Growth]] = defaultdict(list)
-    for directory in disk:
-        for growth in directory.growth:
-            grown[growth.window_s].append(growth)
+    growths = [growth for directory in disk for growth in directory.growth]
     for window_s, horizon_s in HORIZONS_S:
-        seconds = seconds_until_full(free_bytes, grown[window_s])
+        seconds = seconds_until_full(
+            free_bytes, [each for each in growths if each.window_s == window_s]
+        )
         if seconds < horizon_s:
             yield window_s, seconds
 

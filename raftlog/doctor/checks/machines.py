@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from raftlog.grouping import grouped
 from raftlog.text.addresses import is_loopback
 from raftlog.text.shell import shell_command, with_options
 
-from ..facts import Facts, Partition
+from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed, some, verb
 from .disks import disks_of
 from .replicas import arguments
@@ -17,11 +16,11 @@ from .replicas import arguments
 
 def check_machines(facts: Facts) -> Iterator[Finding]:
     """Report machines with several replicas of one partition, or with several controllers."""
-    doubled: dict[str | int, list[Partition]] = defaultdict(list)
-    for partition in facts.partitions or ():
-        settled = (node for node in partition.replicas if node not in partition.adding)
-        for machine in _shared(facts, settled):
-            doubled[machine].append(partition)
+    doubled = grouped(
+        (machine, partition)
+        for partition in facts.partitions or ()
+        for machine in _shared(facts, set(partition.replicas).difference(partition.adding))
+    )
     count = facts.machine_count(facts.live)
     for machine, partitions in doubled.items():
         names = [partition.name for partition in partitions]

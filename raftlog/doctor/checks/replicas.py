@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from math import sqrt
 from typing import Final
 
+from raftlog.grouping import grouped
 from raftlog.ids import (
     GAPS_TOPIC_PREFIX,
     GROUP_METADATA_TOPIC,
@@ -44,12 +45,14 @@ INTERNAL: Final = {
 
 def check_under_replicated(facts: Facts) -> Iterator[Finding]:
     """Report replicas that are not in sync although their brokers are running."""
-    lagging: dict[int, list[Partition]] = defaultdict(list)
-    for partition in facts.partitions or ():
-        for node in partition.missing if partition.leader >= 0 else ():
-            blameless = (*cut_off_followers(facts, partition), *stuck_followers(facts, partition))
-            if node in facts.live and node not in blameless:  # Other checks report those.
-                lagging[node].append(partition)
+    lagging = grouped(
+        (node, partition)
+        for partition in facts.partitions or ()
+        for node in partition.missing
+        if partition.leader >= 0 and node in facts.live
+        # Other checks report these.
+        if node not in (*cut_off_followers(facts, partition), *stuck_followers(facts, partition))
+    )
     for node, partitions in sorted(lagging.items()):
         names = [partition.name for partition in partitions]
         why, fix = _why_lagging(facts, node, partitions)
