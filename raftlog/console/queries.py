@@ -36,6 +36,8 @@ REASON_CHARS_MAX: Final = 300
 WATCH_S: Final = 0.02  # A process can't fill much memory in this time.
 DISCONNECT_POLL_S: Final = 0.1
 TURN_WAIT_S: Final = 2.0  # A user who replaces a running query waits for the end of its process.
+# The pages that refresh themselves take turns as this user, so one slot stays for typed queries.
+LIVE: Final = ""
 ADVICE: Final = "narrow it with a condition on _timestamp, or run it with `raftlog sql`"
 # The child gets only the environment variables needed by Python, the system, TLS, Kerberos and HTTP
 # proxies.
@@ -155,15 +157,18 @@ class Queries:
         # The user of each query. None stands for all who have no login of their own.
         self.running: list[str | None] = []
 
-    async def run(self, job: Job, *, is_gone: Callable[[], Awaitable[bool]]) -> Result:
+    async def run(
+        self, job: Job, *, is_gone: Callable[[], Awaitable[bool]], is_live: bool = False
+    ) -> Result:
         """Run a query until it ends, or until `is_gone` says that the browser has left.
 
         Raises Busy, ClientError.
         """
-        user, _ = job.login or (None, None)
-        deadline_s = time.monotonic() + TURN_WAIT_S
+        name, _ = job.login or (None, None)
+        user = LIVE if is_live else name
+        deadline_s = time.monotonic() + (job.limits.time_s if is_live else TURN_WAIT_S)
         while (reason := self._why_busy(user)) is not None:
-            if time.monotonic() >= deadline_s:
+            if time.monotonic() >= deadline_s or await is_gone():
                 raise Busy(reason)
             await asyncio.sleep(DISCONNECT_POLL_S)
         self.running.append(user)
@@ -186,6 +191,8 @@ class Queries:
 
     def _why_busy(self, user: str | None) -> str | None:
         """Return why a query of this user can't start now."""
+        if user == LIVE and user in self.running:
+            return "the current rows of another page are being computed; this page tries again"
         if user is not None and user in self.running:
             return "another query of yours is running; wait for it, or close its page"
         if len(self.running) >= RUNNING_MAX:

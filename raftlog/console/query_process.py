@@ -74,8 +74,9 @@ def result_of(job: Job) -> Result:
             confined_bytes=job.limits.memory_bytes // 2,
         ) as rows:
             if job.as_csv:
-                return Result(csv=csv_of(rows, job.limits.csv_bytes))
-            result = first_rows(rows, job.limits.rows)
+                result = Result(csv=csv_of(rows, job.limits.csv_bytes))
+            else:
+                result = first_rows(rows, job.limits.rows)
     result.warnings = [cut(warning, TEXT_CHARS_MAX) for warning in warnings[:WARNINGS_MAX]]
     return result
 
@@ -120,12 +121,13 @@ def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int) -> bytes:
                     f"the file would have more than {size_text(size_bytes_max)}; "
                     "add a limit, or save the result with `raftlog sql` and its option --output"
                 )
-    return bytes(content)
+    # Excel needs the byte order mark to read UTF-8. Some programs keep it, so ASCII gets none.
+    return bytes(content) if content.isascii() else "\N{BOM}".encode() + content
 
 
 def csv_cells(column: pa.Array) -> list[str]:
     """Quote all but numbers, so that "007" differs from 7, and an empty string from null."""
-    written = cell if is_one_of(column.type, NUMBERS) else quoted
+    written = str if is_one_of(column.type, NUMBERS) else quoted
     return ["" if text is None else written(text) for text in texts_of(column)]
 
 

@@ -17,6 +17,8 @@ from starlette.applications import Starlette
 from raftlog.registry.web import server_config
 from raftlog.system.loops import new_fast_loop
 
+from .page import environment
+
 CONNECTIONS_MAX: Final = 200
 CLOSING_S_MAX: Final = 2
 # The metadata of 10,000 topics has so many objects that, with Python's default thresholds, garbage
@@ -75,6 +77,8 @@ def serve(
 
     `opens` is the address to open in the browser.
     """
+    # Compile it while the browser starts. It would be a third of the work for a large first map.
+    environment().get_template("pages/pipeline.html")
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     server = make_server(app)

@@ -86,6 +86,15 @@ class JobStatus:
     alerts: tuple[str, ...] = ()
     origin: str | None = None  # The database of a capture, or the source cluster of a mirror.
     query: str | None = None  # Without its strings and comments, which may have secrets.
+    target: str | None = None  # A sink's place with `${NAME}`, if it has variables.
+
+
+def with_variable_names(job: JobStatus, text: str) -> str:
+    """Replace a sink's place in a text with `target`. Only `jobs verify` needs the real one."""
+    if job.destination is None or job.target is None:
+        return text
+    place = job.destination.place.removeprefix("file://").rstrip("/")
+    return text.replace(place, job.target.rstrip("/"))
 
 
 def job_topic(name: str) -> str:
@@ -234,6 +243,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
         links=_links(fields.get("links")),
         origin=_text(fields.get("origin")),
         query=_text(fields.get("query")),
+        target=_text(fields.get("target")),
     )
 
 

@@ -13,12 +13,16 @@ from raftlog.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.doctor.findings import Finding, Level
 from raftlog.pipeline.owners import is_bookkeeping
 from raftlog.pipeline.status import JobStatus
-from raftlog.text.display import counted
+from raftlog.text.display import counted, duration_text
 
 from .survey import Survey
 
 FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become one box.
 UNCONNECTED_MIN: Final = 10  # The same for topics with neither, which may have nothing in common.
+# Offsets can't tell a consumer that hangs from one that commits rarely. So the map first only notes
+# the pause, and warns when it is longer than usual checkpoints and file rotations.
+NO_COMMITS_S: Final = 60.0
+STILL_S: Final = 20 * 60.0
 HIDDEN_KINDS: Final = ("internal", "throwaway", "retries")
 SEVERITIES: Final = {Level.WARNING: 1, Level.PROBLEM: 2}
 ORIGINS: Final = {"capture": "database", "mirror": "cluster"}
@@ -129,7 +133,7 @@ class _Builder:
         topics = {link.source for link in job.links}
         if destination := job.destination:
             target = self._add("target", destination.format, job.name)
-            target.label = destination.table or destination.place
+            target.label = destination.table or job.target or destination.place
             box.feed(target)
             # A sink that fails at its first start has no links.
             topics = topics or set(matching(self._survey.topics, destination.topics))
@@ -157,17 +161,15 @@ class _Builder:
         if box.state != "running" and not is_reported and box.lag and box.lag > markers_max:
             cause = f"It is {counted(box.lag, 'record')} behind. Start its {members}."
             box.problems.append(Finding(Level.WARNING, f"group {name} has no {members}", cause))
-        elif (role.kind, box.state) == ("consumer", "running") and (
-            partition := self._survey.still.get(f"group {name}")
-        ):
-            box.problems.append(
-                Finding(
-                    Level.WARNING,
-                    f"group {name} stands still",
-                    f"Records wait in {partition}, where it has committed nothing for a minute. "
-                    "A consumer may hang or fail. The group's page looks for the reason.",
+        elif (role.kind, box.state) == ("consumer", "running"):
+            still_s = self._survey.still_s.get(f"group {name}", 0)
+            box.state = "no commits" if still_s > NO_COMMITS_S else box.state
+            if still_s > STILL_S:
+                cause = (
+                    f"Records have waited for its commit for {duration_text(still_s)}. Unless it "
+                    "commits so rarely, a consumer hangs. The group's page looks for the reason."
                 )
-            )
+                box.problems.append(Finding(Level.WARNING, f"group {name} stands still", cause))
 
     def add_topics(self, names: Iterable[str]) -> None:
         alike = defaultdict(list)

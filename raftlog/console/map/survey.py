@@ -12,9 +12,8 @@ from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.client.brokers import Brokers
 from raftlog.doctor.findings import Finding
-from raftlog.doctor.job_description import problems_of
+from raftlog.doctor.job_description import permitted_jobs, problems_of
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.assessment import jobs_in
 from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.pipeline.status import JobStatus
 
@@ -23,7 +22,6 @@ from ..rates import GAP_S, growth
 
 FRESH_S: Final = 2.0
 SAMPLES_MAX: Final = 10  # A rate spans several surveys, because readers commit in bursts.
-STILL_S: Final = 60.0  # Kafka Connect commits once a minute.
 
 # The offsets of each subject. Subjects are named as in findings: `topic orders`, `group billing`.
 Offsets: TypeAlias = dict[str, dict[TopicPartition, int]]
@@ -40,7 +38,7 @@ class Survey(NamedTuple):
     summaries: dict[str, GroupSummary]
     partition_counts: dict[str, int]
     rates: dict[str, float]  # Offsets a second, for each subject that was measured twice.
-    still: dict[str, TopicPartition]  # The groups that stand still, as subjects, and where.
+    still_s: dict[str, float]  # How long each group, as a subject, has lagged at one offset.
 
 
 async def survey_of(cluster: Cluster) -> Survey:
@@ -53,7 +51,7 @@ def survey(brokers: Brokers, samples: Samples, waits: Waits) -> Survey:
     """Look at the cluster, and add a sample. Raises ClientError."""
     started_s = time.monotonic()
     pipeline = Pipeline(brokers)
-    jobs = jobs_in(pipeline)
+    jobs = permitted_jobs(pipeline)
     readers = [
         pipeline.listed[name]
         for name, role in pipeline.groups.items()
@@ -89,8 +87,8 @@ def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:
     return offsets
 
 
-def still_groups(waits: Waits, offsets: Offsets, *, now_s: float) -> dict[str, TopicPartition]:
-    """Update `waits`, and return the groups that have lagged at the same offset for STILL_S."""
+def still_groups(waits: Waits, offsets: Offsets, *, now_s: float) -> dict[str, float]:
+    """Update `waits`, and return the longest time that each group has lagged at one offset."""
     current = {
         (subject, key, offset): waits.get((subject, key, offset), now_s)
         for subject, positions in offsets.items()
@@ -100,7 +98,8 @@ def still_groups(waits: Waits, offsets: Offsets, *, now_s: float) -> dict[str, T
     }
     waits.clear()
     waits.update(current)
-    return {name: key for (name, key, _), since_s in current.items() if now_s - since_s > STILL_S}
+    # The longest wait of a group comes last, and replaces its others.
+    return dict(sorted((name, now_s - since_s) for (name, _, _), since_s in current.items()))
 
 
 def rates_of(

@@ -82,7 +82,7 @@ async def result_of(
         return kept[text].result
 
     started_s = time.monotonic()
-    result = await run(request, text, latest_rows=latest_rows)
+    result = await run(request, text, is_live=True, latest_rows=latest_rows)
     now_s = time.monotonic()
     # Leaving the page stops the query, which the next visit must not report.
     if not await request.is_disconnected():

@@ -7,7 +7,7 @@ counts of a group come from the metrics of raftlog's nodes.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 import msgspec
@@ -30,6 +30,7 @@ from raftlog.records.text.lines import Consumed
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
+from ..decoding import decoder_of
 from ..markup import cut, shortened
 from ..node_metrics import deliveries_of
 from ..page import cluster_of, done, form_of, if_possible, name_of, path_part, render
@@ -80,10 +81,14 @@ async def deliveries(request: Request) -> Response:
         opened = await if_possible(
             cluster.known(("open letters", name, topic), count_open, name, topic, fresh_s=FRESH_S)
         )
-        try:
-            found = await cluster.known(
-                ("letters", name, str(query)), read_letters, name, query, fresh_s=FRESH_S
+        key = ("letters", name, str(query))
+        if decoder := await if_possible(decoder_of(request, topic)):
+            found = await if_possible(
+                cluster.known(key, read_letters, name, query, decoder, fresh_s=FRESH_S)
             )
+        try:
+            # The letters are also shown while the registry is down or refuses.
+            found = found or await cluster.known(key, read_letters, name, query, fresh_s=FRESH_S)
         except ClientError as error:
             problem = str(error)
     return render(
@@ -133,7 +138,9 @@ def reason_of(letter: Consumed) -> str:
     return exception or headers_of(letter).get("message", "unknown")
 
 
-def read_letters(brokers: Brokers, group: str, query: Query) -> Found:
+def read_letters(
+    brokers: Brokers, group: str, query: Query, decode: Callable[[Consumed], Consumed] | None = None
+) -> Found:
     """Return the newest dead letters of a group, with shortened values. Raises ClientError."""
     group_header = (f"{HEADER}group", group.encode())
     _, bounds = bounds_for(brokers, query)
@@ -143,6 +150,7 @@ def read_letters(brokers: Brokers, group: str, query: Query) -> Found:
         count=LETTERS_MAX,
         is_newest_first=True,
         is_wanted=lambda record: group_header in record.headers,
+        decode=decode,
         shorten=lambda record: record._replace(key=None, value=shortened(record.value)),
         seconds=SEARCH_S,
     )

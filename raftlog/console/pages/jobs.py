@@ -8,8 +8,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.doctor.job_description import describe_job
-from raftlog.pipeline.assessment import list_jobs
+from raftlog.doctor.job_description import as_configured, describe_job, permitted_jobs
+from raftlog.pipeline.owners import Pipeline
 
 from ..lists import Column, listed
 from ..page import cluster_of, name_of, render
@@ -43,8 +43,10 @@ STYLES: Final = {"running": "good", "retrying": "warn", "ended": "muted"}
 
 
 async def jobs(request: Request) -> Response:
-    found = await cluster_of(request).known("jobs", list_jobs)
-    listing = listed(request, found, COLUMNS, name=lambda job: job.name)
+    found = await cluster_of(request).known(
+        "jobs", lambda brokers: permitted_jobs(Pipeline(brokers))
+    )
+    listing = listed(request, [*map(as_configured, found)], COLUMNS, name=lambda job: job.name)
     return render(request, "pages/jobs.html", listing=listing, styles=STYLES)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from starlette.requests import Request
@@ -11,19 +10,16 @@ from starlette.routing import Route
 
 from ..map.boxes import boxes_of, broken_steps, related
 from ..map.survey import survey_of
-from ..page import REFRESH_HEADER, cluster_of, environment, render
+from ..page import REFRESH_HEADER, cluster_of, render
 from .overview import FINDINGS_FRESH_S, diagnose
 
 TAB: Final = ("Pipeline", "/pipeline")
-TEMPLATE: Final = "pages/pipeline.html"
 FEW_TOPICS: Final = 100
 
 
 async def pipeline(request: Request) -> Response:
     cluster = cluster_of(request)
-    # The first visit compiles the template while it waits for the cluster.
-    compiling = asyncio.to_thread(environment().get_template, TEMPLATE)
-    survey, _ = await asyncio.gather(survey_of(cluster), compiling)
+    survey = await survey_of(cluster)
     # The doctor needs many requests. They must not delay a large map, so a refresh starts them.
     is_due = len(survey.topics) <= FEW_TOPICS or REFRESH_HEADER in request.headers
     diagnosis = (
@@ -34,7 +30,7 @@ async def pipeline(request: Request) -> Response:
     boxes = related(boxes_of(survey, diagnosis or (), has_internal=has_internal), search)
     return render(
         request,
-        TEMPLATE,
+        "pages/pipeline.html",
         boxes=boxes,
         broken=broken_steps(boxes),
         diagnosis=diagnosis,

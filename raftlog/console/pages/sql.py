@@ -33,15 +33,17 @@ async def sql(request: Request) -> Response:
     if missing := missing_packages():
         return render(request, "pages/sql.html", missing=missing)
     started_s = time.monotonic()
-    options = {
+    options: dict[str, Any] = {
         "all_versions": "all_versions" in request.query_params,
         "latest_rows": tuple(request.query_params.get("latest_rows", "").replace(",", " ").split()),
         "as_csv": request.url.path.endswith(".csv"),
     }
     result = await run(request, text, **options) if text else None
     took_s = time.monotonic() - started_s
-    if result and result.csv:
-        headers = {"Content-Disposition": 'attachment; filename="result.csv"'}
+    # A file can't show warnings, so the user must have seen them on a page.
+    if result and result.csv and (not result.warnings or "anyway" in request.query_params):
+        name = "result-with-warnings.csv" if result.warnings else "result.csv"
+        headers = {"Content-Disposition": f'attachment; filename="{name}"'}
         return Response(result.csv, media_type="text/csv", headers=headers)
 
     topics: list[str] = []
@@ -51,7 +53,7 @@ async def sql(request: Request) -> Response:
     return await render_aside(
         request,
         "pages/sql.html",
-        status=200 if result is None or result.problem is None else result.status,
+        status=result.status if result and (result.problem is not None or result.csv) else 200,
         missing="",
         text=text,
         chars_max=QUERY_CHARS_MAX,
@@ -71,7 +73,7 @@ def missing_packages() -> str:
     return ""
 
 
-async def run(request: Request, text: str, **options: Any) -> Result:
+async def run(request: Request, text: str, *, is_live: bool = False, **options: Any) -> Result:
     """Run a query in a child process. The options are those of `job_of`."""
     queries: Queries = request.app.state.queries
     cluster = cluster_of(request)
@@ -86,7 +88,7 @@ async def run(request: Request, text: str, **options: Any) -> Result:
             local_registry_url=url,
             **options,
         )
-        return await queries.run(job, is_gone=request.is_disconnected)
+        return await queries.run(job, is_gone=request.is_disconnected, is_live=is_live)
     except ClientError as error:
         return Result(problem=str(error), status=status_of(error))
 

@@ -13,7 +13,13 @@ from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS, SIZE_IS_NEAR
 from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
 from raftlog.pipeline.positions import is_near
-from raftlog.pipeline.status import LIVE_STATES, WRONG_CLOCK, JobState, JobStatus
+from raftlog.pipeline.status import (
+    LIVE_STATES,
+    WRONG_CLOCK,
+    JobState,
+    JobStatus,
+    with_variable_names,
+)
 from raftlog.records.captured.erasure import (
     HISTORY,
     NO_RETENTION,
@@ -133,7 +139,8 @@ def _difference_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator
             fixes = start_or_retire(facts, job) or (CHECK,)
         elif difference.reason.startswith(FOLLOWS):
             fixes = (Fix("raftlog jobs", "shows the job before it: correct that one first"),)
-        yield _difference_finding(subject, difference, fixes)
+        shown = Difference(with_variable_names(job, difference.table), difference.reason)
+        yield _difference_finding(subject, shown, fixes)
 
 
 def _difference_finding(subject: str, difference: Difference, fixes: tuple[Fix, ...]) -> Finding:

@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.pipeline.links import Destination
 from raftlog.text.passwords import HIDDEN, secrets_of, without_passwords
 
 from .job_file import VARIABLE, Job, with_variables
@@ -33,6 +34,7 @@ class Redaction:
     """Shows the values of a job's variables as `${NAME}`, and the passwords in URLs as `***`."""
 
     def __init__(self, job: Job) -> None:
+        self._job = job
         shown: dict[str, str] = {}
         for text in job.texts():
             with suppress(InvalidArgument):
@@ -62,6 +64,15 @@ class Redaction:
         if self._names:
             text = self._pattern.sub(lambda found: self._names[(found.lastindex or 1) - 1], text)
         return without_passwords(text)
+
+    def target(self, destination: Destination) -> str | None:
+        """Return a sink's place as the job's file has it, or None if it has no variable."""
+        given = self._job.values.get(destination.format)
+        if not isinstance(given, list) or not VARIABLE.search(given[-1]):
+            return None
+        if destination.format == "postgres":  # Its address is known to have no password.
+            return self(destination.place)
+        return without_passwords(given[-1], given[-1])
 
     def query(self, text: str) -> str:
         """Also hide all strings and comments, because any of them may be a key or a salt."""

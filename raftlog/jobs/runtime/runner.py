@@ -277,6 +277,7 @@ class _Reporter:
             retained_wal_bytes=worker.health.retained_wal_bytes,
             differences=self._public_differences(report.differences),
             destination=self._task.destination,
+            target=self._redact.target(self._task.destination) if self._task.destination else None,
             origin=self._task.origin and self._public(self._task.origin),
             query=self._task.query and self._redact.query(self._task.query),
             links=worker.health.links,

@@ -69,7 +69,7 @@ def site() -> Iterator[Site]:
             site.commit(f"sql-{target}", source, 10, SQL_MARK)
         site.commit(MARKUP, "shop.orders", 2)
 
-        tables = [Link(name, f"shop.{name}") for name in TABLES]
+        tables = [Link(name, f"shop.{name}") for name in TABLES[:-1]]
         error = f"the slot is gone {MARKUP}; --accept-loss copies all again"
         site.report("shop", "capture", "stopped", *tables, origin="db/shop", last_error=error)
         lake = Destination(topics="shop.*", format="delta", place="/lake")
@@ -135,14 +135,24 @@ def test_a_few_unconnected_topics_keep_their_names(site: Site) -> None:
     assert [box.label for box in boxes_of(found)] == ["x", "y", "z"]
 
 
-def test_a_group_stands_still_after_it_has_lagged_at_one_offset_for_a_minute() -> None:
+def test_a_wait_lasts_while_a_group_lags_at_one_offset() -> None:
     waits: Waits = {}
     key = TopicPartition("a", 0)
     found = [
         still_groups(waits, {"topic a": {key: end}, "group g": {key: offset}}, now_s=now_s)
         for now_s, offset, end in ((0, 4, 5), (100, 4, 9), (130, 4, 9), (170, 4, 9), (180, 5, 9))
     ]
-    assert found == [{}, {}, {}, {"group g": key}, {}]
+    assert found == [{}, *({"group g": seconds} for seconds in (0, 30, 70, 0))]
+
+
+def test_a_consumer_may_commit_rarely(site: Site) -> None:
+    found = survey(site.brokers, deque(), {})
+    found.summaries[MARKUP] = replace(found.summaries[MARKUP], state="stable")
+    shown = []
+    for seconds in (30, 600, 1800):
+        found.still_s[f"group {MARKUP}"] = seconds
+        shown += [(box.state, box.severity) for box in boxes_of(found) if box.name == MARKUP]
+    assert shown == [("running", 0), ("no commits", 0), ("no commits", 1)]
 
 
 def test_a_later_visit_does_not_get_the_answer_of_the_last_one(browser: TestClient) -> None:
@@ -184,6 +194,54 @@ def test_an_unreadable_job_is_not_called_healthy(site: Site, browser: TestClient
     assert "The state of 1 job is unknown" in browser.get("/pipeline?search=audit").text
     assert "authorization failed" in browser.get("/jobs/audit").text
     site.admin.delete_topic("_jobs.audit")
+
+
+def views_of(site: Site, browser: TestClient, name: str) -> list[str]:
+    """Return all that shows a job, and delete the job."""
+    browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
+    paths = (f"/pipeline?search={name}", f"/jobs/{name}", f"/jobs?search={name}")
+    views = [browser.get(path).text for path in paths]
+    describe = ("-b", site.cluster.bootstrap_servers, "jobs", "describe", name)
+    views += [run_here(*describe)[0], run_here(*describe, "--json")[0]]
+    site.admin.delete_topic(f"_jobs.{name}")
+    return views
+
+
+@pytest.mark.parametrize("kind", ["capture", "sink", "sql"])
+def test_a_job_names_no_hidden_topic(site: Site, browser: TestClient, kind: str) -> None:
+    topic = "shop.salaries"
+    more = {
+        "last_error": topic,
+        "warnings": (topic,),
+        "alerts": (topic,),
+        "differences": (Difference(topic, topic),),
+        "query": f"from {topic}",
+        "destination": Destination(topics=topic, format="delta", place="/a"),
+    }
+    site.report(f"hr-{kind}", kind, "retrying", Link(topic, topic), **more)
+    for view in views_of(site, browser, f"hr-{kind}"):
+        assert "salaries" not in view
+        assert "need READ on all topics" in view
+
+
+def test_only_readers_of_its_topics_see_a_jobs_error(site: Site, browser: TestClient) -> None:
+    site.fill("cards")
+    for operation in ("delete", "read"):
+        site.admin.create_acls("ANONYMOUS", operations=operation, topics="cards")
+        site.report(operation, "sink", "retrying", Link("cards", "/a"), last_error="bad: visa")
+        for view in views_of(site, browser, operation):
+            assert ("visa" in view) == (operation == "read")
+    site.admin.delete_topic("cards")
+
+
+def test_the_place_of_a_sink_keeps_its_variables(site: Site, browser: TestClient) -> None:
+    lake = Destination(topics="shop.*", format="delta", place="/s3cret/lake")
+    target = Redaction(Job("vault", "sink", {"delta": ["${BASE}/lake/"]})).target(lake)
+    link = Link("shop.a", "/s3cret/lake/a", "vault", bad_count=1)
+    site.report("vault", "sink", "running", link, destination=lake, target=target)
+    for view in views_of(site, browser, "vault"):
+        assert "s3cret" not in view
+        assert "${BASE}/lake/a" in view
 
 
 def test_a_wrong_clock_is_named_as_the_cause(site: Site) -> None:

@@ -15,6 +15,7 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from registries import small_registry
 from starlette.testclient import TestClient
 
+from raftlog import Reject, work
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
 from raftlog.testing import Cluster
@@ -202,3 +203,16 @@ def test_a_user_without_acls_is_told_so() -> None:
                 )
             assert browser.get(f"/topics/{topic}/records/0/0").status_code == 403
             assert browser.get(f"/topics/{topic}/columns.csv?column=n").status_code == 403
+
+
+def test_a_dead_letter_is_decoded(
+    browser: TestClient, cli: CommandLine, registry: str, topic: str
+) -> None:
+    def refuse(_job: object) -> None:
+        raise Reject("no")
+
+    write(cli, topic, registered(registry, f"{topic}-value", CHAIN) + b"\0")
+    servers = cli.cluster.bootstrap_servers
+    work(topic, refuse, group=topic, ordered=True, until_empty=True, bootstrap_servers=servers)
+    page = html.unescape(browser.get(f"/groups/{topic}/deliveries").text)
+    assert re.search(r'{"next": ?null}', page)

@@ -105,6 +105,21 @@ def test_a_box_shows_all_versions_of_a_result(browser: TestClient, session: Sess
     assert 'name="all_versions" checked' in page
 
 
+def test_a_download_shows_its_warnings_first(browser: TestClient, session: Session) -> None:
+    topic = unique("sql")
+    with Admin(session.bootstrap_servers, timeout_s=60) as admin:
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, [Record({"n": 1}, key="a"), Record({"n": 2})])
+    options = {"query": f'select n from "{topic}"', "latest_rows": topic}
+    page = browser.get("/kafka/sql/result.csv", params=options)
+    assert page.status_code == 400
+    assert "without a key are left out" in page.text
+    (link,) = re.findall(r'href="([^"]+)">Download anyway', page.text)
+    file = browser.get(html.unescape(link))
+    assert "result-with-warnings.csv" in file.headers["Content-Disposition"]
+    assert file.text == '"n"\r\n1\r\n'
+
+
 def test_the_page_reads_no_file(browser: TestClient, tmp_path: Path) -> None:
     (file := tmp_path / "own.csv").write_text("word\nhidden\n")
     page = run(browser, f"from '{file}'", status=400)
@@ -196,14 +211,14 @@ def test_few_queries_run_and_they_end_with_their_pages(
         async def is_gone() -> bool:
             return left.is_set()
 
-        def start(user: str) -> asyncio.Task[Any]:
+        def start(user: str, *, is_live: bool = False) -> asyncio.Task[Any]:
             job = job_of(
                 UserSession(session.bootstrap_servers, user, "a password"),
                 ENDLESS,
                 PATIENT,
                 registry=None,
             )
-            return asyncio.create_task(all_queries.run(job, is_gone=is_gone))
+            return asyncio.create_task(all_queries.run(job, is_gone=is_gone, is_live=is_live))
 
         tasks = [start(user) for user in ("anna", "anna", "beth", "carl")]
         with pytest.raises(Busy, match="another query of yours"):
@@ -216,8 +231,17 @@ def test_few_queries_run_and_they_end_with_their_pages(
         ] == ["the query was stopped"] * 2
         assert all_queries.running == []
 
+        # Pages that refresh themselves take turns, and leave a slot for their user's own query.
+        left.clear()
+        tasks = [start("anna", is_live=True), start("beth", is_live=True), start("anna")]
+        await asyncio.sleep(0)
+        assert all_queries.running == [queries.LIVE, "anna"]
+        tasks[1].cancel()
+        left.set()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
     asyncio.run(scenario())
-    assert len(children) == 2
+    assert len(children) == 4
     assert all(
         child.returncode is not None and "password" not in str(child.args) for child in children
     )

@@ -24,7 +24,7 @@ def test_the_lag_has_gaps_where_it_was_not_measured() -> None:
 def test_text_stays_text_in_csv() -> None:
     table = pa.table({"=a": ["007", "=1+1", 'ü,"\n', "", None], "n": [7, -1, 2**62, 0, None]})
     assert csv_of(table.to_reader(), 1000).decode().split("\r\n") == [
-        '"\'=a","n"',
+        '\N{BOM}"\'=a","n"',
         '"007",7',
         '"\'=1+1",-1',
         f'"ü,""\n",{2**62}',
@@ -36,6 +36,10 @@ def test_text_stays_text_in_csv() -> None:
 
 def test_a_row_with_only_a_null_is_not_an_empty_line() -> None:
     assert csv_of(pa.table({"n": [1, None]}).to_reader(), 100) == b'"n"\r\n1\r\n""\r\n'
+
+
+def test_infinity_is_a_number() -> None:
+    assert b"'" not in csv_of(pa.table({"n": [float("-inf")]}).to_reader(), 100)
 
 
 def test_a_csv_file_is_whole_or_refused() -> None:
