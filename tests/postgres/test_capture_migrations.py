@@ -524,7 +524,7 @@ def test_a_capture_of_an_earlier_release_changes_only_if_it_opts_in(
 
     database.run(ADD_ACTIVE, "UPDATE notes SET n = 1")
     output = pipeline.capture("*")
-    assert f"raftlog jobs snapshot {name} public.users (with --follow-migrations" in output
+    assert f"raftlog jobs snapshot {name} public.users` (with --follow-migrations" in output
     assert "placeholder for large values" in output
     assert pipeline.ops("users") == "rrr"
     pipeline.command("jobs", "snapshot", name, "users")

@@ -365,7 +365,7 @@ def test_a_table_that_loses_its_key_needs_a_topic_without_compaction(pipeline: P
     pipeline.database.run(ORDERS)
     pipeline.capture("orders")
     pipeline.database.run("ALTER TABLE orders REPLICA IDENTITY FULL, DROP CONSTRAINT orders_pkey")
-    advice = pipeline.capture("orders", status=1).rpartition("or run: raftlog ")[2]
+    advice = pipeline.capture("orders", status=1).rpartition("or run `raftlog ")[2].split("`")[0]
     pipeline.command(*advice.split())
     pipeline.capture("orders")
     assert pipeline.ops("orders") == "rrtrr"

@@ -213,7 +213,7 @@ def test_the_advice_for_a_table_that_lost_its_key_gets_no_warning(pipeline: Pipe
     pipeline.database.run(PLAIN + "ALTER TABLE t REPLICA IDENTITY FULL")
     pipeline.capture("*")
     pipeline.database.run("ALTER TABLE t DROP CONSTRAINT t_pkey")
-    advice = re.findall("run: raftlog (topics alter .*)", pipeline.capture("*"))[0]
+    advice = re.findall("run `raftlog (topics alter .*?)`", pipeline.capture("*"))[0]
     assert "retention.ms=-1" not in pipeline.command(*shlex.split(advice))
 
 

@@ -113,7 +113,7 @@ def test_a_key_goes_and_comes(copies: Copies) -> None:
     assert "its topic is compacted" in sink(copies, "postgres", status=1)
     assert copies.target.run("SELECT n FROM other") == [(1,)]
 
-    copies.pipeline.command(*shlex.split(re.findall(r"or run: raftlog (.*log)", said)[0]))
+    copies.pipeline.command(*shlex.split(re.findall(r"or run `raftlog (.*?)`", said)[0]))
     follow(copies, "postgres", ROWS)
     follow(copies, "postgres", "TRUNCATE log", ROWS, f"DELETE FROM log {one_row(1)}")
     assert copies.verify(status=0)["log"]["copy_rows"] == 11

@@ -200,7 +200,7 @@ def test_a_copy_without_a_generated_column_differs_until_that_is_excluded(copies
     table = copies.verify(status=1)["t"]
     assert (table["missing_columns"], counts(table)) == (["a b"], {})
 
-    advice = output.partition("start the capture with ")[2].splitlines()[0]
+    advice = output.partition("start the capture with `")[2].split("`")[0]
     copies.fill("postgres", *shlex.split(advice))
     assert copies.verify(status=0)["t"]["excluded_columns"] == ["a b"]
 

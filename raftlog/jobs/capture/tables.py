@@ -191,7 +191,7 @@ class FollowedTables:
                 alter = alter_command([topic], erasure_configs({}, has_key=False))
                 self.problems[name] = (
                     f"{name}: it has no key, but its topic is compacted; give it a primary key, "
-                    f"or run: {alter}"
+                    f"or run `{alter}`"
                 )
 
     def uncaptured(self) -> dict[str, str]:

@@ -53,7 +53,7 @@ def judge_followed(
         if not follows_migrations:
             why = "with --follow-migrations, that happens by itself"
         command = snapshot_command(options, known)
-        return Verdict(difference=f"{causes}. To copy it again: {command} ({why})")
+        return Verdict(difference=f"{causes}. To copy it again, run `{command}` ({why})")
 
     doubted = [
         column
@@ -64,7 +64,7 @@ def judge_followed(
         return Verdict(
             difference=f"the column {doubted[0]} is left out, because it may be an excluded one. "
             "If it is, give --exclude-column for it. "
-            f"If it is not, run: {snapshot_command(options, known)}"
+            f"If it is not, run `{snapshot_command(options, known)}`"
         )
     if causes:
         return Verdict(difference=f"{causes}. The capture will copy it again", is_repairing=True)
@@ -90,7 +90,7 @@ def _omissions(options: CaptureOptions, table: Table) -> Iterator[str]:
         exclusions = shell_command(*(f"--exclude-column={table.name}.{each}" for each in columns))
         yield (
             f"the WAL lacks the generated column {' and '.join(columns)}. "
-            f"To accept that, start the capture with {exclusions}"
+            f"To accept that, start the capture with `{exclusions}`"
         )
 
 
