@@ -68,7 +68,7 @@ MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
 
 # The metadata of the offsets that sinks and mirrors commit. It distinguishes them from the offsets
 # of consumers.
-SINK_MARK: Final = "raftlog sink"
+SINK_MARK: Final = "raftlog sink"  # More may follow. See jobs/sink/progress.py.
 MIRROR_MARK: Final = "raftlog mirror"
 SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.
 # With the target of a query, these name its group, and the topic of the records that it sets aside.

@@ -15,7 +15,7 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
-from .checks.clients import backlog_notes, marker_notes
+from .checks.clients import backlog_notes, loss_notes
 from .checks.damage import repair_notes, scrub_notes
 from .checks.jobs import erasure_notes, job_notes
 from .checks.power import power_notes
@@ -32,7 +32,7 @@ NOTES: Final = (
     ("durability", power_notes),
     ("jobs", job_notes),
     ("jobs", erasure_notes),
-    ("lost-records", marker_notes),
+    ("lost-records", loss_notes),
     ("lag", backlog_notes),
     ("dead-letter-topics", dead_letter_notes),
 )

@@ -148,6 +148,8 @@ class Reading(NamedTuple):
     finished: int = 0
     has_members: bool = True
     advised_bytes: int | None = None  # A larger `retention.bytes`, if the present one is near.
+    # For a sink or a query that passes deletes on: the time since it last had all records.
+    behind_ms: int = 0
 
     @property
     def loss(self) -> Reason | None:

@@ -71,7 +71,13 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
     stopped = set(stopped_groups(pipeline, "consumer", "queue", "sink", "sql", "copy"))
     groups = [*active_groups(pipeline), *stopped]
     readings = [
-        one._replace(has_members=one.group not in stopped)
+        one._replace(
+            has_members=False,
+            behind_ms=now_ms
+            - pipeline.caught_up_ms.get(one.group, {}).get(one.partition.topic, now_ms),
+        )
+        if one.group in stopped
+        else one
         for one in readings_of(pipeline.brokers, groups, facts, now_ms=now_ms)
         # Until the promotion, a mirror would undo any change to the offsets that it copies.
         if pipeline.groups[one.group].kind != "copy"
@@ -180,7 +186,7 @@ def readings_of(
     kept_ms = {
         partition: int(facts.topic_setting(partition.topic, "retention.ms") or -1)
         for partition in late
-        if _deletes(facts, partition)
+        if "delete" in (facts.topic_setting(partition.topic, "cleanup.policy") or "")
     }
     safe = first_since(
         brokers,
@@ -233,10 +239,6 @@ def _past_last_markers(
         (group, name): offset + 1 if (name, offset) in markers else offset
         for (group, name), offset in committed.items()
     }
-
-
-def _deletes(facts: Facts, partition: TopicPartition) -> bool:
-    return "delete" in (facts.topic_setting(partition.topic, "cleanup.policy") or "")
 
 
 def first_since(

@@ -44,8 +44,6 @@ DELETES_ARE_NEAR: Final = (
     " may drop unread deletes; let the job catch up, or raise delete.retention.ms"
 )
 NIGHTLY_PAUSE_MS_MAX: Final = 26 * 3600_000
-# A query that passes deletes on commits this for partition 0. See jobs/query/position.py.
-CAUGHT_UP: Final = re.compile(r'"caught_up_ms":(\d{1,19})')
 
 
 def list_jobs(brokers: Brokers) -> list[JobStatus]:
@@ -75,7 +73,7 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
             job = _with_pause(pipeline, report, now_ms)
         else:
             job = _with_positions(pipeline, report, own, sources, now_ms)
-            others = pipeline.jobs_sharing_position(report)
+            others = sorted(pipeline.jobs_sharing_position(report))
             if others and not all(link.offsets for link in report.links):
                 warning = (
                     f"it shares its group with {', '.join(others)}, so its lag and its losses are "
@@ -203,9 +201,7 @@ def _caught_up_ms(pipeline: Pipeline, link: Link, key: TopicPartition, offset: i
     """Return when a job that passes deletes on last had all records, if that is known."""
     if link.offsets:  # If the sink has moved since its report, the reported time is out of date.
         return link.caught_up_ms if offset == link.offsets.get(key.partition, 0) else None
-    commits = pipeline.commits.get(link.group or "", {}).values()
-    times_ms = (int(found[1]) for each in commits if (found := CAUGHT_UP.search(each.metadata)))
-    return min(times_ms, default=None)
+    return min(pipeline.caught_up_ms.get(link.group or "", {}).values(), default=None)
 
 
 def _with_lag(job: JobStatus, known: Sequence[tuple[Position, Source]], now_ms: int) -> JobStatus:

@@ -7,6 +7,7 @@ no status, so its topics and groups have a kind, but no job.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -22,6 +23,7 @@ from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.errors import RaftlogError
+from raftlog.grouping import grouped
 from raftlog.ids import (
     BROKERS_TOPICS,
     CAPTURE_TOPIC_PREFIX,
@@ -55,6 +57,8 @@ GroupKind: TypeAlias = Literal["consumer", "throwaway", "queue", "sink", "sql", 
 
 NAMED_BY_JOB: Final = (JOB_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
 INTERNAL_PREFIXES: Final = (*NAMED_BY_JOB, GAPS_TOPIC_PREFIX, MIRROR_POSITIONS_PREFIX)
+# Readers that pass deletes on commit this. See jobs/query/position.py and jobs/sink/progress.py.
+CAUGHT_UP: Final = re.compile(r'"caught_up_ms":([1-9]\d{0,18})')
 
 
 class Role(NamedTuple):
@@ -80,7 +84,7 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
     marks = {commit.metadata for commit in commits}
     if any(mark.startswith(SQL_MARK) for mark in marks):
         return "sql"
-    if marks == {SINK_MARK}:
+    if marks and all(mark.startswith(SINK_MARK) for mark in marks):
         return "sink"
     if is_throwaway(name):
         return "throwaway"
@@ -242,18 +246,37 @@ class Pipeline:
             if job.kind != "mirror" or not self._is_promoted(link.target)
         ]
 
-    def jobs_sharing_position(self, sink: JobStatus) -> list[str]:
+    def jobs_sharing_position(self, sink: JobStatus) -> set[str]:
         """Return the sinks with other tables that overwrite this one's offsets in its group."""
-        targets = {(link.group, link.source): link.target for link in sink.links}
-        return [
-            job.name
+        return {
+            name
+            for link in sink.links
+            for name, target in self._sinks_by_position.get((link.group, link.source), ())
+            if sink.kind == "sink" and target != link.target
+        }
+
+    @cached_property
+    def _sinks_by_position(self) -> dict[tuple[str | None, str], list[tuple[str, str]]]:
+        """The name and the table of each sink, by group and topic."""
+        return grouped(
+            ((link.group, link.source), (job.name, link.target))
             for job in self.reports
-            if job.kind == sink.kind == "sink"
-            if any(
-                targets.get((each.group, each.source)) not in (None, each.target)
-                for each in job.links
-            )
-        ]
+            if job.kind == "sink"
+            for link in job.links
+        )
+
+    @cached_property
+    def caught_up_ms(self) -> dict[str, dict[str, int]]:
+        """When the readers that pass deletes on last had all records, by group and topic."""
+        return {
+            group: {
+                key.topic: int(found[1])
+                for key, commit in commits.items()
+                if commit.metadata.startswith((SINK_MARK, SQL_MARK))
+                if (found := CAUGHT_UP.search(commit.metadata))
+            }
+            for group, commits in self.commits.items()
+        }
 
     def can_continue(self, group: str) -> bool:
         """False for a standby's copy of a query or a queue, and for a query without its target."""

@@ -8,7 +8,7 @@ from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.configs import Resource, describe_configs
-from raftlog.admin.queries.groups import commit_offsets, committed_metadata
+from raftlog.admin.queries.groups import Commit, commit_offsets, commits_of
 from raftlog.admin.queries.offsets import (
     EpochEnd,
     OffsetChoice,
@@ -290,17 +290,13 @@ class TableClient(RecordAdmin):
         )
         return keys, values
 
+    def commits_of(self, group: str) -> dict[TopicPartition, Commit]:
+        return commits_of(self._brokers, group)
+
     def commit_offsets(
         self, group: str, topic: Topic, offsets: Mapping[int, int], *, mark: str
     ) -> None:
-        """Set the offsets of a group without members, with `mark` as their metadata.
-
-        Refuse a group that has any offset with other metadata: it belongs to another program.
-        """
-        if committed_metadata(self._brokers, group) - {mark}:
-            raise InvalidArgument(
-                "it has offsets of another program, which stay as they are; choose another group"
-            )
+        """Set the offsets of a group without members, with `mark` as their metadata."""
         keyed = {
             TopicPartition(topic.name, partition): offset for partition, offset in offsets.items()
         }

@@ -292,6 +292,30 @@ def test_sinks_that_share_a_group_have_their_own_warnings_and_losses(
     assert site.job(late.name).differences == ()
 
 
+def test_plain_sinks_get_their_own_groups_and_are_warned_of_deletes(
+    site: Site, tmp_path: Path
+) -> None:
+    def sink(folder: str, *options: str) -> str:
+        command = ("sink", "orders", "--delta", str(tmp_path / folder / "orders"), "--until-end")
+        return run_here("-b", site.cluster.bootstrap_servers, *command, *options)[1]
+
+    configs = {"cleanup.policy": "compact", "delete.retention.ms": 1}
+    site.admin.create_topic("orders", partitions=1, configs=configs)
+    site.admin.produce("orders", [Record(key=b"a", value=b'{"a": 1}')])
+    site.commit(SINK.group, "orders", 0, SINK_MARK)  # As earlier releases did.
+    assert "group" not in sink("a", "--upsert")
+    option = sink("b").partition("start this one with `")[2].split("`")[0]
+    assert "group" not in sink("b", *shlex.split(option))
+    sink("a", "--upsert")
+    assert site.findings() == []
+
+    site.admin.produce("orders", [Record(key=b"a", value=None)])
+    (soon,) = site.findings()
+    assert soon.text == "group sink-delta-orders may miss deletes of partition orders-0"
+    assert "group" not in sink("a", "--upsert")
+    assert site.findings() == []
+
+
 def test_the_job_decides_which_warnings_are_findings(site: Site) -> None:
     warnings = ("a is not copied", "b needs you")
     site.report("copy", "mirror", "running", warnings=warnings, alerts=warnings[1:])

@@ -185,6 +185,7 @@ def sink(
             stops_at_bad=stop_at_bad,
             repairs=repair,
             upserts=upsert,
+            is_named=name is not None,
             buffer_count=1 if pattern is None else THREAD_COUNT,
         )
 

@@ -324,7 +324,7 @@ def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
     A mirror replaces empty metadata by its mark, but programs need any other metadata. Such a copy
     differs from a consumer's commit: it has no leader epoch, and its group has never had a member.
     """
-    if commit.metadata in ("", SINK_MARK, MIRROR_MARK):
+    if commit.metadata in ("", MIRROR_MARK) or commit.metadata.startswith(SINK_MARK):
         return commit.metadata == MIRROR_MARK
     return commit.leader_epoch < 0 and (group is None or group.protocol is None)
 
@@ -349,11 +349,6 @@ def stable_commits_of(brokers: Brokers, name: str) -> dict[TopicPartition, Commi
         return _commits(group)
 
     return brokers.retry(ask)
-
-
-def committed_metadata(brokers: Brokers, name: str) -> set[str]:
-    """Return the different metadata of all committed offsets of a group. Raises ClientError."""
-    return {commit.metadata for commit in commits_of(brokers, name).values()}
 
 
 def _fetched(brokers: Brokers, name: str) -> Fields:

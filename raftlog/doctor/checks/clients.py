@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, Literal
 
 from raftlog.admin.queries.partitions import partitions_text
 from raftlog.grouping import grouped
-from raftlog.ids import TRANSACTION_STATE_TOPIC
-from raftlog.pipeline.positions import Reason
+from raftlog.ids import MIRROR_SOURCE_CONFIG, TRANSACTION_STATE_TOPIC
+from raftlog.pipeline.assessment import NIGHTLY_PAUSE_MS_MAX
+from raftlog.pipeline.positions import DELETE_RETENTION_MS_DEFAULT, Reason, is_near
 from raftlog.text.display import counted, duration_text, printable
 from raftlog.text.shell import shell_command, with_options
 
@@ -26,8 +27,9 @@ COMMANDS: Final = {"sink": "raftlog sink TOPIC", "sql": "raftlog sql QUERY --int
 def check_lost_records(facts: Facts) -> Iterator[Finding]:
     """Report groups whose next records were deleted before they were read, or will be soon."""
     for group, readings in _by_group(facts).items():
-        sure = [one for one in readings if not _may_be_marker(facts, one)]
-        lost = [one for one in sure if one.loss is Reason.DELETED]
+        lost = [
+            one for one in readings if one.loss is Reason.DELETED and not _may_be_marker(facts, one)
+        ]
         endangered = [
             one
             for one in readings
@@ -47,6 +49,25 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
             text = f"group {group} will soon lose records"
             meaning = "They are deleted before the group reads them."
             yield _loss_finding(facts, Level.WARNING, endangered, text=text, meaning=meaning)
+        if names := [one.partition for one in readings if _risk_to_deletes(facts, one) == "high"]:
+            yield Finding(
+                Level.WARNING,
+                f"group {group} may miss deletes of {some(names, 'partition')}",
+                "Compaction drops them after delete.retention.ms, also if they are unread.",
+                tuple(job_fixes(facts, group)),
+                (f"group {group}", *map(str, names)),
+            )
+
+
+def _risk_to_deletes(facts: Facts, one: Reading) -> Literal["low", "high"] | None:
+    topic = one.partition.topic
+    kept_ms = int(facts.topic_setting(topic, "delete.retention.ms") or DELETE_RETENTION_MS_DEFAULT)
+    is_compacted = "compact" in (facts.topic_setting(topic, "cleanup.policy") or "")
+    if one.loss or not (one.lag and is_compacted and is_near(behind=one.behind_ms, kept=kept_ms)):
+        return None
+    may_be_nightly = kept_ms >= DELETE_RETENTION_MS_DEFAULT and one.behind_ms < NIGHTLY_PAUSE_MS_MAX
+    # On a standby, the time may be old: a mirror copies a sink's commit only when its offset moves.
+    return "low" if may_be_nightly or facts.topic_setting(topic, MIRROR_SOURCE_CONFIG) else "high"
 
 
 def _may_be_marker(facts: Facts, one: Reading) -> bool:
@@ -63,13 +84,18 @@ def _may_be_marker(facts: Facts, one: Reading) -> bool:
     )
 
 
-def marker_notes(facts: Facts) -> Iterator[str]:
-    """Name the losses that are no findings, because they may be only transaction markers."""
+def loss_notes(facts: Facts) -> Iterator[str]:
+    """Name the possible losses that are no findings, because a healthy reader can have them."""
     for group, readings in _by_group(facts).items():
         if names := [one.partition for one in readings if one.loss and _may_be_marker(facts, one)]:
             yield (
                 f"group {printable(group)} has not read one deleted offset of "
                 f"{some(names, 'partition')}: a record, or only the marker of a transaction"
+            )
+        if names := [one.partition for one in readings if _risk_to_deletes(facts, one) == "low"]:
+            yield (
+                f"group {printable(group)} may miss deletes of {some(names, 'partition')}; "
+                "let it catch up, or raise delete.retention.ms"
             )
 
 

@@ -64,6 +64,7 @@ TOPIC_SETTINGS: Final = (
     "cleanup.policy",
     "retention.ms",
     "retention.bytes",
+    "delete.retention.ms",
     "segment.ms",
     "min.compaction.lag.ms",
     "max.compaction.lag.ms",

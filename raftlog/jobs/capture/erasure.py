@@ -152,7 +152,9 @@ class Eraser:
         if not (is_due and known.key and known.is_followed and known.snapshot == "done"):
             return None
         if not self._rereads.is_small(survey.tables[known.name]):
-            return f"it is too large to read unasked; run `{snapshot_command(self._options, known)}`"
+            return (
+                f"it is too large to read unasked; run `{snapshot_command(self._options, known)}`"
+            )
         self._say(f"{known.name}: sending its rows again, so that compaction erases old values")
         self._state.change_table(known.name, snapshot="running", last_key=())
         self._state.change_remains(known.topic, stale_ms=0)

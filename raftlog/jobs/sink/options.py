@@ -39,6 +39,7 @@ class Options:
     stops_at_bad: bool = False
     repairs: bool = False
     upserts: bool = False
+    is_named: bool = False  # A named sink is a job, whose reports have its offsets.
     buffer_count: int = 1  # This many sinks share the memory for buffered records.
 
 

@@ -59,7 +59,9 @@ class Output:
         self.layout = Layout()  # The layout of the buffered rows.
         group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self.progress = Progress(Link(cursor.topic.name, store.public_place, group))
-        self.lag_group = LagGroup(cursor.client, group, self.warn)
+        self.lag_group = LagGroup(
+            cursor.client, group, self.warn, place=store.public_place, may_share=options.is_named
+        )
         self.on_bad_records: Callable[[pa.Table], None] = lambda _committed: None
         self._report = report
         # This count includes the repaired rows that are not committed yet.

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
+import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import SINK_MARK
 from raftlog.jobs.runtime.work import Difference, Link, OnReport, WorkReport
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Topic
+from raftlog.text.shell import shell_command
 
 from . import INTERVAL_S_DEFAULT
 from .stores.store import State
@@ -85,13 +87,25 @@ class Progress:
 class LagGroup:
     """A consumer group with a copy of the table's offsets, so that tools can show the sink's lag.
 
-    The sink never reads them from there.
+    The sink never reads them from there. Their metadata is for `doctor` and for other sinks:
+    `raftlog sink {"table":"CHECKSUM OF ITS PLACE","caught_up_ms":TIME}`. The time is 0 without
+    upserts. Earlier releases wrote only the first two words.
     """
 
-    def __init__(self, client: TableClient, name: str, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        client: TableClient,
+        name: str,
+        warn: Callable[[str], None],
+        *,
+        place: str,
+        may_share: bool,
+    ) -> None:
         self._client = client
         self._name = name
         self._warn = warn
+        self._table = f"{zlib.crc32(place.encode(errors='replace')):08x}"
+        self._warns_of_sharing = not may_share
         self._has_failed = False
         # The state whose offsets were sent to the group at `_published_s`.
         self._published: State | None = None
@@ -105,10 +119,32 @@ class LagGroup:
             return
         self._published = state
         self._published_s = time.monotonic()
+        mark = f'{SINK_MARK} {{"table":"{self._table}","caught_up_ms":{state.complete_ms}}}'
         try:
-            self._client.commit_offsets(self._name, topic, state.offsets, mark=SINK_MARK)
+            self._check_owner(topic.name)
+            self._client.commit_offsets(self._name, topic, state.offsets, mark=mark)
             self._has_failed = False
         except ClientError as error:
             if not self._has_failed:
                 self._warn(f"the group {self._name} does not show the lag: {error}")
             self._has_failed = True
+
+    def _check_owner(self, topic: str) -> None:
+        """Refuse the group of another program, and warn once of another table. Raises ClientError.
+
+        The offsets of another table are replaced, because it may be this one before it was moved.
+        """
+        commits = self._client.commits_of(self._name)
+        if not all(each.metadata.startswith(SINK_MARK) for each in commits.values()):
+            raise InvalidArgument(
+                "it has offsets of another program, which stay as they are; choose another group"
+            )
+        marks = {each.metadata for key, each in commits.items() if key.topic == topic} - {SINK_MARK}
+        if self._warns_of_sharing and any(f'"{self._table}"' not in mark for mark in marks):
+            self._warns_of_sharing = False
+            option = shell_command(f"--group={self._name}-{self._table}")
+            self._warn(
+                f"the group {self._name} had the offsets of another copy of {topic}, and "
+                "`raftlog doctor` sees only the sink that has committed last. "
+                f"If the other sink still uses this group, start this one with `{option}`"
+            )
