@@ -333,9 +333,11 @@ class ContinuousQuery:
 
     def _with_time(self, position: Position) -> Position:
         """Note when a query that passes deletes on has begun, or has last had all records."""
+        if not self._passes_deletes:  # It may have done so before --accept-change.
+            return position.with_facts(caught_up_ms=None)
         is_first = position.facts.caught_up_ms is None and position.last_records
         is_at_end = all(position.offsets.get(n, 0) >= each.stop for n, each in self._goal.items())
-        is_due = self._passes_deletes and (is_first or is_at_end)
+        is_due = is_first or is_at_end
         return position.with_facts(caught_up_ms=self._goal_ms) if is_due else position
 
     def _rows_in(self, offsets: Offsets) -> Generator[pa.Table]:

@@ -183,6 +183,16 @@ def test_a_run_until_the_end_has_caught_up_although_records_keep_coming(
     assert times_ms[0] <= position.facts.caught_up_ms <= times_ms[1]
 
 
+def test_a_query_that_no_longer_passes_deletes_forgets_its_time(pipeline: Pipeline) -> None:
+    """Otherwise the time would grow old, and look like missed deletes."""
+    pipeline.send(at(0, id=0))
+    pipeline.run("from {topic}")
+    pipeline.run("select id from {topic}", "--accept-change")
+    with TableClient(pipeline.servers, timeout_s=WAIT_S) as client:
+        position = position_in(stable_commits_of(client.brokers, pipeline.group), pipeline.source)
+    assert position.facts.caught_up_ms is None
+
+
 @pytest.mark.parametrize(("start", "status"), [(1, 0), (2, 1)])
 def test_a_first_run_skips_only_records_from_before_its_start(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, start: int, status: int
