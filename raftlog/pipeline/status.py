@@ -94,7 +94,10 @@ def with_variable_names(job: JobStatus, text: str) -> str:
     if job.destination is None or job.target is None:
         return text
     place = job.destination.place.removeprefix("file://").rstrip("/")
-    return text.replace(place, job.target.rstrip("/"))
+    target = job.target.rstrip("/")
+    # The place /shop is only the start of /shop/shop.orders, and no part of /shopping.
+    whole_place = rf"(?<![\w./}}-])(?:file://)?{re.escape(place)}(?![A-Za-z0-9])"
+    return re.sub(whole_place, lambda _found: target, text) if place else text
 
 
 def job_topic(name: str) -> str:

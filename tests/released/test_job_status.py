@@ -22,6 +22,7 @@ def test_the_added_fields_are_read():
     assert status_of("0.5", "sums").query == "select count(*) from orders"
     (link,) = status_of("0.5", "lake").links
     assert (link.offsets, link.caught_up_ms, link.bad_count) == ({0: 7, 1: 9}, 1700000000000, 2)
+    assert status_of("0.5", "vault").target == "${LAKE}/orders"
 
 
 def test_a_report_without_them_is_read_and_keeps_its_alerts():
@@ -29,6 +30,6 @@ def test_a_report_without_them_is_read_and_keeps_its_alerts():
     assert (mirror.origin, mirror.alerts) == (None, ("the topic logs is not copied",))
     assert status_of("0.4", "sums").query is None
     sink = status_of("0.4", "lake")
-    assert (sink.state, sink.lag_records) == ("running", 5)
+    assert (sink.state, sink.lag_records, sink.target) == ("running", 5, None)
     (link,) = sink.links
     assert (link.offsets, link.caught_up_ms, link.bad_count) == ({}, None, 0)

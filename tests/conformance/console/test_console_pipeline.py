@@ -244,6 +244,24 @@ def test_the_place_of_a_sink_keeps_its_variables(site: Site, browser: TestClient
         assert "${BASE}/lake/a" in view
 
 
+@pytest.mark.parametrize(
+    ("place", "text", "shown"),
+    [
+        ("/shop", "/shop/shop.orders, not /shopping", "${LAKE}/shop.orders, not /shopping"),
+        ("/shop", "see /shop_errors.", "see ${LAKE}_errors."),
+        ("file:///shop/", "file:///shop/a or /shop/b", "${LAKE}/a or ${LAKE}/b"),
+        ("a", "a.orders has failed", "${LAKE}.orders has failed"),
+        ("/", "/orders", "/orders"),
+    ],
+)
+def test_only_a_whole_place_becomes_its_variable(
+    site: Site, place: str, text: str, shown: str
+) -> None:
+    lake = Destination(topics="*", format="delta", place=place)
+    job = replace(status.read_status(site.brokers, "lake"), destination=lake, target="${LAKE}")
+    assert status.with_variable_names(job, text) == shown
+
+
 def test_a_wrong_clock_is_named_as_the_cause(site: Site) -> None:
     report = replace(status.read_status(site.brokers, "lake"), links=())
     (problem,) = check_jobs(Facts(jobs=[status.as_seen_at(report, now_ms=0)]))
