@@ -57,3 +57,9 @@ def test_the_last_records_and_the_time_are_read():
     assert position.last_records == {0: (8, 123), 1: (7, 456)}
     assert position.facts.caught_up_ms == 1_767_261_600_000
     assert position.commits("t") == commits
+
+
+def test_the_number_of_partitions_for_keys_is_read():
+    text = SAMPLE.with_name("key-partitions.txt").read_text(encoding="utf-8")
+    position = position_in({ids.TopicPartition("t", 0): Commit(9, text, -1)}, "t")
+    assert position.facts.key_partitions == 2

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from operator import index
 from pathlib import Path
 from typing import Annotated, Final
@@ -14,17 +15,18 @@ from raftlog.admin.arguments import past_timestamp, successes
 from raftlog.admin.connected import connect
 from raftlog.admin.moves.plan_files import read_plan
 from raftlog.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
-from raftlog.admin.queries.configs import TOPIC, Resource, parse_changes
+from raftlog.admin.queries.configs import TOPIC, Resource, parse_changes, visible_configs
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import TopicPartition
+from raftlog.records.sending.partitioners import SPLIT_KEY_ADVICE
 
 from ...command import CommandSession, command
 from ...config_changes import change
 from ...options import PartitionArguments, TopicArguments, ValidateOption, YesOption
 from ...outcomes import of_partitions, of_topics, report
-from ...terminal.output import confirm, progress_bar
+from ...terminal.output import confirm, print_warning, progress_bar
 from .command import app, parse_assignment
 
 HIGH_WATERMARK: Final = -1
@@ -95,6 +97,15 @@ def add_partitions(
             validate_only=validate_only,
             on_error=failed.__setitem__,
         )
+    # The partitions are already added, so an error here must not fail the command.
+    with suppress(ClientError), Brokers(session) as brokers:
+        for name, configs in visible_configs(brokers, TOPIC, altered, ["cleanup.policy"]).items():
+            if "compact" in configs.get("cleanup.policy", ""):
+                print_warning(
+                    f"Warning: {name} is compacted. If your producers move an existing key to "
+                    "another partition, its old value stays, even after a delete. "
+                    f"{SPLIT_KEY_ADVICE}. Captures and continuous queries need nothing."
+                )
     verb = "could have" if validate_only else "now has"
     return report(
         session,

@@ -20,6 +20,7 @@ from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition, places_text
 from raftlog.records.reading.reader import Events
+from raftlog.records.sending.partitioners import SPLIT_KEY_ADVICE
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.tables.changes.newer_records import has_captured_records, has_newer_records
@@ -137,7 +138,8 @@ class LiveTable:
         if self.content.keep_newest(pc.invert(self._is_before(read_before))):
             self._warn_once(
                 f"{self.topic.name}: a key is in more than one partition, so its record with the "
-                f"latest timestamp counts. A query that names {PARTITION} gets a row for each"
+                f"latest timestamp counts, unless the query names {PARTITION}. If it is deleted in "
+                f"only one, its old row returns after compaction. {SPLIT_KEY_ADVICE}"
             )
 
     def _is_before(self, offsets: Mapping[int, int]) -> pa.ChunkedArray:

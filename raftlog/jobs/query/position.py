@@ -47,6 +47,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     caught_up_ms: int | None = None  # Only for a query that passes deletes on.
     layout: Layout | None = None  # Earlier releases did not store it.
     redo_ms: int | None = None  # The windows from this one on are still those of an earlier query.
+    key_partitions: int | None = None  # Keys are spread over so many partitions of the target.
 
 
 class Position(NamedTuple):
@@ -81,7 +82,7 @@ class Position(NamedTuple):
         text = msgspec.json.encode(self.with_facts(last=last).facts)
         if len(PREFIX) + len(text) > METADATA_BYTES_MAX:  # The types need the room.
             text = msgspec.json.encode(
-                self.with_facts(last=None, caught_up_ms=None, layout=None).facts
+                self.with_facts(last=None, caught_up_ms=None, layout=None, key_partitions=None).facts
             )
         return PREFIX + text.decode()
 

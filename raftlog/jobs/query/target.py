@@ -21,7 +21,7 @@ from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT
 from raftlog.records.reading.reader import Events
-from raftlog.records.sending.partitioners import choose_partitioner
+from raftlog.records.sending.partitioners import choose_partitioner, partition_of
 from raftlog.records.text.lines import Headers, Record
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Scanner, Topic
@@ -111,19 +111,19 @@ class Target(Output):
         self._records: list[Record] = []
         configs = self._configs = self._ensure_target(source)
         session = self._client.session()
-        events = self._events
+        self._partitioner = choose_partitioner(None, session.properties)
         self._transactions = TransactionalWriter(
             session,
             self._group,
             [self._name],
             message_bytes_max=int(configs[SIZE_LIMIT]),
-            settings={"partitioner": choose_partitioner(None, session.properties)},
+            settings={"partitioner": self._partitioner},
             advice=ADVICE,
-            on_wait=lambda _waited_s: events.polling(),
+            on_wait=lambda _waited_s: self._events.polling(),
         )
 
         # Until it was fenced, the last instance may have committed more.
-        self._topic = self._settled()
+        self._topic = target_topic.settled(self._client, self._name, self._events)
         commits = stable_commits_of(self._client.brokers, self._group)
         stored = position_in(commits, source.name)
         tail = self._tail()
@@ -143,8 +143,14 @@ class Target(Output):
         if foreign := [key for key in foreign if key.topic not in position.others]:
             with suppress(NotAuthorized):
                 delete_offsets(self._client.brokers, self._group, foreign)
+        self._key_partitions = len(self._topic.offsets)
+        # In a compacted target, a key that moved to an added partition would leave its old row.
+        if continued and last_step and "compact" in configs.get("cleanup.policy", ""):
+            self._key_partitions = continued.facts.key_partitions or self._key_partitions
         position = (continued or position).with_facts(
-            writer=self._writer, layout=layout_of(self._options, source.name)
+            writer=self._writer,
+            layout=layout_of(self._options, source.name),
+            key_partitions=self._key_partitions,
         )
         self._step = max(position.facts.step, last_step or 0)
 
@@ -280,17 +286,18 @@ class Target(Output):
             self._events.warn(problem)
         return found
 
-    def _settled(self) -> Topic:
-        return target_topic.settled(self._client, self._name, self._events)
-
     # --- writing ---
 
     def add(self, rows: pa.Table) -> None:
-        self._records += self._row_records.of_step(rows)
+        for record in self._row_records.of_step(rows):
+            number = None
+            if record.key and self._key_partitions < len(self._topic.offsets):
+                number = partition_of(record.key, self._key_partitions, self._partitioner)
+            self._records.append(record if number is None else record._replace(partition=number))
 
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
         self._check_source(self._source)  # Its configs may have changed since the start.
-        topic = self._settled()
+        topic = target_topic.settled(self._client, self._name, self._events)
         if self.is_view:
             chunks = self._scanner.chunks(topic.offsets)
             return self._windows.recall(starts_ms, ((ALL_TIME, raw) for raw, _ in chunks))

@@ -24,9 +24,14 @@ OF_LIBRDKAFKA: Final = (
     "fnv1a",
     "fnv1a_random",
 )
+# A tombstone in the old partition alone would be the key's latest record, and end its row in a view.
+SPLIT_KEY_ADVICE: Final = (
+    "Send a tombstone for such a key to each partition (produce has --tombstones and "
+    "--partition), and then its current value, if it has one"
+)
 
-# librdkafka chooses the partition of each record that is sent. The hashes in this module are only
-# used to decide about warnings.
+# librdkafka usually chooses the partition of a record. The hashes in this module are for warnings,
+# and for jobs whose keys must stay in place when partitions are added.
 
 MURMUR_SEED: Final = 0x9747B28C
 MURMUR_FACTOR: Final = 0x5BD1E995

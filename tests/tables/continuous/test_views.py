@@ -18,6 +18,7 @@ from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.records.captured.values import PLACEHOLDER
+from raftlog.records.sending.partitioners import SPLIT_KEY_ADVICE
 from tests.in_process import run_here
 from tests.tables.continuous.runs import BY_PAGE, Pipeline, at
 from tests.waiting import eventually
@@ -134,6 +135,40 @@ def test_a_key_in_two_partitions_counts_once(pipeline: Pipeline, option: str) ->
     assert table_of(pipeline) == {(2,)}
     pipeline.run(f"{total} where _partition >= 0", option, pipeline.source, "--accept-change")
     assert table_of(pipeline) == {(17,)}
+
+
+def test_the_advice_for_moved_keys_works(names: Pipeline) -> None:
+    connection = "-b", names.servers
+    names.send(row("b", name="Bo"))
+    _, warning = run_here("topics", "add-partitions", names.source, "--to", "2", *connection)
+    assert SPLIT_KEY_ADVICE in " ".join(warning.split())
+    moved = Record({"name": "Anna"}, key="a", partition=1)
+    names.send(moved, Record(None, key="b", partition=1))
+    command = "select _key, name from {topic}", "--latest", names.source
+    assert SPLIT_KEY_ADVICE in names.run(*command)
+
+    names.send(*(Record(None, key=key, partition=number) for key in "ab" for number in (0, 1)))
+    names.send(moved)
+    assert SPLIT_KEY_ADVICE not in names.run(*command)
+    assert table_of(names) == {("Anna",)}
+    # An ordinary query looks at each partition alone, like compaction.
+    query = f"select name from {names.source}"
+    printed, _ = run_here("sql", query, "--latest", names.source, "--json", *connection)
+    assert json.loads(printed) == {"name": "Anna"}
+
+
+@pytest.mark.parametrize("policy", ["compact", "delete"])
+def test_a_filter_moves_no_key_of_a_compacted_target(pipeline: Pipeline, policy: str) -> None:
+    pipeline.admin.create_topic(pipeline.target, partitions=2, configs={"cleanup.policy": policy})
+    pipeline.send(*(row(key, n=1) for key in range(8)))
+    pipeline.run("select * from {topic}")
+    pipeline.admin.add_partitions(pipeline.target, total=5)
+    for fields in ({"n": 2}, {}):
+        pipeline.send(*(row(key, **fields) for key in range(8)))
+        pipeline.run("select * from {topic}")
+    places = {(each.key(), each.partition()) for each in pipeline.read()}
+    assert (len(places) == 8) == (policy == "compact")
+    assert not table_of(pipeline) or policy == "delete"
 
 
 def test_an_idle_view_computes_nothing(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
