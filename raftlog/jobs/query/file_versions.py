@@ -35,7 +35,10 @@ def versions_of(files: Iterable[FileReference]) -> Versions:
 
 
 def is_unfinished(before: Versions, now: Versions) -> bool:
-    """True if one write may have lasted all the time. Its file would only have grown."""
+    """True if one write may have lasted all the time. Its file would only have grown.
+
+    A file that was replaced twice may look the same, because ext4 reuses its inode.
+    """
     return before.keys() != now.keys() or any(
         inode == old_inode and size > old_size
         for (old_inode, old_size, _), (inode, size, _) in ((before[at], now[at]) for at in now)

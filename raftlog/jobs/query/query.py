@@ -461,8 +461,7 @@ class Query:
 
     def _check_names(self) -> None:
         names = [name for name in self.schema.names if SURPLUS not in name]
-        has_windows = self._options.window_ms is not None
-        if has_windows and WINDOW_START in map(str.lower, names):
+        if self._options.window_ms and WINDOW_START in map(str.lower, names):
             raise InvalidArgument(
                 f"each row gets a column {WINDOW_START}; leave out or rename yours"
             )
@@ -525,7 +524,8 @@ class Query:
         if is_unfinished(seen, versions):
             self.file_problem = (
                 "a file is being written, so the query keeps its earlier rows; "
-                "if it never stops growing, replace it by renaming"
+                "if it never stops growing, write it elsewhere, and rename a complete copy to the "
+                "query's file, at most every 2 seconds"
             )
             return False
         earlier_views = self._views
