@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
-from functools import cache
+from functools import lru_cache
 
 import numpy as np
 import pyarrow as pa
@@ -33,6 +33,7 @@ from raftlog.text.display import counted, size_text
 
 from .losses import Losses
 from .options import BEYOND_MEMORY, Options
+from .output import without_values
 from .position import Facts, Position
 from .query import Query
 from .step_header import dropped_by_query
@@ -53,7 +54,7 @@ class LiveTable:
         self._query = query
         self._options = options
         self._events = events
-        self._warn_once = cache(events.warn)
+        self._warn_once = lru_cache(events.warn)
         self._has_changes = name.lower() in map(str.lower, options.latest_rows)
         try:
             self._retention = Retention.of(client.topic_configs(name))
@@ -100,9 +101,8 @@ class LiveTable:
             return f"the snapshot of {definition.name}"
         return f"the new columns of {definition.name}" if self._newer else None
 
-    @property
-    def problem(self) -> str | None:
-        """Says why the rows differ from their captured table, or which values can't be read."""
+    def find_problem(self) -> str | None:
+        """Return why the rows differ from their captured table, or which values can't be read."""
         # To remove a capture ends the table on purpose, so that is only a warning.
         if (known := self.definition) and known.difference and known.status != "removed":
             return f"{self.topic.name} differs from the table {known.name}: {known.difference}"
@@ -110,9 +110,11 @@ class LiveTable:
         if not (count := len(table) - table[ERROR].null_count):
             return None
         (row,) = table.select([PARTITION, OFFSET, ERROR]).drop_null()[:1].to_pylist()
+        place = f"{self.topic.name}-{row[PARTITION]} at offset {row[OFFSET]}"
+        self._warn_once(f"{place}: {row[ERROR]}")
         return (
-            f"values are missing in {counted(count, 'row')}, such as {self.topic.name}-"
-            f"{row[PARTITION]} at offset {row[OFFSET]}: {row[ERROR]}"
+            f"values are missing in {counted(count, 'row')}, such as {place}: "
+            f"{without_values(row[ERROR])}"
         )
 
     @property

@@ -46,7 +46,7 @@ class Lookups:
         for table in self.tables if is_changed else ():
             self._query.use_table(table.topic.name, table.rows, table.content.usual_types)
         is_changed |= self._query.refresh_files()
-        problems = [self._query.file_problem, *(table.problem for table in self.tables)]
+        problems = [self._query.file_problem, *(table.find_problem() for table in self.tables)]
         if any(problems) and not self.problems:
             self._events.warn("; ".join(filter(None, problems)))
         self.problems = list(filter(None, problems))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
@@ -32,6 +33,17 @@ class BadRecord(NamedTuple):
     value: bytes | None
     headers: list[tuple[str, bytes | None]]
     reason: str
+
+
+def without_values(reason: str) -> str:
+    """Return why a record is bad, for a status. Its readers may have no right to the record."""
+    # Keep only known words, because DuckDB also prints values without quotation marks.
+    found = re.match(
+        r"the query fails(: [A-Za-z ]+? Error)?"
+        r"|(it has no timestamp|retention has deleted|an update has left out).*",
+        reason,
+    )
+    return found[0] if found else "it can't be decoded, or does not fit the types"
 
 
 class Output:

@@ -82,7 +82,9 @@ class Position(NamedTuple):
         text = msgspec.json.encode(self.with_facts(last=last).facts)
         if len(PREFIX) + len(text) > METADATA_BYTES_MAX:  # The types need the room.
             text = msgspec.json.encode(
-                self.with_facts(last=None, caught_up_ms=None, layout=None, key_partitions=None).facts
+                self.with_facts(
+                    last=None, caught_up_ms=None, layout=None, key_partitions=None
+                ).facts
             )
         return PREFIX + text.decode()
 

@@ -564,8 +564,9 @@ class Query:
         try:
             return Result(self._rows_of(_without(records, failures)), failures)
         except RECORD_ERRORS as error:
+            self._warn(_reason_of(error))  # It may quote a value, which the status must not.
             raise PossibleLoss(
-                f"the query fails, and no single record is the cause: {_reason_of(error)}"
+                "the query fails, and no single record is the cause; its log has DuckDB's error"
             ) from None
 
     def _failing(self, records: pa.Table) -> Iterator[tuple[tuple[int, int], str]]:

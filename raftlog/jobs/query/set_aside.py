@@ -22,7 +22,7 @@ from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
 from .options import errors_topic_of
-from .output import BadRecord
+from .output import BadRecord, without_values
 
 REASON_HEADER: Final = "raftlog.error"
 RUN_HEADER: Final = "raftlog.run"
@@ -48,10 +48,11 @@ class SetAside:
     def differences(self) -> list[Difference]:
         if not self._count:
             return []
+        place, _, why = self._last_reason.partition(": ")
         reason = (
             f"it lacks {counted(self._count, 'record')}, which {self.topic} has. The last one is "
-            f"{self._last_reason}. `{shell_command('raftlog', 'topics', 'delete', self.topic)}` "
-            "ends this state"
+            f"{place}: {without_values(why)}. Its header {REASON_HEADER} has the details. "
+            f"`{shell_command('raftlog', 'topics', 'delete', self.topic)}` ends this state"
         )
         return [Difference(self._target, reason)]
 

@@ -159,7 +159,7 @@ class Target(Output):
         if size_ms := self._options.window_ms:
             self._grid = Grid.of(size_ms, self._options.time_zone)
             self._index = WindowIndex(self._client, self._scanner, self._grid)
-        self._windows = WindowRows()
+        self._windows = WindowRows(self._events.warn)
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.differences = self._set_aside.differences

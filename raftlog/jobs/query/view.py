@@ -22,7 +22,7 @@ from .live_table import LiveTable
 from .lookups import Lookups
 from .losses import ADVICE
 from .options import BEYOND_MEMORY, Options
-from .output import ALL_TIME, Output
+from .output import ALL_TIME, Output, without_values
 from .position import Position
 from .query import RECORD_ERRORS, Query
 from .window_rows import KEY_BYTES
@@ -137,11 +137,14 @@ class View:
         try:
             rows = self._query.run(self._source.rows).rows
         except RECORD_ERRORS as error:
-            reason = str(error).partition("\n")[0]
-            self.problem = f"the view keeps its last rows, because the query fails: {reason}"
+            reason = f"the query fails: {error}".partition("\n")[0]
+            self._events.warn(f"the view keeps its last rows, because {reason}")
+            self.problem = (
+                f"the view keeps its last rows, because {without_values(reason)}; "
+                "its log has the details"
+            )
             if self._options.until_end:
                 raise PossibleLoss(self.problem) from None
-            self._events.warn(self.problem)
             return
         if rows.nbytes + KEY_BYTES * len(rows) > self._options.memory_bytes:
             raise PossibleLoss(

@@ -48,7 +48,8 @@ class _Written:
 class WindowRows:
     """The rows that the target has for some windows. All methods raise ClientError."""
 
-    def __init__(self) -> None:
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
         self._windows: dict[int, _Written] = {}
 
     def recall(
@@ -102,9 +103,10 @@ class WindowRows:
         if len(pc.unique(encoded["key"])) < len(rows):
             result = "the view" if start_ms == ALL_TIME else f"the window {iso_time(start_ms)}"
             ((key, _),) = Counter(encoded["key"].to_pylist()).most_common(1)
-            which = "" if key == NULL_KEY else f" {key.decode(errors='replace')!r:.200}"
+            if key != NULL_KEY:  # The error goes into the status, which must not quote a record.
+                self._warn(f"two rows have the same key {key.decode(errors='replace')!r:.200}")
             raise PossibleLoss(
-                f"two rows of {result} have the same key{which}; "
+                f"two rows of {result} have the same key; "
                 "name the columns that tell its rows apart with --key, and add --accept-change"
             )
         self._windows[start_ms] = _Written(encoded, rows, dict(firsts), old.partitions)

@@ -24,7 +24,7 @@ OF_LIBRDKAFKA: Final = (
     "fnv1a",
     "fnv1a_random",
 )
-# A tombstone in the old partition alone would be the key's latest record, and end its row in a view.
+# A tombstone in the old partition alone would be the key's latest record, which a view takes.
 SPLIT_KEY_ADVICE: Final = (
     "Send a tombstone for such a key to each partition (produce has --tombstones and "
     "--partition), and then its current value, if it has one"

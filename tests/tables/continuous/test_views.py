@@ -16,7 +16,7 @@ import pytest
 from raftlog import Record
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
-from raftlog.jobs.runtime.work import WorkReport
+from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
 from raftlog.records.captured.values import PLACEHOLDER
 from raftlog.records.sending.partitioners import SPLIT_KEY_ADVICE
 from tests.in_process import run_here
@@ -300,6 +300,30 @@ def test_a_join_fails_only_as_long_as_its_cause(pipeline: Pipeline, names: Pipel
         pipeline.send(row(1, who="a", n="2"))
         view.expect(("Anna", 2))
         view.wait_for(lambda: not view.reports[-1].differences)
+
+
+@pytest.mark.parametrize("is_view", [True, False])
+@pytest.mark.parametrize(("column", "why"), [("n::tinyint", "Conversion Error"), ("m", "not fit")])
+def test_only_the_log_quotes_a_bad_record(
+    pipeline: Pipeline, is_view: bool, column: str, why: str
+) -> None:
+    pipeline.send(row(1, n=987654, m="x987654" if column == "m" else 1))
+    latest = (pipeline.source,) if is_view else ()
+    query = f"select {column} v from {{topic}}"
+    with running(pipeline, query, latest=latest, types=("m=long",)) as run:
+        run.expect_problem(why)
+    assert "987654" not in str([each.differences for each in run.reports])
+    assert "987654" in str(pipeline.warnings)
+
+
+def test_only_the_log_quotes_the_values_that_stop_a_query(pipeline: Pipeline) -> None:
+    pipeline.send(at(0, n=32100), at(0, n=32100))
+    for column, value in (("n", "32100"), ("sum(n)::smallint n", "64200")):
+        query = f"select {column} from {{topic}}"
+        with pytest.raises(PossibleLoss) as stop:
+            pipeline.follow(query, lambda: False, window_ms=1000, key=("n",), until_end=True)
+        assert value not in str(stop.value)
+        assert value in pipeline.warnings[-1]
 
 
 def test_a_record_sees_the_lookup_of_its_step(pipeline: Pipeline, names: Pipeline) -> None:
