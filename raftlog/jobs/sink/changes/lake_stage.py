@@ -48,6 +48,7 @@ SET part = excluded.part, position = excluded.position,
 """
 MATCHES: Final = "wanted CROSS JOIN newest USING (rank, partition)"
 COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4")
+COMPRESSED_ROWS_MIN: Final = 200  # Compression costs a millisecond even for one row.
 LENGTH_DIGITS: Final = 10
 KEYS_IN_MEMORY_MAX: Final = 100_000
 
@@ -229,7 +230,8 @@ class LakeStage:
 
     def _write_part(self, rows: pa.Table) -> int | None:
         data = pa.BufferOutputStream()
-        with pa.ipc.new_stream(data, rows.schema, options=COMPRESSED) as stream:
+        options = COMPRESSED if len(rows) >= COMPRESSED_ROWS_MIN else None
+        with pa.ipc.new_stream(data, rows.schema, options=options) as stream:
             stream.write_table(rows)
         blob = memoryview(data.getvalue())
         return self._file.execute("INSERT INTO parts (rows) VALUES (?)", [blob]).lastrowid
