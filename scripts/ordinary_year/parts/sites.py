@@ -28,6 +28,7 @@ OLD_RELEASE: Final = "2.8"
 FAILOVER_COUNT: Final = 20
 BACKLOG_BYTES: Final = 200_000  # About the size of 200 invoices.
 LINK_DOWN: Final = Cause("jobs", f"job {JOB} is retrying", logged_by="jobs", logged_as="source")
+GROUPS_HELD_BACK: Final = Cause("jobs", "the offsets of all groups are held back")
 
 
 def move_from_old_kafka(world: SitesWorld) -> None:
@@ -53,7 +54,7 @@ def move_from_old_kafka(world: SitesWorld) -> None:
 def link_is_down(world: SitesWorld) -> None:
     office = world.open_office("outage")
     with world.mirroring(office, {"groups": True}):
-        world.standby.health.set_causes(LINK_DOWN)
+        world.standby.health.set_causes(LINK_DOWN, GROUPS_HELD_BACK)
         world.link.fail()
         office.work(200)
         world.expect_finding(LINK_DOWN, explaining=world.link.address)
@@ -186,7 +187,7 @@ def _restore_shop(world: SitesWorld, shop: MovingShop) -> None:
 
 def _fail_over(world: SitesWorld, office: Office) -> None:
     with world.mirroring(office, {"groups": True, "interval": 0.2, "rate": "50KiB"}):
-        world.standby.health.set_causes(LINK_DOWN)
+        world.standby.health.set_causes(LINK_DOWN, GROUPS_HELD_BACK)
         world.link.fail()
         office.work(200)
         world.link.fail(after_bytes=world.random.randrange(1, BACKLOG_BYTES))
