@@ -464,7 +464,7 @@ def test_a_large_table_differs_until_a_snapshot_is_requested(
         {"table": "public.users", "reason": definition.difference}
     ]
 
-    command = definition.difference.partition("again: raftlog ")[2].partition(" (")[0]
+    command = definition.difference.partition("run `raftlog ")[2].partition("`")[0]
     pipeline.command(*command.split())
     pipeline.capture("users")
     assert pipeline.ops("users") == "rrrrrr"
