@@ -7,8 +7,10 @@ from typing import Any
 from zlib import crc32
 
 import pytest
-from checks.inventory import DURATIONS, OUTSIDE_CI, is_among, listed_tests
+from checks.inventory import DURATIONS, OUTSIDE_CI, SHORT, is_among, listed_tests
 from xdist.scheduler import LoadFileScheduling
+
+from raftlog.grouping import grouped
 
 
 @pytest.hookimpl(wrapper=True)
@@ -35,8 +37,28 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if is_among(item.nodeid, outside):
             item.add_marker(pytest.mark.outside_ci)
+    leave_halves_to_soak(config, items)
     if hasattr(config, "workerinput"):
         sort_for_workers(config, items)
+
+
+def leave_halves_to_soak(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark the first or the second half of the cases of each `halved` function as `soak`.
+
+    The function's name decides which. So with two versions or formats, CI still runs both.
+    """
+    functions = grouped(
+        (item.nodeid.partition("[")[0], item)
+        for item in items
+        if item.get_closest_marker("halved") and not item.get_closest_marker("soak")
+    )
+    for name, cases in functions.items():
+        if is_among(name, listed_tests(config.rootpath / SHORT)):
+            continue
+        if crc32(name.encode()) % 2:
+            cases.reverse()
+        for case in cases[: len(cases) // 2]:
+            case.add_marker(pytest.mark.soak)
 
 
 def sort_for_workers(config: pytest.Config, items: list[pytest.Item]) -> None:

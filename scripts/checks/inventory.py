@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 OUTSIDE_CI: Final = Path("tests/outside_ci.txt")
+SHORT: Final = Path("tests/short.txt")
 DURATIONS: Final = Path("tests/durations.txt")
 
 

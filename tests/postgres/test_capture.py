@@ -28,6 +28,8 @@ LARGE = (
     "INSERT INTO notes VALUES (1, 0, repeat('x', 5000))"
 )
 
+pytestmark = pytest.mark.halved  # CI runs each function on one version of PostgreSQL.
+
 
 @pytest.fixture(scope="module")
 def version(each_version: int) -> int:

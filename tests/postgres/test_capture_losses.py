@@ -27,6 +27,8 @@ from .databases import Database
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, n int); INSERT INTO orders VALUES (1, 0)"
 UPDATE = "UPDATE orders SET n = n + 1"
 
+pytestmark = pytest.mark.halved  # CI runs each function on one version of PostgreSQL.
+
 
 @pytest.fixture(scope="module")
 def version(each_version: int) -> int:

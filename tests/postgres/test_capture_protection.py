@@ -24,6 +24,8 @@ from .databases import Database
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, n int); INSERT INTO orders VALUES (1, 0)"
 SLOTS = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
 
+pytestmark = pytest.mark.halved  # CI runs each function on one version of PostgreSQL.
+
 
 @pytest.fixture(scope="module")
 def version(each_version: int) -> int:

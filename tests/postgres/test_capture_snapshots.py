@@ -23,6 +23,8 @@ PARTITIONED = (
     "INSERT INTO orders VALUES (1, 0), (11, 0)"
 )
 
+pytestmark = pytest.mark.halved  # CI runs each function on one version of PostgreSQL.
+
 
 @pytest.fixture(scope="module")
 def version(each_version: int) -> int:

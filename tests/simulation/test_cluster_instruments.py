@@ -97,6 +97,7 @@ def test_a_planted_bug_takes_the_arguments_of_the_right_code(
 @pytest.mark.parametrize(
     "name", [*SOON_CAUGHT, *(pytest.param(name, marks=pytest.mark.long) for name in LATER_CAUGHT)]
 )
+@pytest.mark.halved
 def test_a_planted_bug_is_caught(name: str) -> None:
     assert is_caught(name, seeds_max=SEEDS_MAX, faults_until_s=SHORTER_S), (
         f"not detected: {MUTANTS[name].breaks}"
@@ -111,6 +112,7 @@ def test_a_planted_bug_is_caught(name: str) -> None:
         if planted.scene
     ],
 )
+@pytest.mark.halved
 def test_a_planted_loss_is_caught_with_an_operator(name: str) -> None:
     assert hunt(MUTANTS[name], first=2, seeds_max=SEEDS_MAX) is not None, (
         f"not detected: {MUTANTS[name].breaks}"

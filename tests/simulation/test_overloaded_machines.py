@@ -57,6 +57,7 @@ def test_a_hung_voter_is_excused_only_without_a_majority() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", CAUGHT_BY)
+@pytest.mark.halved
 def test_a_planted_bug_is_caught(name: str) -> None:
     caught = hunt(MUTANTS[name], seeds_max=1)
     assert caught is not None

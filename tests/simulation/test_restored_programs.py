@@ -82,6 +82,7 @@ def nothing_kept() -> Any:
         ),
     ],
 )
+@pytest.mark.halved
 def test_a_planted_bug_is_caught(
     planted: Callable[[], contextlib.AbstractContextManager[Any]],
     simulate: Callable[[int], list[str]],

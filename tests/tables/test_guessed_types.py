@@ -408,6 +408,7 @@ def test_the_last_attempt_checks_all_records(
 
 @pytest.mark.long
 @pytest.mark.parametrize("options", [[], ["--upsert"]], ids=str)
+@pytest.mark.halved
 def test_a_new_table_covers_the_backlog(
     options: list[str], lake: Lake, topic_with: TopicWith
 ) -> None:

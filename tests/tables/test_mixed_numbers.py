@@ -73,6 +73,7 @@ def test_only_the_guessed_columns_are_json(topic: str, count: int) -> None:
 @pytest.mark.parametrize(
     "query", [*QUERIES[:2], *(pytest.param(each, marks=pytest.mark.long) for each in QUERIES[2:])]
 )
+@pytest.mark.halved
 def test_the_result_is_that_of_the_declared_types(query: str) -> None:
     assert result_of(query, is_declared=False) == result_of(query, is_declared=True)
 

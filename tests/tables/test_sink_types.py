@@ -269,6 +269,7 @@ def crash() -> None:
 
 @pytest.mark.parametrize("step", ["retype", "add", "remove"])
 @pytest.mark.parametrize("event", ["crash", "rival"])
+@pytest.mark.halved
 def test_a_repair_that_is_disturbed_adds_each_record_once(
     lake: Lake, with_bad_records: str, step: str, event: str
 ) -> None:
@@ -430,6 +431,7 @@ CHANGES = {
 
 @pytest.mark.usefixtures("old_tables")
 @pytest.mark.parametrize("needed", CHANGES)
+@pytest.mark.halved
 def test_a_large_table_stops_at_a_type_that_it_cannot_hold(
     needed: str, lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:

@@ -66,6 +66,18 @@ def test_a_failure_is_repeated_once_and_a_later_run_leaves_out_what_has_passed(p
     assert [result.outcome for result in results.latest(path)] == ["passed", "flaky"]
 
 
+def test_a_halved_function_keeps_a_case_and_leaves_the_rest_to_soak(path):
+    inventory.SHORT.touch()
+    write_tests(
+        "pytestmark = pytest.mark.halved\n"
+        "@pytest.mark.parametrize('n', range(5))\n"
+        "def test_five(n): pass"
+    )
+    for marks, count in (("not soak", 1 + 3), ("soak", 1 + 5)):
+        assert verdict.run(path, [*PYTEST, "-p", "tests.scheduling", "-m", marks])
+        assert len(results.read(path)) == count
+
+
 def test_a_run_that_gives_up_before_its_last_test_fails(path):
     write_tests("def test_odd():\n    if is_first('odd'): os._exit(1)\ndef test_later(): pass")
     assert not verdict.run(path, [*PYTEST, *WORKER, "--max-worker-restart=0"])

@@ -307,6 +307,7 @@ def java(safe: Safe, tool: str, mechanism: str, *arguments: str) -> str:
 
 @pytest.mark.long
 @pytest.mark.parametrize("mechanism", LOGINS)
+@pytest.mark.halved
 def test_java(safe: Safe, mechanism: str) -> None:
     java(safe, "TopicCommand", mechanism, "--create", "--topic", f"java-{mechanism}")
     assert f"java-{mechanism}" in java(safe, "TopicCommand", mechanism, "--list")
