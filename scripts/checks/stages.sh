@@ -36,7 +36,9 @@ once() {
   if grep -qxF "$*" "$work/passed"; then echo "it has passed before" && return; fi
   "$@" 2>&1 | tee "$work/output" || return
   # A script says one of these if the machine lacks a program. That is no pass.
-  ! grep -aqiE '^(not tested|skipped)' "$work/output" && echo "$*" >>"$work/passed"
+  # A test of the kit that does not apply to Windows is skipped on any machine.
+  ! grep -aiE '^(not tested|skipped)' "$work/output" | grep -avE '^SKIPPED .* kit.*: Windows ' &&
+    echo "$*" >>"$work/passed"
 }
 
 verdict() {  # See verdict.py.
