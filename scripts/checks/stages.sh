@@ -31,13 +31,17 @@ stage() {
   print_time $((SECONDS - began)) "$outcome: $*" | tee -a "$work/times"
 }
 
+# How the reasons begin for which a script skips a test on every machine: the test does not apply
+# to Windows or to compiled code, or only real Windows can run it. .ci/run runs these on Linux.
+INAPPLICABLE="Windows |compiled code |Wine's icacls "
+
 # once COMMAND…: run it unless it has passed with this directory of results.
 once() {
   if grep -qxF "$*" "$work/passed"; then echo "it has passed before" && return; fi
-  "$@" 2>&1 | tee "$work/output" || return
+  local output=$work/output-$$
+  "$@" 2>&1 | tee "$output" || return
   # A script says one of these if the machine lacks a program. That is no pass.
-  # A test of the kit that does not apply to Windows is skipped on any machine.
-  ! grep -aiE '^(not tested|skipped)' "$work/output" | grep -avE '^SKIPPED .* kit.*: Windows ' &&
+  ! grep -aiE '^(not tested|skipped)' "$output" | grep -avE "^SKIPPED .*\.py[:0-9]*: ($INAPPLICABLE)" &&
     echo "$*" >>"$work/passed"
 }
 

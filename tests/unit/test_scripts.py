@@ -5,6 +5,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
+
 SCRIPTS = Path(__file__).parents[2] / "scripts"
 
 
@@ -45,8 +47,8 @@ def test_the_release_check_continues_on_an_unchanged_tree(tmp_path):
         (tmp_path / name).chmod(0o755)
     shutil.copy(SCRIPTS / "release-check", tmp_path / "scripts")
 
-    def check_after(command):
-        done = bash(f"{command}; : >build/calls; scripts/release-check", tmp_path)
+    def check_after(command, texts=""):
+        done = bash(f"{command}; : >build/calls; scripts/release-check {texts}", tmp_path)
         calls = (tmp_path / "build/calls").read_text().splitlines()
         return done.returncode, [call.split()[0] for call in calls]
 
@@ -54,6 +56,24 @@ def test_the_release_check_continues_on_an_unchanged_tree(tmp_path):
     assert check_after("touch build/year") == (1, ["year", "wine"])
     assert check_after("touch build/wine") == (0, ["wine"])
     assert check_after("touch new.py") == (0, ["seeds", "year", "wine"])
+    assert check_after("touch fix.py", "wine 'part seeds'") == (0, ["seeds", "wine"])
+    assert check_after(":", "year by_the_script") == (2, [])
+    assert check_after(":") == (0, ["year"])
+
+
+@pytest.mark.parametrize(
+    ("line", "passes"),
+    [
+        (r"SKIPPED [1] kit\test_other_tools.py:149: Windows has no fork", True),
+        ("SKIPPED [2] tests/unit/test_a.py:7: compiled code does not see replaced constants", True),
+        ("SKIPPED [1] kit/test_other_tools.py:117: needs gevent", False),
+        ("SKIPPED sarama: go is not installed", False),
+        ("NOT TESTED: Windows, because Wine could not be installed", False),
+    ],
+)
+def test_a_script_may_skip_only_what_does_not_apply(tmp_path, line, passes):
+    done = bash(f"source $SCRIPTS/checks/stages.sh; begin_stages .; once echo '{line}'", tmp_path)
+    assert (done.returncode == 0) == passes
 
 
 def test_an_installation_that_was_replaced_by_a_copy_is_made_editable_again(tmp_path):

@@ -93,7 +93,7 @@ def test_a_lock_excludes_others_until_it_is_released(tmp_path: Path) -> None:
     os.close(first)
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="needs fcntl")
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fcntl")
 @pytest.mark.parametrize(
     ("error_number", "calls"),
     [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full", "error"])],
