@@ -287,7 +287,9 @@ def test_a_mirror_gets_the_partitions_and_the_schemas_of_its_original(
         json.dumps({"key": number, "value": ORDERS[".avsc"], "partition": number})
         for number in range(3)
     ]
-    schema = ("--schema", written(tmp_path / "order.avsc", SCHEMAS[".avsc"]))
+    # Apicurio returns a schema without its spaces, and would give that text another id.
+    without_spaces = json.dumps(AVRO, separators=(",", ":"))
+    schema = ("--schema", written(tmp_path / "order.avsc", without_spaces))
     cli.json(
         "produce",
         original,
