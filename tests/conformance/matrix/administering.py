@@ -175,7 +175,7 @@ def lists_offsets(bench: Bench) -> None:
 
 def offset_of_the_newest(bench: Bench) -> None:
     """Find the offset with the largest timestamp (KIP-734), which need not be the last one."""
-    topic = bench.topic(1)
+    topic = bench.topic_for_old_records()
     bench.send(
         topic, [Record("k", "v", timestamp_ms=1_700_000_000_000 + each) for each in (1, 5, 3)]
     )

@@ -39,6 +39,10 @@ class Bench(Reference):
     def name(self, kind: str = "t") -> str:
         return f"{kind}-{uuid.uuid4().hex[:8]}"
 
+    def topic_for_old_records(self) -> str:
+        """Create a topic without retention, which would delete such records at any moment."""
+        return self.topic(1, retention_ms="-1")
+
     def topic(
         self,
         partitions: int = PARTITIONS,

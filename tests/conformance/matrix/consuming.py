@@ -44,7 +44,7 @@ def from_an_offset(bench: Bench) -> None:
 
 
 def at_a_timestamp(bench: Bench) -> None:
-    topic = bench.topic(1)
+    topic = bench.topic_for_old_records()
     bench.send(
         topic,
         [Record("k", "v", timestamp_ms=1_700_000_000_000 + 1000 * number) for number in range(10)],

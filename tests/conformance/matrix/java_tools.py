@@ -292,7 +292,7 @@ def group_views(bench: Bench, protocol: str = "") -> None:
 def resets(bench: Bench) -> None:
     """Reset the offsets in every possible way. The expected offsets are known."""
     tools = Tools(bench)
-    topic = bench.topic(1)
+    topic = bench.topic_for_old_records()
     group = bench.name("g")
     base_ms = 1_700_000_000_000
     bench.send(
@@ -518,7 +518,7 @@ def features(bench: Bench) -> None:
         "FeatureCommand",
         "upgrade",
         "--feature",
-        "share.version=1",
+        "unknown.version=1",
         succeeds=False,
         expected=("does not support this feature",),
     )

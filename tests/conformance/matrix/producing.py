@@ -114,9 +114,8 @@ def null_and_empty(bench: Bench) -> None:
 
 def create_time(bench: Bench) -> None:
     wanted = [1_600_000_000_123 + 1000 * number for number in range(5)]
-    found = produced(
-        bench, bench.topic(1), [Record("k", "v", timestamp_ms=each) for each in wanted]
-    )
+    topic = bench.topic_for_old_records()
+    found = produced(bench, topic, [Record("k", "v", timestamp_ms=each) for each in wanted])
     expect([each.timestamp_ms for each in found], wanted)
 
 
