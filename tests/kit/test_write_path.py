@@ -18,13 +18,14 @@ from raftlog.testing.transcripts.recording import Exchange, Recorder
 
 @pytest.fixture
 def taken(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The sizes of the requests that the fast path has taken."""
+    """The sizes of the Produce requests that the fast path has taken."""
     sizes: list[int] = []
     take = ProduceFastPath.take
 
     def counted(self: ProduceFastPath, connection: Any, frame: memoryview) -> Any:
         slot = take(self, connection, frame)
-        if slot is not None:
+        # It also takes the fetches of followers, and the session's shared cluster may have some.
+        if slot is not None and int.from_bytes(frame[:2]) == ApiKey.PRODUCE:
             sizes.append(len(frame))
         return slot
 
