@@ -88,6 +88,8 @@ class NodeStarter:
             raise ValueError(
                 f"no node {node_id}: the cluster has {', '.join(map(str, self._node_ids))}"
             )
+        # A node that has failed may still be ending, and then reserves its ports.
+        await self._background.wait()
         if node_id in self.running:
             raise ValueError(f"node {node_id} runs already")
         environment = Environment(

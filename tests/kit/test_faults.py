@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer
 
+from raftlog.server.node import Node
 from raftlog.testing import Cluster
 
 TIMEOUT_S = 60
@@ -182,6 +184,33 @@ def test_a_node_with_a_broken_disk_stops_and_can_be_restarted(cluster: Cluster) 
     with cluster.kill(leader):
         assert cluster.running == [node_id for node_id in (1, 2, 3) if node_id != leader]
     assert cluster.running == [1, 2, 3]
+
+
+def test_a_restart_waits_until_the_failed_node_has_ended(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps: list[str] = []
+    kill, start = Node.kill, Node.start
+
+    async def kill_slowly(node: Node) -> None:
+        await asyncio.sleep(0.5)
+        await kill(node)
+        steps.append("ended")
+
+    async def note_start(node: Node) -> None:
+        steps.append("starts")
+        await start(node)
+
+    monkeypatch.setattr(Node, "kill", kill_slowly)
+    monkeypatch.setattr(Node, "start", note_start)
+    producer = producer_for(cluster)
+    leader = cluster.leader_of("orders")
+    with cluster.fill_disk(leader):
+        producer.produce("orders", "on a full disk")
+        cluster.wait_until(lambda: leader not in cluster.running)
+    cluster.restart(leader)
+    assert steps == ["ended", "starts"]
+    assert producer.flush(TIMEOUT_S) == 0
 
 
 def test_mistakes_get_a_clear_error(cluster: Cluster) -> None:
