@@ -524,6 +524,7 @@ class Fencing:
         ]
         neighbours = [broker.node_id for broker in non_voters if broker.machine == machine]
         others = [broker.node_id for broker in non_voters if broker.machine != machine]
+        election_ms = self._began_ms - self._peers_closed[voter_id].monotonic_ms
 
         def check() -> None:
             sessions = {
@@ -538,7 +539,7 @@ class Fencing:
                 or any(session.connected for session in sessions.values())
             ):
                 return
-            if not self._have_others_arrived(others):
+            if not self._have_others_arrived(others, election_ms):
                 self._timers.after(MACHINE_CHECK_MS, check)
                 return
             for node_id in missing:
@@ -555,11 +556,12 @@ class Fencing:
         if others:
             self._timers.after(MACHINE_CHECK_MS, check)
 
-    def _have_others_arrived(self, others: Sequence[NodeId]) -> bool:
+    def _have_others_arrived(self, others: Sequence[NodeId], election_ms: int) -> bool:
         """True if every live broker has had enough time to find this controller.
 
         At least half of `others` must have found it, and twice the time that the slowest broker
-        needed must have passed.
+        needed must have passed. On slow links those brokers may just have been lucky, so the same
+        holds for the time of the election, which takes about as many round trips.
         """
         now_ms = self._clock.monotonic_ms()
         if self._paused_ms(now_ms) or now_ms < self._pause_grace_until_ms:
@@ -568,4 +570,6 @@ class Fencing:
         if 2 * unheard_count > len(others):
             return False
         slowest_ms = self._last_arrival_ms - self._began_ms
-        return now_ms - self._began_ms >= max(UNHEARD_GRACE_MS, 2 * slowest_ms)
+        # A longer election has probably had several rounds.
+        round_ms = min(election_ms, UNHEARD_GRACE_MS)
+        return now_ms - self._began_ms >= max(UNHEARD_GRACE_MS, 2 * slowest_ms, 2 * round_ms)

@@ -150,7 +150,8 @@ async def fenced_soon(cluster: FragileCluster) -> set[int]:
 
 
 @pytest.mark.parametrize("fault", ["kill", "kill with slow links", "freeze"])
-@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=1))
+# With the last seed, the broker of another machine happens to find the new controller at once.
+@pytest.mark.parametrize("seed", [*seeds(1, 21, short=1, long=1), pytest.param(50103, id="lucky")])
 def test_a_broker_stays_if_only_the_active_controller_on_its_machine_fails(
     seed: int, fault: str
 ) -> None:
