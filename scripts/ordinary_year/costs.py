@@ -19,7 +19,7 @@ from .programs import Programs
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 # What a process may gain in the whole year: buffers and pools fill, and a few topics are added.
-GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "segments": 24, "other files": 48}
+GROWTH_MAX: Final = {"MiB": 32, "descriptors": 48, "threads": 40, "segments": 24, "other files": 32}
 SEGMENT_SUFFIXES: Final = (
     ".log",
     ".index",
@@ -126,6 +126,10 @@ def _count_files(node: Node) -> tuple[int, int]:
     for _, folders, files in os.walk(node.directory):
         bases = [name.removesuffix(".log") for name in files if re.fullmatch(r"\d+\.log", name)]
         owned = {base + suffix for base in bases for suffix in SEGMENT_SUFFIXES}
+        # With its first records, a partition gets a snapshot at its end, and a file of epochs.
+        # Random ids decide how many partitions of the internal topics get records.
+        last_snapshot = max((name for name in files if name.endswith(".snapshot")), default="")
+        owned |= {last_snapshot, "leader-epoch-checkpoint"}
         segments += len(bases)
         others += len(folders) + len(set(files) - owned)
     return segments, others

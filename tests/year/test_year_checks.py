@@ -206,6 +206,15 @@ def test_costs() -> None:
     assert any(costs.waste(first, replace(flat, written_bytes=10**5)))
 
 
+def test_snapshots_that_pile_up_are_counted(tmp_path: Path) -> None:
+    node = mock.Mock(directory=tmp_path)
+    for name in ("0.log", "0.index", "5.snapshot", "leader-epoch-checkpoint"):
+        (tmp_path / name).touch()
+    assert costs._count_files(node) == (1, 0)
+    (tmp_path / "7.snapshot").touch()
+    assert costs._count_files(node) == (1, 1)
+
+
 def test_the_seed_decides_the_order() -> None:
     first, again, other = (run.calendar([], seed=seed, is_short=False) for seed in (1, 1, 2))
     assert first == again != other
