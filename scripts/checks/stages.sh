@@ -33,7 +33,7 @@ stage() {
 
 # How the reasons begin for which a script skips a test on every machine: the test does not apply
 # to Windows or to compiled code, or Wine's installation can't run it. .ci/run runs these on Linux.
-INAPPLICABLE="Windows |compiled code |Wine's icacls |test_quix_streams.py needs "
+INAPPLICABLE="Windows |compiled code |Wine's icacls "
 
 # once COMMAND…: run it unless it has passed with this directory of results.
 once() {

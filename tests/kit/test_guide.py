@@ -66,6 +66,8 @@ def missing_packages(name: str) -> list[str]:
 def test_it_does_what_the_guide_says(name: str, project: Path, output: str) -> None:
     if name == QUIX and QUIX_PYTHON.exists():
         output = run_pytest(project, QUIX_PYTHON, name)
+    elif name == QUIX and sys.platform == "win32" and missing_packages(name):
+        pytest.skip("Windows has no separate environment for Quix Streams")
     elif missing := missing_packages(name):
         pytest.skip(f"{name} needs {', '.join(missing)}")
     results = set(re.findall(rf"^([A-Z]+) {name}", output, re.MULTILINE))
