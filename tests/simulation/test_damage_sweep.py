@@ -247,6 +247,11 @@ async def try_cell(place: Place, cell: Cell, before: Lived) -> None:
     await Trial(place, cell, before).run()
 
 
+def test_the_report_of_an_unreadable_segment_leaves_out_deleted_records() -> None:
+    cell = Cell(f"{PLAIN}/{0:020}.log", "read error")
+    virtual_time.run(try_cell(Place(1, 1, is_running=True), cell, lived(1)))
+
+
 @pytest.mark.parametrize(
     ("name", "content"),
     [
