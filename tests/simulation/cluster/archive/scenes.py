@@ -175,12 +175,8 @@ class Scene(Client):
 
     async def delete_records(self, offset: int) -> None:
         topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": offset}]}]
-        assert (
-            not (await self.ask_leader(ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 4000}))
-            .topics[0]
-            .partitions[0]
-            .error_code
-        )
+        answer = await self.ask_leader(ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 4000})
+        assert not answer.topics[0].partitions[0].error_code, answer
 
     async def start(self, *node_ids: int) -> None:
         for node_id in node_ids:
