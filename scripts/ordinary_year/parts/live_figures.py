@@ -134,7 +134,8 @@ def retention_cuts_windows(world: LiveWorld) -> None:
     clicks = world.clicks
     world.cluster.run(f"raftlog topics alter {TOPIC} -c segment.bytes=10000")
     (old,) = clicks.send_at(clicks.now_ms)
-    clicks.send(2000)
+    # The emptiest of six partitions must fill the old click's segment, and then retention.bytes.
+    clicks.send(4000)
     world.wait_for_results()
     world.cluster.run(f"raftlog topics alter {TOPIC} -c retention.bytes=10000 --yes")
     eventually(lambda: old in clicks.deleted(), "retention")
