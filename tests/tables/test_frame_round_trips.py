@@ -58,6 +58,12 @@ def test_a_derived_schema_keeps_all_types_of_arrow(seed: int, topic_with: TopicW
     assert_same(fields_of(read(topic))[len(frame) :], frame)
 
 
+def test_a_field_may_have_the_name_of_a_branch(topic_with: TopicWith) -> None:
+    frame = pa.table({"counts": [{"null": 1}, {"null": None}, None]})
+    write(topic := topic_with(), frame, schema="derive")
+    assert_same(fields_of(read(topic)), frame)
+
+
 def test_pandas_gets_its_types_back(topic_with: TopicWith) -> None:
     times = pandas.to_datetime(
         ["2026-01-31 12:00:00.000000001", None, "1700-01-01"], format="ISO8601"

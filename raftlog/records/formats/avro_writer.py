@@ -207,14 +207,14 @@ class Writer:
         """
         meant_index = None
         meant_value = None
-        if (
-            self._is_exact
-            and union.is_simple
-            and "map" in union.names
-            and union.named(value) is not None
-        ):
-            # In the row of a table, such an object is the map itself, even with the key "null".
-            yield union.names.index("map"), value
+        if self._is_exact and union.is_simple and union.named(value) is not None:
+            # In the row of a table, a key such as "null" names a branch only if the map or the
+            # record can't have that key.
+            yield from (
+                (index, value)
+                for index, branch in enumerate(union.branches)
+                if branch.kind == "map" or any(field.name in value for field in branch.fields)
+            )
         if not self._is_default:
             given = value
             if type(value) is Cell:  # A cell is a string if the union has that type.
