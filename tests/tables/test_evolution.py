@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -28,6 +30,10 @@ from tests.tables.test_read import fields_of, read
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 VERSIONS = 5
+
+
+def is_text_of(cell: Any, number: Any) -> bool:
+    return cell == str(number) or (cell, number) in (("false", 0), ("true", 1))
 
 
 def check_record(
@@ -52,8 +58,8 @@ def check_record(
         for cell, one in pairs:
             if field.kind == "record" and one is not None:
                 check_record(cell, one, field.fields, default)
-            elif default is None and cell == str(one):
-                # The sink has stopped at numbers for a column of an enum, and advised text.
+            elif default is None and is_text_of(cell, one):
+                # In a sink's column that also has the symbols of an enum, other values are text.
                 assert field.kind in Protobuf.VARINTS
             else:
                 assert meaning_of(cell) == one, (field, cells, value)
@@ -69,16 +75,35 @@ def check_table(
         check_record(cells, value, newest, default)
 
 
-def sink_with_advice(lake: Lake, topic: str) -> None:
+def rows_after_warnings(lake: Lake, notes: str) -> list[dict[str, Any]]:
+    """Return the rows. Where the sink has warned that it keeps an old column, join the two."""
+    rows = lake.read().to_pylist()
+    for place, new in re.findall(r"has renamed (\S+) to (\w+);", notes):
+        *outer, old = place.split(".")
+        assert re.search(rf"--types \W*{re.escape(place)}\b", notes), "it was not declared"
+        for row in rows:
+            cells = reduce(getitem, outer, row)
+            if cells[old] is not None:
+                cells[newest_name(cells, new)] = cells[old]
+    return rows
+
+
+def newest_name(cells: dict[str, Any], name: str) -> str:
+    """Each renaming appends an x."""
+    return max(each for each in cells if each.rstrip("x") == name.rstrip("x"))
+
+
+def sink_with_advice(lake: Lake, topic: str) -> str:
     """Where the table can't follow, the sink must stop and name a declaration with which it
-    continues.
+    continues. Return what it has printed.
     """
     declared: list[str] = []
+    notes = ""
     while True:
         try:
-            lake.sink(topic, *declared)
-            return
+            return notes + lake.notes(topic, *declared)
         except AssertionError as failure:
+            notes += str(failure)
             advice = re.search(
                 r"stopped before .* --types \W*([\w.\[\]]+=[\w(),<>]+)\W* would hold it",
                 str(failure),
@@ -97,6 +122,7 @@ def test_all_versions_are_rows_of_one_table(
     topic = topic_with()
     schema = tmp_path / f"row.{kind.SUFFIX}"
     lakes = [Lake(form, tmp_path / form / "rows") for form in FORMATS]
+    notes = dict.fromkeys(lakes, "")
     newest = fields = dialect.first()
     values: list[dict[int, Any]] = []
     while len(values) < 2 * VERSIONS:
@@ -115,7 +141,7 @@ def test_all_versions_are_rows_of_one_table(
             newest = fields
             values = values + new
             for lake in lakes:
-                sink_with_advice(lake, topic)
+                notes[lake] += sink_with_advice(lake, topic)
         fields = dialect.changed(dialect.changed(dialect.changed(newest)))
     check_table(read(topic), values, newest, dialect.default)
     assert (
@@ -125,7 +151,8 @@ def test_all_versions_are_rows_of_one_table(
     check_table(pq.read_table(tmp_path / "rows.parquet"), values, newest, dialect.default)
     for lake in lakes:
         assert not lake.errors.path.exists()
-        check_table(lake.read(), values, newest, None)
+        for cells, value in zip(rows_after_warnings(lake, notes[lake]), values, strict=True):
+            check_record(cells, value, newest, None)
 
 
 def test_aliases_and_defaults_stay_on_the_fast_path(

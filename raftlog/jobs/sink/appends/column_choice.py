@@ -167,9 +167,11 @@ class ColumnChoice:
             self._is_young() and self._obstacle(growth.best) is None
         ):
             self._adopt(growth.best)
-            return
-        self._adopt(growth.additive)
-        for outer, old, new in growth.renamings:
+            kept = [each for each in growth.renamings if each not in growth.best_renamings]
+        else:
+            self._adopt(growth.additive)
+            kept = growth.renamings
+        for outer, old, new in kept:
             self._warn(
                 f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
                 f"{new}; earlier rows keep the old column"

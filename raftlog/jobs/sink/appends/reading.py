@@ -45,7 +45,8 @@ class Growth(NamedTuple):
 
     best: Layout  # This one may need a rewrite of the table.
     additive: Layout  # This one only adds columns.
-    renamings: list[Renaming]
+    renamings: list[Renaming]  # The columns whose fields have a new name.
+    best_renamings: list[Renaming]  # Those that `best` renames. Declared columns keep their names.
 
 
 class RowMisfit(NamedTuple):
@@ -231,12 +232,14 @@ class LayoutReader:
             with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
         )
         additive = old._replace(keys=additive_keys, values=with_same_columns(old.values, values))
+        undeclared = old.values._replace(declared=())
         renamings = [
-            each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values
+            each for each in value_survey.renamings() if renamed(undeclared, [each]) != undeclared
         ]
-        if renamings:
+        best_renamings = [each for each in renamings if renamed(old.values, [each]) != old.values]
+        if best_renamings:
             values = grown(renamed(old.values, value_survey.renamings()), value_survey)
-        return Growth(old._replace(keys=keys, values=values), additive, renamings)
+        return Growth(old._replace(keys=keys, values=values), additive, renamings, best_renamings)
 
     def _surveys(
         self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared
