@@ -152,11 +152,10 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
             if dialect != "JSON" and abs(wanted) < 3.5e38
             else wanted
         )
-        is_exact = (
-            Decimal(shown) in (Decimal(repr(wanted)), Decimal(wanted))
-            if math.isfinite(wanted)
-            else isinstance(shown, str)
-        )
+        forms = [Decimal(repr(wanted)), Decimal(wanted)]
+        if abs(wanted) <= 2**53:
+            forms.append(Decimal(f"{wanted:.17g}"))  # As C prints it: 0.10000000000000001
+        is_exact = Decimal(shown) in forms if math.isfinite(wanted) else isinstance(shown, str)
         return is_exact and repr(value) in (repr(wanted), repr(single))
     if types.is_binary(kind):
         return shown in (
