@@ -74,7 +74,8 @@ def _start(world: World, node: Node) -> None:
     cluster.start(node.node_id)
     _sell_until(world, is_back, f"node {node.node_id} to be in sync")
     # The controller would do this a little later, in the middle of the next event.
-    world.admin.elect_leaders()
+    with world.health.paused():  # A diagnosis that began while the node was down does not ask it.
+        world.admin.elect_leaders()
     world.customers.order(5)
 
 

@@ -235,7 +235,8 @@ def _restart(world: LiveWorld, node: Node) -> None:
         return cluster.figure(node.node_id, UNLOADED) == 0
 
     eventually(is_back, f"node {node.node_id} to be in sync", ignoring=(ClientError, OSError))
-    world.admin.elect_leaders()
+    with world.health.paused():  # A diagnosis that began while the node was down does not ask it.
+        world.admin.elect_leaders()
     eventually(lambda: not world.health.diagnose(), "doctor to be quiet")
 
 
