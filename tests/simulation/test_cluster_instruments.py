@@ -21,6 +21,8 @@ from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from raftlog.testing.simulation.shrink import checkers_of, shrink
 from tests.simulation.cluster import hangs, turns
+from tests.simulation.cluster.archive.scenes import Scene, on_stage
+from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.likely_seeds import is_caught
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.plans import Plan, plan
@@ -233,3 +235,13 @@ def test_shrinking_finds_a_single_sufficient_fault() -> None:
         return Outcome(candidate, problems, Verdict((), 0, 0, 0), (), candidate.until_s, Counter())
 
     assert shrink(rerun(whole), rerun).outcome.plan.faults == (enough,)
+
+
+@on_stage()
+async def test_a_checker_that_raises_is_a_problem_of_the_run(scene: Scene) -> None:
+    watch = Watch(scene.cluster)
+    with mock.patch.object(watch, "_look", side_effect=KeyError("events-0")):
+        await watch.run()
+    (problem,) = watch.problems
+    assert problem.startswith("broken checker")
+    assert "KeyError: 'events-0'" in problem

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import operator
+import traceback
 import uuid
 from typing import Final, TypeAlias
 
@@ -135,6 +136,7 @@ class Watch:
         self._replicas: dict[int, dict[TopicPartition, _Replica]] = {}
         self._processes: list[object] = []  # The processes and their images at the last look.
         self._marks: dict[tuple[int, TopicPartition], tuple[Node, Log, int]] = {}
+        self._damaged: dict[tuple[int, TopicPartition], list[range]] = {}
         # The highest high watermark of any node.
         self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}
         self._local_starts: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest one.
@@ -261,7 +263,11 @@ class Watch:
 
     async def run(self) -> None:
         while len(self.problems) < PROBLEMS_MAX:
-            self._look()
+            try:
+                self._look()
+            except Exception:  # Nobody awaits this task, so the run would pass without checks.
+                self._report("broken checker", traceback.format_exc())
+                return
             await asyncio.sleep(LOOK_EVERY_S)
 
     def _look(self) -> None:
@@ -317,7 +323,11 @@ class Watch:
         # after them. It is out of sync, or else `_check_isr` reports it.
         is_follower = node.broker.replicas._hosted.by_name[name].leading is None
         is_skipping = is_follower and log.config.remote_storage_enable and before < local_start
-        if known is node and known_log is log and mark < before and not is_skipping:
+        # One placeholder stands for many lost batches, and a truncation inside it removes it whole.
+        damaged = self._damaged.get((node_id, name), ())
+        was_lost = is_follower and any(mark in each and before <= each.stop for each in damaged)
+        self._damaged[node_id, name] = [each.offsets for each in log.damage.ranges]
+        if known is node and known_log is log and mark < before and not (is_skipping or was_lost):
             self._report(
                 "high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}"
             )
