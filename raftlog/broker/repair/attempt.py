@@ -142,8 +142,6 @@ class RepairAttempt:
         missing = found.missing
         if found.problem is not None:
             log.damage.confirm(offsets, found.problem)
-            # If the rewrite is postponed, the report must not count deleted records as damaged.
-            log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
         if found.problem is not None or missing:
             await self.hand_over()
 

@@ -96,7 +96,7 @@ class RepairScheduler:
             pending = self.pending[partition] = PendingRepair()
             self._background.spawn(self._repair(partition, pending))
         if accepted:
-            closed = (found.offsets for found in partition.log.damage.ranges)
+            closed = (found.offsets for found in partition.log.undeleted_damage())
             pending.accepted = tuple(offsets for offsets in closed if is_covered(offsets, accepted))
         pending.attempted.clear()
         pending.due.set()
@@ -222,7 +222,8 @@ class RepairScheduler:
         log.damage.has_no_copy = is_confirmed and has_tried_enough and not obstacles
         if log.damage.has_no_copy and not had_no_copy:
             offsets = ", ".join(
-                f"{found.start_offset} to {found.end_offset - 1}" for found in log.damage.ranges
+                f"{found.start_offset} to {found.end_offset - 1}"
+                for found in log.undeleted_damage()
             )
             logger.error(
                 "%s: no intact copy of offsets %s was found, so readers stop there. "

@@ -131,7 +131,7 @@ class RepairService:
                 obstacle=pending.obstacle,
             )
             for partition, pending in self.scheduler.pending.items()
-            for found in partition.log.damage.ranges
+            for found in partition.log.undeleted_damage()
         ]
 
     def abandon(self) -> None:

@@ -31,7 +31,7 @@ from raftlog.storage.damage.inspection import (
     SegmentIndexes,
     inspect,
 )
-from raftlog.storage.damage.ranges import DamagedRange
+from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange
 from raftlog.storage.log.log_state import LogState
 from raftlog.storage.segments.chain import Chain, check_chain
 from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
@@ -242,6 +242,11 @@ class LogChecks(LogState):
         segment = self.segments.holding(offset)
         if segment.known_gaps_crc and offset == max(segment.base_offset, self.log_start_offset):
             await self.require_intact(segment)
+
+    def undeleted_damage(self) -> list[DamagedRange]:
+        """Return the damage as reports show it: a closed segment may begin with deleted records."""
+        undeleted = range(self.log_start_offset, OFFSET_MAX)
+        return [each.within(undeleted) for each in self.damage.ranges if each.overlaps(undeleted)]
 
     def is_new_damage(self, found: Inspection) -> bool:
         """True if an inspection has found damage that readers could still meet."""
