@@ -558,21 +558,22 @@ def test_a_large_table_keeps_its_columns(
     ) == (1, 2, ["a"], ["1"])
 
 
+@pytest.mark.parametrize("declared", ["cost", "price"])
 def test_a_declared_column_keeps_its_name_with_a_warning(
-    lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
+    declared: str, lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
     topic = topic_with()
     schema = avro_file(tmp_path, cost="int", count="int")
     admin.produce(topic, ['{"cost": 1, "count": 2}'], registry="local", schema=schema)
-    lake.sink(topic, "--types", "cost=double")
+    lake.sink(topic)
     fields = [
         {"name": "price", "aliases": ["cost"], "type": "int"},
         {"name": "amount", "aliases": ["count"], "type": "int"},
     ]
     schema.write_text(json.dumps({"type": "record", "name": "Order", "fields": fields}))
     admin.produce(topic, ['{"price": 3, "amount": 4}'], registry="local", schema=schema)
-    notes = lake.notes(topic)
-    assert "has renamed cost to price; earlier rows keep the old column" in notes
+    notes = lake.notes(topic, "--types", f"{declared}=double")
+    assert notes.count("has renamed cost to price; earlier rows keep the old column") == 1
     assert "has renamed count" not in notes
     assert (lake.column("cost"), lake.column("price")) == ([1, None], [None, 3])
     assert lake.column("amount") == [2, 4]

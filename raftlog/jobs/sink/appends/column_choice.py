@@ -8,6 +8,7 @@ it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -70,6 +71,7 @@ class ColumnChoice:
         self._change = change
         self._commit = commit
         self._warn = warn
+        self._warn_once = cache(warn)
         self._is_large = False
         self._has_warned_of_fields = False
 
@@ -163,16 +165,12 @@ class ColumnChoice:
 
         Otherwise, only add columns.
         """
-        if growth.best == growth.additive or (
+        takes_best = growth.best == growth.additive or (
             self._is_young() and self._obstacle(growth.best) is None
-        ):
-            self._adopt(growth.best)
-            kept = [each for each in growth.renamings if each not in growth.best_renamings]
-        else:
-            self._adopt(growth.additive)
-            kept = growth.renamings
-        for outer, old, new in kept:
-            self._warn(
+        )
+        self._adopt(growth.best if takes_best else growth.additive)
+        for outer, old, new in growth.declared_renamings + ([] if takes_best else growth.renamings):
+            self._warn_once(
                 f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
                 f"{new}; earlier rows keep the old column"
             )

@@ -22,7 +22,7 @@ from raftlog.tables.declared import Declared, Wanted, as_option, option_for_keys
 from raftlog.tables.decoding import Decoder, null_word_warner
 from raftlog.tables.formats.evolution import Renaming
 from raftlog.tables.formats.misfits import Misfit
-from raftlog.tables.formats.places import covers
+from raftlog.tables.formats.places import covers, type_at
 from raftlog.tables.formats.types import UNKNOWN, Type
 from raftlog.tables.lake_partitions import unfit_for_partitions
 from raftlog.tables.misspellings import misspellings
@@ -37,7 +37,7 @@ from ..stores.layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refu
 from ..stores.store import Store
 from .late_fields import whole_value_as_field, with_fields
 from .retyping import changed_partition_column
-from .widening import renamed, with_same_columns
+from .widening import is_declared, renamed, with_same_columns
 
 
 class Growth(NamedTuple):
@@ -45,8 +45,8 @@ class Growth(NamedTuple):
 
     best: Layout  # This one may need a rewrite of the table.
     additive: Layout  # This one only adds columns.
-    renamings: list[Renaming]  # The columns whose fields have a new name.
-    best_renamings: list[Renaming]  # Those that `best` renames. Declared columns keep their names.
+    renamings: list[Renaming]  # Only `best` has them.
+    declared_renamings: list[Renaming]  # Neither has them, because declared columns never change.
 
 
 class RowMisfit(NamedTuple):
@@ -232,14 +232,18 @@ class LayoutReader:
             with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
         )
         additive = old._replace(keys=additive_keys, values=with_same_columns(old.values, values))
-        undeclared = old.values._replace(declared=())
         renamings = [
-            each for each in value_survey.renamings() if renamed(undeclared, [each]) != undeclared
+            each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values
         ]
-        best_renamings = [each for each in renamings if renamed(old.values, [each]) != old.values]
-        if best_renamings:
+        if renamings:
             values = grown(renamed(old.values, value_survey.renamings()), value_survey)
-        return Growth(old._replace(keys=keys, values=values), additive, renamings, best_renamings)
+        declared = [
+            each
+            for each in value_survey.renamings()
+            if is_declared(old.values, each.outer, each.old, each.new)
+            and type_at(old.values.type, (*each.outer, each.old)) != UNKNOWN
+        ]
+        return Growth(old._replace(keys=keys, values=values), additive, renamings, declared)
 
     def _surveys(
         self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared

@@ -12,7 +12,7 @@ from raftlog.tables.formats.misfits import Misfit, wider_type
 from raftlog.tables.formats.places import covers, simple_types, type_at, with_name_at, with_type_at
 from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN
 
-from ..stores.layout import Fields, column_type
+from ..stores.layout import Fields, Place, column_type
 
 
 def widened(fields: Fields, misfit: Misfit) -> Fields:
@@ -34,10 +34,16 @@ def renamed(fields: Fields, renamings: Iterable[Renaming]) -> Fields:
         if not types.is_struct(struct) or old not in struct.names:
             continue
         is_taken = new.lower() in (name.lower() for name in struct.names if name != old)
-        is_declared = any(place[: len(outer) + 1] == (*outer, old) for place in fields.declared)
-        if not is_taken and not is_declared:
+        if not is_taken and not is_declared(fields, outer, old):
             kind = with_name_at(kind, (*outer, old), new)
     return fields._replace(type=kind)
+
+
+def is_declared(fields: Fields, outer: Place, *names: str) -> bool:
+    """True if the user has declared one of these fields of a struct, or a part of one."""
+    return any(
+        place[: len(outer) + 1] == (*outer, name) for name in names for place in fields.declared
+    )
 
 
 def with_same_columns(old: Fields, new: Fields) -> Fields:
