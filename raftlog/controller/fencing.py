@@ -9,7 +9,7 @@ A broker is fenced in four cases:
    after it became active or lost its connection to that voter.
 4. It shares a machine with a voter that died just before this controller became active, and no
    broker of that machine has connected since. The controller waits for it only a little longer than
-   the brokers of other machines needed.
+   the brokers of other machines needed, or than the election took.
 
 Needless fencing moves leaders, and so adds load to a cluster that is slow already. So the sessions
 are extended when the controller itself was paused, and a machine whose brokers were late but alive
@@ -560,8 +560,8 @@ class Fencing:
         """True if every live broker has had enough time to find this controller.
 
         At least half of `others` must have found it, and twice the time that the slowest broker
-        needed must have passed. On slow links those brokers may just have been lucky, so the same
-        holds for the time of the election, which takes about as many round trips.
+        needed must have passed. On slow links those brokers may just have been lucky. So also wait
+        twice as long as one round of the election, which takes about as many round trips.
         """
         now_ms = self._clock.monotonic_ms()
         if self._paused_ms(now_ms) or now_ms < self._pause_grace_until_ms:

@@ -88,7 +88,7 @@ class NodeStarter:
             raise ValueError(
                 f"no node {node_id}: the cluster has {', '.join(map(str, self._node_ids))}"
             )
-        # A node that has failed may still be ending, and then reserves its ports.
+        # Wait until a failed node has ended. Otherwise its ports may still be in use.
         await self._background.wait()
         if node_id in self.running:
             raise ValueError(f"node {node_id} runs already")

@@ -208,8 +208,8 @@ class Writer:
         meant_index = None
         meant_value = None
         if self._is_exact and union.is_simple and union.named(value) is not None:
-            # In the row of a table, a key such as "null" names a branch only if the map or the
-            # record can't have that key.
+            # In the row of a table, such an object is more likely the map or the record itself,
+            # even with the key "null".
             yield from (
                 (index, value)
                 for index, branch in enumerate(union.branches)
