@@ -13,6 +13,8 @@ from typing import Final
 import psutil
 from clusters.local_cluster import Node
 
+from raftlog.storage.journal.layout import TICKET_NAME
+
 from .machines import ShopCluster
 from .programs import Programs
 
@@ -126,10 +128,11 @@ def _count_files(node: Node) -> tuple[int, int]:
     for _, folders, files in os.walk(node.directory):
         bases = [name.removesuffix(".log") for name in files if re.fullmatch(r"\d+\.log", name)]
         owned = {base + suffix for base in bases for suffix in SEGMENT_SUFFIXES}
-        # With its first records, a partition gets a snapshot at its end, and a file of epochs.
-        # Random ids decide how many partitions of the internal topics get records.
+        # With its first records, a partition gets a snapshot at its end, a file of epochs and a
+        # ticket of the journal. Random ids decide how many internal partitions get records.
         last_snapshot = max((name for name in files if name.endswith(".snapshot")), default="")
-        owned |= {last_snapshot, "leader-epoch-checkpoint"}
+        ticket = max(filter(TICKET_NAME.fullmatch, files), default="")
+        owned |= {last_snapshot, ticket, "leader-epoch-checkpoint"}
         segments += len(bases)
         others += len(folders) + len(set(files) - owned)
     return segments, others
