@@ -117,6 +117,8 @@ class DamagedVoters(History):
         node = self.any_node()
         with undisturbed(node.files):
             for path in self._paths_of(node):
+                if node.is_damaged and path.endswith(STATE_FILE):
+                    continue  # `_damage` reads the term in the copy.
                 if not path.endswith(identity.FILE):  # No voter can tell an older version of it.
                     self._copies[node.node_id, path] = node.files.read(path)
 
