@@ -136,7 +136,7 @@ class Watch:
         self._replicas: dict[int, dict[TopicPartition, _Replica]] = {}
         self._processes: list[object] = []  # The processes and their images at the last look.
         self._marks: dict[tuple[int, TopicPartition], tuple[Node, Log, int]] = {}
-        self._damaged: dict[tuple[int, TopicPartition], list[range]] = {}
+        self._lost: dict[tuple[int, TopicPartition], list[range]] = {}
         # The highest high watermark of any node.
         self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}
         self._local_starts: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest one.
@@ -324,9 +324,9 @@ class Watch:
         is_follower = node.broker.replicas._hosted.by_name[name].leading is None
         is_skipping = is_follower and log.config.remote_storage_enable and before < local_start
         # One placeholder stands for many lost batches, and a truncation inside it removes it whole.
-        damaged = self._damaged.get((node_id, name), ())
-        was_lost = is_follower and any(mark in each and before <= each.stop for each in damaged)
-        self._damaged[node_id, name] = [each.offsets for each in log.damage.ranges]
+        lost = self._lost.get((node_id, name), ())
+        was_lost = is_follower and any(mark in each and before <= each.stop for each in lost)
+        self._lost[node_id, name] = self._lost_outside_isr(node_id, name, log)
         if known is node and known_log is log and mark < before and not (is_skipping or was_lost):
             self._report(
                 "high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}"
@@ -351,6 +351,14 @@ class Watch:
                 f"of {name} on node {node_id}: {mark}, the log ends at {end_offset}",
             )
         self._marks[node_id, name] = (node, log, mark)
+
+    def _lost_outside_isr(self, node_id: int, name: TopicPartition, log: Log) -> list[range]:
+        partition = self._latest.partition(name)
+        if partition is None or node_id in partition.isr:
+            return []
+        return [
+            each.offsets for each in log.damage.ranges if each.is_confirmed and not each.is_doubtful
+        ]
 
     def _leader_partitions(self) -> list[tuple[TopicPartition, Partition]]:
         """Return the partitions of the newest image whose leaders are running."""

@@ -60,7 +60,8 @@ class ClockRun(Run):
         )
         async with asyncio.timeout(SCENE_S_MAX):
             await self._play(self)
-        self.watching.cancel()
+        if not self.watching.cancel() and not self.watching.cancelled():
+            self.watching.result()  # A checker that has raised must fail the run.
 
     async def start(self, *node_ids: int) -> None:
         for node_id in node_ids:

@@ -397,7 +397,8 @@ class Run:
             deleted_offset = await deleter.finish()
         await self._starts.check_end(deleted_offset)
         for task in watching:
-            task.cancel()
+            if not task.cancel():
+                task.result()  # A checker that has raised must fail the run.
         exists = CHURN in cluster.newest.topics
         if (churn.name and not exists) or (exists and not churn.name and churn.is_settled):
             watch.problems.append(f"topic lost: {CHURN} should {'' if churn.name else 'not '}exist")
