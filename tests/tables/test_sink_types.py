@@ -573,7 +573,9 @@ def test_a_declared_column_keeps_its_name_with_a_warning(
     schema.write_text(json.dumps({"type": "record", "name": "Order", "fields": fields}))
     admin.produce(topic, ['{"price": 3, "amount": 4}'], registry="local", schema=schema)
     notes = lake.notes(topic, "--types", f"{declared}=double")
-    assert notes.count("has renamed cost to price; earlier rows keep the old column") == 1
+    assert (
+        notes.count("has renamed cost to price; the old column stays, but gets no new values") == 1
+    )
     assert "has renamed count" not in notes
     assert (lake.column("cost"), lake.column("price")) == ([1, None], [None, 3])
     assert lake.column("amount") == [2, 4]

@@ -220,7 +220,7 @@ class RepairScheduler:
         had_no_copy = log.damage.has_no_copy
         # An obstacle means that some replica, or the archive, has not said what it has.
         log.damage.has_no_copy = is_confirmed and has_tried_enough and not obstacles
-        if log.damage.has_no_copy and not had_no_copy:
+        if log.damage.has_no_copy and not had_no_copy and log.undeleted_damage():
             offsets = ", ".join(
                 f"{found.start_offset} to {found.end_offset - 1}"
                 for found in log.undeleted_damage()

@@ -172,7 +172,7 @@ class ColumnChoice:
         for outer, old, new in growth.declared_renamings + ([] if takes_best else growth.renamings):
             self._warn_once(
                 f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
-                f"{new}; earlier rows keep the old column"
+                f"{new}; the old column stays, but gets no new values"
             )
 
     def _widen(self, misfits: list[RowMisfit]) -> bool:
