@@ -336,7 +336,10 @@ def test_a_throttled_move_is_taken_back_and_asked_for_again(
     asyncio.run(main())
 
 
-def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("restarts", [False, True], ids="restarts={}".format)
+def test_a_move_begins_again_if_a_repair_replaces_the_log(
+    tmp_path: pathlib.Path, restarts: bool
+) -> None:
     slow = dirs_in(tmp_path, **{"replica.alter.log.dirs.io.max.bytes.per.second": "1"})
     other = encode_batch([Record(0, 1, None, b"other")], leader_epoch=0)
 
@@ -344,26 +347,33 @@ def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path
         yield Salvaged(parse_header(other), other)
 
     async def main() -> None:
-        async with one_broker(tmp_path, slow) as (controller, broker):
-            controller.create_topic("t", (1,))
-            for _ in range(3):
-                broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
-            log = broker.log()
-            target = other_than(broker)
-            await alter(broker, target.path)
-            await until(lambda: getattr(target.futures.get(T0), "log_end_offset", 0) == 1)
+        controller = Controller()
+        broker = await Broker(tmp_path, 1, controller, slow).join(epoch=1)
+        controller.create_topic("t", (1,))
+        for _ in range(3):
+            broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
+        log = broker.log()
+        target = other_than(broker)
+        await alter(broker, target.path)
+        await until(lambda: getattr(target.futures.get(T0), "log_end_offset", 0) == 1)
 
-            # These are the steps of a repair that copies a compacted log from another replica.
-            repairs = SegmentReplacer(log, broker.environment.files, broker.environment.clock)
-            await repairs.replace(
-                log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True)
-            )
-            log.purge_count += 1
+        # These are the steps of a repair that copies a compacted log from another replica.
+        repairs = SegmentReplacer(log, broker.environment.files, broker.environment.clock)
+        await repairs.replace(
+            log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True)
+        )
+        log.purge_count += 1
 
+        if restarts:
+            await broker.kill()
+            broker = await Broker(tmp_path, 1, controller, dirs_in(tmp_path)).join(epoch=2)
+        else:
             fast = {"replica_alter_log_dirs_io_max_bytes_per_second": 2**40}
             broker.manager.reconfigure(dataclasses.replace(broker.settings, **fast))
-            await until(lambda: broker.logs.directory_of(T0) is target)
-            assert await values(broker) == ["other", "x" * 900_000, "x" * 900_000]
+        await until(lambda: broker.logs.directory_of(T0).path == target.path)
+        assert await values(broker) == ["other", "x" * 900_000, "x" * 900_000]
+        await broker.log().flush()
+        await broker.close()
 
     asyncio.run(main())
 

@@ -9,7 +9,7 @@ The current log stays in use until its copy has every record. The steps of a mov
    comparison and the switch, so no append is missed.
 5. Sync the new name to disk, and only then delete the old log.
 
-After a restart, a move continues where it stopped.
+After a restart, a move continues where it stopped, unless the log was recently repaired.
 
 The copy also gets the state of producers whose records are already deleted. A crash soon after the
 move loses that state. Kafka loses it in every move.
@@ -68,7 +68,8 @@ class _Move:
     name: TopicPartition
     target: LogDirectory
     # The log's purge count when it was last compared with the copy. A log is opened with 0.
-    purge_count: int = 0
+    # None if the copy may be from before a repair.
+    purge_count: int | None = 0
 
 
 class DirectoryMoves(OccasionalWork):
@@ -105,9 +106,10 @@ class DirectoryMoves(OccasionalWork):
             for name in list(directory.futures):
                 self._cancel(name)  # A crash has left copies in two directories.
                 self._moves[name] = _Move(name, directory)
-                log = self._logs.get(name)
-                if log is not None:
+                if (log := self._logs.get(name)) is not None:
                     log.is_copied = True
+                    # Damaged files are the trace of a repair, which may have replaced the log.
+                    self._moves[name].purge_count = None if log.damage.kept_names else 0
         self.wake()
 
     def move(self, name: TopicPartition, path: str) -> None:
