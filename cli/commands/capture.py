@@ -29,11 +29,14 @@ from ..command import CommandSession, command
 from ..exits import EXIT_INTERRUPTED, EXIT_OK
 from ..options import option
 from ..terminal.output import print_json, print_text
-from ..work import ReportPrinter, as_plain_command
+from ..work import Action, ReportPrinter, as_plain_command
 
 PREFIX_CHARS_MAX: Final = 100  # A topic's name also needs room for the schema and the table.
 URL_HELP: Final = (
     "The database, such as postgresql://cdc@db/shop. Put the password into PGPASSWORD or ~/.pgpass."
+)
+SET_UP_HELP: Final = (
+    "Only print the SQL for a superuser: triggers that keep all migrations working."
 )
 REGISTRY_HELP: Final = (
     "The schema registry for Avro. Default: that of the client properties, or the cluster's own."
@@ -96,7 +99,8 @@ def capture(
         bool, option("--accept-loss", None, "After a loss, copy the affected tables again.")
     ] = False,
     follow_migrations: Annotated[bool, option("--follow-migrations", None, FOLLOW_HELP)] = False,
-) -> Task:
+    print_set_up: Annotated[bool, option("--print-set-up", None, SET_UP_HELP)] = False,
+) -> Task | Action:
     """Copy all rows of PostgreSQL tables into topics, and then every change, exactly once.
 
     The events have Debezium's format, and the topics are named PREFIX.SCHEMA.TABLE. It runs until
@@ -134,6 +138,8 @@ def capture(
     for table in options.tables:
         if not is_pattern(table) and not options.wants(table):
             raise InvalidArgument(f"{table} is both named and excluded")
+    if print_set_up:
+        return partial(_print_set_up, session, options)
     work = partial(_copy, session, options)
     check = partial(_check, session, options)
     return Task(
@@ -166,6 +172,18 @@ def _column_of(typed: str) -> str:
         raise InvalidArgument(f"--exclude-column needs TABLE.COLUMN, not {typed!r}")
     # `*.password` means all tables, and not only those of the default schema.
     return typed if typed.startswith("*.") else qualified(typed, dot_count=2)
+
+
+def _print_set_up(session: CommandSession, options: CaptureOptions) -> int:
+    from raftlog.jobs.capture.set_up import set_up_sql
+
+    text = set_up_sql(options)
+    if session.as_json:
+        print_json({"sql": text})
+    else:
+        for line in text.splitlines():
+            print_text(line)
+    return EXIT_OK
 
 
 def _check(session: CommandSession, options: CaptureOptions) -> list[str]:

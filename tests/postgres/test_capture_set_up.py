@@ -1,10 +1,12 @@
-"""A capture makes no migration fail: with the guide's set-up, or with the SQL that it prints."""
+"""The guide's two set-ups. No migration fails with the triggers, or after the start's advice."""
 
 from __future__ import annotations
 
 import re
+import subprocess
 
 import pytest
+from clusters.postgres_server import installations
 from psycopg.errors import InsufficientPrivilege
 from raftlog_cli.commands.docs import read_page
 
@@ -14,7 +16,7 @@ from tests.manual_pages import blocks
 
 from .captures import Pipeline
 
-(SET_UP,) = (text for kind, text in blocks(read_page("copy-a-database")) if kind == "sql")
+(GRANTS,) = (text for kind, text in blocks(read_page("copy-a-database")) if kind == "sql")
 COLUMNS = "(id int PRIMARY KEY, n int)"
 ROWS = "INSERT INTO @ VALUES (1, 1), (2, 2)"
 PLAIN = f"CREATE TABLE @ {COLUMNS}; {ROWS}"
@@ -94,11 +96,18 @@ def advised_sql(output: str) -> list[str]:
     return re.findall(r"(?:ALTER|DROP) [^;]*;", output)
 
 
-def set_up(pipeline: Pipeline) -> str:
-    """Run the guide's SQL, and return the capture's user."""
-    name = pipeline.database.name
-    pipeline.database.run(SET_UP.replace("shop", name).replace("cdc", f"{name}_cdc"))
-    return f"{name}_cdc"
+def set_up(pipeline: Pipeline, tables: str = "*") -> str:
+    """Create the capture's user and the triggers, and return the user."""
+    user = f"{pipeline.database.name}_cdc"
+    pipeline.database.run(GRANTS.splitlines()[0].replace("cdc", user))
+    assert errors_of_psql(pipeline, pipeline.capture(tables, "--print-set-up", user=user)) == ""
+    return user
+
+
+def errors_of_psql(pipeline: Pipeline, script: str) -> str:
+    database = pipeline.database
+    command = [installations()[database.server.version] / "psql", "-X", database.url]
+    return subprocess.run(command, input=script, capture_output=True, text=True).stderr
 
 
 def has_all_rows(pipeline: Pipeline, table: str) -> bool:
@@ -115,6 +124,42 @@ def has_all_rows(pipeline: Pipeline, table: str) -> bool:
     return sorted(tuple(row.values()) for row in rows) == sorted(
         pipeline.database.run(f"TABLE {table}")
     )
+
+
+def test_the_first_set_up_needs_no_superuser(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    name = database.name
+    admin = f"{name}_admin"
+    database.run(
+        f"CREATE ROLE {admin} CREATEROLE REPLICATION; ALTER DATABASE {name} OWNER TO {admin}",
+        f"SET ROLE {admin}; CREATE ROLE {name}_app; GRANT ALL ON SCHEMA public TO {name}_app",
+        f"SET ROLE {name}_app",
+        *on("t", PLAIN),
+    )
+    create, *grants = re.sub("app|cdc", r"shop_\g<0>", GRANTS).replace("shop", name).splitlines()
+    creator = admin if database.server.version > 15 else "postgres"
+    database.run(f"SET ROLE {creator}", create, f"SET ROLE {admin}", *grants)
+    pipeline.capture("*", user=f"{name}_cdc")
+    assert pipeline.is_equal("t")
+
+
+def test_a_set_up_that_fails_leaves_nothing(pipeline: Pipeline) -> None:
+    script = pipeline.capture("*", "--print-set-up", user="missing")
+    assert 'role "missing" does not exist' in errors_of_psql(pipeline, script)
+    assert not pipeline.database.run("SELECT FROM pg_namespace WHERE nspname LIKE 'raftlog%'")
+
+
+def test_the_triggers_adjust_only_the_named_schemas(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    schema = "it's $$ \\ {odd}"
+    set_up(pipeline, f"{schema}.*")
+    database.run(f'CREATE SCHEMA "{schema}" CREATE TABLE named (n int); CREATE TABLE other (n int)')
+    assert database.value("SELECT relname FROM pg_class WHERE relreplident = 'f'") == "named"
+
+
+def test_the_set_up_asks_for_the_user(pipeline: Pipeline) -> None:
+    url = pipeline.database.url.replace("postgres@", "")
+    assert "user in the URL" in pipeline.command("capture", url, "t", "--print-set-up", status=2)
 
 
 def test_other_readers_may_not_publish_tables(pipeline: Pipeline) -> None:
@@ -189,7 +234,7 @@ def test_new_tables_wait_for_no_other_migration_and_fire_no_other_trigger(
     assert database.run("TABLE audit") == [("CREATE TABLE AS",), *[("CREATE TABLE",)] * 2]
 
 
-def test_without_it_the_start_prints_the_sql_for_a_change_of_key(pipeline: Pipeline) -> None:
+def test_without_it_the_first_start_says_how_to_change_a_key(pipeline: Pipeline) -> None:
     database = pipeline.database
     tables = {
         "plain": PLAIN,
@@ -200,9 +245,17 @@ def test_without_it_the_start_prints_the_sql_for_a_change_of_key(pipeline: Pipel
         tables["computed"] = f"{PLAIN}; {ADD_VIRTUAL}"
     for table, before in tables.items():
         database.run(*on(table, before))
-    advice = advised_sql(pipeline.capture("*"))
+    output = pipeline.capture("*")
+    assert "giving that table REPLICA IDENTITY FULL" in output
+    assert "migration" not in pipeline.capture("*")
     assert not database.run("SELECT FROM pg_class WHERE relreplident = 'f'")
-    database.run(*(each for each in advice if "SYSTEM" not in each))
+    database.run(
+        *(
+            f"ALTER TABLE {each} REPLICA IDENTITY FULL"
+            for each in ("plain", "parted_1", "by_index")
+        ),
+        *(each for each in advised_sql(output) if "SYSTEM" not in each),
+    )
     for table in tables:
         database.run(*on(table, WIDER_KEY))
 

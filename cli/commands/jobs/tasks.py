@@ -26,7 +26,7 @@ KINDS: Final = {
     "sql": "..records.sql",
 }
 # These options of the commands are not allowed as keys.
-NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name")
+NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name", "print-set-up")
 TABLES_KEY: Final = "tables"  # A capture has these arguments after its database.
 CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
 

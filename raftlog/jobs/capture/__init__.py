@@ -23,6 +23,7 @@ Running:
 What can go wrong:
     checks.py          finds all problems before a start
     requirements.py    PURE: the settings, rights and keys that are needed, with the SQL for each
+    set_up.py          the triggers that keep migrations working, from set_up.sql
     continuity.py      PURE: whether the slot and the WAL continue at the position
     upgrades.py        continues on the new server after `pg_upgrade`
     silent_changes.py  PURE: what changes rows without events

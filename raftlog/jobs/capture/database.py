@@ -118,7 +118,7 @@ class Server(NamedTuple):
     awaited_standbys: str | None  # `synchronized_standby_slots`, or None before PostgreSQL 17.
     may_replicate: bool
     may_create: bool
-    has_trigger: bool  # True if the database has the guide's set-up.
+    has_trigger: bool  # True if the database has the triggers of set_up.sql.
     service: str | None  # "rds" or "neon". These do not allow ALTER SYSTEM.
 
 
@@ -304,7 +304,7 @@ class Database:
         """Raises LockNotAvailable."""
         name = self._options.slot
         statement = f"ALTER PUBLICATION {name} ADD TABLE ONLY {table.root.quoted}"
-        if self.server().has_trigger:  # With the guide's set-up, the user need not own the table.
+        if self.server().has_trigger:  # With set_up.sql, the user need not own the table.
             statement = f"SELECT {name}.publish({sql.quote(table.root.quoted, self.connection)})"
         with suppress(psycopg.errors.UndefinedTable):  # A migration was faster.
             self._alter_publication(table.root.oid, statement)

@@ -16,7 +16,7 @@ NEW_PARTITIONS = (
     "it is partitioned and has no primary key, so while it is published, the UPDATEs and DELETEs "
     "of each new partition fail until that has REPLICA IDENTITY FULL"
 )
-SET_UP = "the set-up in `raftlog docs copy-a-database`"
+SET_UP = "the triggers that --print-set-up prints for a superuser"
 # How to switch on logical replication on the hosted services that allow no ALTER SYSTEM.
 WAL_LEVEL_ADVICE: dict[str | None, str] = {
     "rds": "set rds.logical_replication to 1 in its parameter group, and reboot the instance",
@@ -138,8 +138,8 @@ class Requirements:
                 problems[name] = f"{name}: {'; '.join(found)}".replace(";;", ";")
         return problems
 
-    def migration_risks(self, survey: Survey) -> Iterator[str]:
-        """Yield how the publication can make a later migration fail, and the SQL against it."""
+    def migration_risks(self, survey: Survey, *, is_first_start: bool) -> Iterator[str]:
+        """Yield how the publication can make a later migration fail, and how to prevent that."""
         alter = f"ALTER PUBLICATION {self._options.slot}"
         problems = self.problems(survey)
         tables = [table for name, table in survey.tables.items() if name not in problems]
@@ -149,22 +149,19 @@ class Requirements:
                 "without a key fail. To list the tables instead, which copies them again, "
                 f"run {alter} SET TABLE {_publication_list(tables)};"
             )
-        if self._server.has_trigger:
+        if self._server.has_trigger or not is_first_start:
             return
-        # FULL conflicts with a virtual column, and would take away a key that is only an index.
-        unsuited = [table for table in tables if table.virtual or table.root.identity == "i"]
-        parts = [part for table in tables if table not in unsuited for part in table.parts]
-        if keyed := [part for part in parts if part.identity != "f"]:
+        if any(part.identity != "f" for table in tables for part in table.parts):
             yield (
-                "a migration that drops a primary key and then updates rows fails in a published "
-                "table. To prevent that, at the cost of more WAL, "
-                f"run {_identity_sql(keyed, 'FULL')}"
+                "a migration that drops the key of a published table and then updates rows fails. "
+                f"Begin it by giving that table REPLICA IDENTITY FULL, or use {SET_UP}"
             )
-        for table in unsuited:
-            yield (
-                f"{table.name}: a migration that drops its key and then updates rows fails, "
-                f"unless it begins with {alter} DROP TABLE {_publication_list([table])};"
-            )
+        for table in tables:
+            if table.virtual:  # FULL conflicts with a virtual column.
+                yield (
+                    f"{table.name}: because of its virtual column, begin such a migration with "
+                    f"{alter} DROP TABLE {_publication_list([table])};"
+                )
 
     def unmatched_exclusions(self, survey: Survey) -> list[str]:
         columns = [
@@ -244,7 +241,7 @@ class Requirements:
                 f"ALTER PUBLICATION {name} DROP TABLE ONLY {table.root.quoted};"
             )
         if self._server.has_trigger:
-            return  # The guide's set-up lets the user publish any table.
+            return  # set_up.sql lets the user publish any table.
         may_change = self._server.may_create if publication is None else publication.is_owned
         if table.membership_oid is None and _has_unsafe_partitions(table):
             create = f"CREATE PUBLICATION {name} WITH ({self._publication_options}); "

@@ -29,7 +29,6 @@ from .database import Database, Server
 from .losses import Loss
 from .options import CaptureOptions, distinct_topic, usual_topic
 from .progress import Progress
-from .requirements import SET_UP
 from .state import VERSION, Identity, State, TableState
 from .topics import (
     ensure_definitions_topic,
@@ -126,11 +125,9 @@ class Starter:
             self._progress.say(
                 f"{name} is not named or is excluded, so its topic gets no more changes"
             )
-        risks = list(requirements_of(options, database, server).migration_risks(survey))
-        for risk in risks:
+        requirements = requirements_of(options, database, server)
+        for risk in requirements.migration_risks(survey, is_first_start=not state.position.lsn):
             self._progress.say(risk)
-        if risks and not server.has_trigger:
-            self._progress.say(f"to protect all migrations, also of later tables, use {SET_UP}")
 
     def _refusal(self, problems: list[str]) -> ClientError:
         """Return the error for these problems. If they are too long for it, each gets a line."""

@@ -1,0 +1,43 @@
+"""The SQL that `raftlog capture --print-set-up` prints: set_up.sql, with a capture's names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from importlib.resources import files
+
+from psycopg import sql
+
+from raftlog.admin.queries.partitions import is_pattern
+from raftlog.client.errors import InvalidArgument
+from raftlog.version import VERSION
+
+from .connections import parse_url
+from .options import SCHEMA_DEFAULT, CaptureOptions
+
+
+def set_up_sql(options: CaptureOptions) -> str:
+    """Return the set-up as one transaction, without connecting. Raises InvalidArgument."""
+    user = parse_url(options.url).get("user")
+    if not user:
+        raise InvalidArgument(
+            "--print-set-up needs the capture's user in the URL, as in postgresql://cdc@db/shop"
+        )
+    template = files(__package__).joinpath("set_up.sql").read_text(encoding="utf-8")
+    return template.format(
+        version=VERSION,
+        slot=options.slot,
+        user=sql.Identifier(user).as_string(),
+        schemas=", ".join(map(_literal, _schemas_of(options.tables))),
+    )
+
+
+def _schemas_of(tables: Iterable[str]) -> list[str]:
+    # A pattern for schemas could match those of PostgreSQL itself, or of its extensions.
+    schemas = (table.partition(".")[0] for table in tables)
+    return sorted({SCHEMA_DEFAULT if is_pattern(schema) else schema for schema in schemas})
+
+
+def _literal(text: str) -> str:
+    """Return a string for the body of a function, which `$$` would end."""
+    escaped = text.replace("\\", "\\\\").replace("'", "''").replace("$", "\\x24")
+    return f"E'{escaped}'"
