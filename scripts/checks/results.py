@@ -20,6 +20,7 @@ class Result(NamedTuple):
     outcome: Outcome
     duration_s: float = 0.0  # With its fixtures.
     reason: str = ""  # Why it was skipped.
+    cpu_s: float = 0.0  # With its fixtures and child processes.
 
 
 def append(path: Path, result: Result) -> None:

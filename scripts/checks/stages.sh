@@ -5,10 +5,18 @@ begin_stages() {
   mkdir -p "$1"
   work=$(cd "$1" && pwd)
   failed=0
+  began_cpu_s=$(machine_cpu_s)
   : >"$work/times"
   touch "$work/passed"
   trap report EXIT
   trap 'exit 130' INT TERM
+}
+
+# Nodes and databases detach themselves, so the shell's own count would miss them.
+machine_cpu_s() {  # prints for how long the processors have been busy
+  local user nice system irq softirq
+  read -r _ user nice system _ _ irq softirq _ </proc/stat
+  echo $(((user + nice + system + irq + softirq) / $(getconf CLK_TCK)))
 }
 
 print_time() {  # print_time SECONDS TEXT
@@ -19,6 +27,7 @@ report() {
   echo
   cat "$work/times"
   print_time "$SECONDS" "in all"
+  print_time $(($(machine_cpu_s) - began_cpu_s)) "of CPU time on this machine"
   if [[ -e "$work/results" ]]; then verdict summary || exit 1; fi
 }
 

@@ -3,7 +3,8 @@
 Usage, in scripts/: python -m checks.verdict ACTION
   run COMMAND…  run tests by this command, and repeat each failed one once, alone
   complete      fail if a test function has not run, unless it is listed as outside CI
-  summary       name the failed, flaky and unexpectedly skipped tests, and count all;
+  summary       name the files that took the most CPU time;
+                name the failed, flaky and unexpectedly skipped tests, and count all;
                 write how long each file took into durations.txt, beside the results
 """
 
@@ -13,7 +14,7 @@ import os
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from checks.results import Result
 FLAKY_MAX: Final = 3
 REPEATS_MAX: Final = 10  # More failures are no accident, and repeating them could take hours.
 DURATION_S_MIN: Final = 60  # The order of quicker files does not matter.
+DEAREST_FILES: Final = 10
 # These skips are cells of a table that can't exist. All others mean that something is not tested.
 EXPECTED_SKIPS: Final = ("does not offer it",)
 
@@ -92,11 +94,22 @@ def summarize(path: Path) -> bool:
     return is_ok
 
 
-def store_durations(path: Path) -> None:
-    durations_s: dict[str, float] = {}
+def _sums_by_file(path: Path, seconds_of: Callable[[Result], float]) -> Counter[str]:
+    sums: Counter[str] = Counter()
     for result in results.latest(path):
-        file = result.test.partition("::")[0]
-        durations_s[file] = durations_s.get(file, 0) + result.duration_s
+        sums[result.test.partition("::")[0]] += seconds_of(result)
+    return sums
+
+
+def print_dearest_files(path: Path) -> None:
+    cpu_s = _sums_by_file(path, lambda result: result.cpu_s)
+    print(f"the tests took {cpu_s.total():.0f} s of CPU time, and these files the most:")
+    for file, seconds in cpu_s.most_common(DEAREST_FILES):
+        print(f"{seconds:6.0f} s  {file}")
+
+
+def store_durations(path: Path) -> None:
+    durations_s = _sums_by_file(path, lambda result: result.duration_s)
     lines = [
         f"{duration_s:.0f} {file}\n"
         for file, duration_s in sorted(durations_s.items())
@@ -117,6 +130,7 @@ def main(arguments: list[str]) -> bool:
             return is_complete(path)
         case ["summary"]:
             store_durations(path)
+            print_dearest_files(path)
             return summarize(path)
     sys.exit(__doc__)
 

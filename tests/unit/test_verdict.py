@@ -66,6 +66,20 @@ def test_a_failure_is_repeated_once_and_a_later_run_leaves_out_what_has_passed(p
     assert [result.outcome for result in results.latest(path)] == ["passed", "flaky"]
 
 
+@pytest.mark.parametrize("options", [[], WORKER], ids=["alone", "worker"])
+def test_the_cpu_time_of_a_file_includes_its_child_processes(path, capsys, options):
+    write_tests("")
+    Path("spin.py").write_text("import time\nwhile time.process_time() < 0.3: pass")
+    Path("tests/test_b.py").write_text(
+        "import subprocess, sys\ndef test_child(): subprocess.run([sys.executable, 'spin.py'])"
+    )
+    assert verdict.run(path, [*PYTEST, *options])
+    cpu_s = {each.test: each.cpu_s for each in results.read(path)}
+    assert cpu_s["tests/test_b.py::test_child"] > 0.25
+    verdict.print_dearest_files(path)
+    assert capsys.readouterr().out.splitlines()[-2].endswith("s  tests/test_b.py")
+
+
 def test_a_halved_function_keeps_a_case_and_leaves_the_rest_to_soak(path):
     inventory.SHORT.touch()
     write_tests(
