@@ -15,6 +15,14 @@ from raftlog.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually
 
+# A JVM that lives for seconds spends most of its CPU time on optimizing and verifying its code.
+JAVA = (
+    "java",
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UseSerialGC",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+)
 OLD_AUTHORIZER = "kafka.security.auth.SimpleAclAuthorizer"
 
 
@@ -31,11 +39,12 @@ def running_kafka(directory: Path) -> Iterator[str]:
         f"listeners=PLAINTEXT://{broker},CONTROLLER://{controller}\n"
         f"controller.listener.names=CONTROLLER\nlog.dirs={(directory / 'data').as_posix()}\n"
         "offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n"
+        "offsets.topic.num.partitions=3\n"
         "transaction.state.log.min.isr=1\ntransaction.state.log.num.partitions=1\n"
         "share.coordinator.state.topic.replication.factor=1\n"
         "share.coordinator.state.topic.min.isr=1\nshare.coordinator.state.topic.num.partitions=1\n"
     )
-    java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "-cp", classpath]
+    java = [*JAVA, "-Xmx400m", "-cp", classpath]
     arguments = ["format", "--cluster-id", "5Dh3HEs2SNSSjK05fkaCzQ", "--config", str(config)]
     subprocess.run([*java, "kafka.tools.StorageTool", *arguments], check=True, capture_output=True)
     with _running([*java, "kafka.Kafka", str(config)], directory / "kafka.log"):

@@ -27,7 +27,9 @@ def seeds(*numbers: int, short: int, long: int | None = None) -> list[object]:
             return [pytest.mark.long]
         return [pytest.mark.soak]
 
+    # Without a TEST_SEED, the further seeds never run, and collecting thousands of them is slow.
+    chosen = range(*numbers) if "TEST_SEED" in os.environ else range(*numbers)[:long]
     return [
         pytest.param(SEED + seed, marks=[pytest.mark.seeded, *marks(place)])
-        for place, seed in enumerate(range(*numbers))
+        for place, seed in enumerate(chosen)
     ]

@@ -22,6 +22,8 @@ WAIT_S: Final = 120.0 * PATIENCE
 CATCH_UP_S: Final = 10.0 * PATIENCE
 PAUSE_S_MIN = 0.005
 PAUSE_S_MAX = 0.2
+REST_PER_CPU_S: Final = 10
+REST_S_MAX: Final = 0.5
 
 # Settings with which a node that gets no processor for a while is not taken for dead.
 PATIENT: Final = {
@@ -51,6 +53,7 @@ def eventually(
     pause_s = PAUSE_S_MIN
     while True:
         problem = None
+        began_cpu_s = time.thread_time()
         try:
             if found := condition():
                 return found
@@ -58,7 +61,9 @@ def eventually(
             problem = error
         if time.monotonic() > deadline_s:
             raise GaveUp(f"gave up after waiting {timeout_s:.0f} s for {what}") from problem
-        time.sleep(pause_s)
+        # A condition that runs a command must leave the processor to the work that it waits for.
+        rest_s = REST_PER_CPU_S * (time.thread_time() - began_cpu_s)
+        time.sleep(max(pause_s, min(rest_s, REST_S_MAX)))
         pause_s = min(1.2 * pause_s, PAUSE_S_MAX)
 
 

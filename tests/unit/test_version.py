@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -93,10 +94,18 @@ def test_damaged_files_of_git_leave_the_commit_unknown(tree: Path, content: byte
     assert release_text(find_commit(tree / "raftlog")) == f"raftlog {VERSION} (commit unknown)"
 
 
-def build_wheel(source: Path, output: Path) -> Path:
-    """Build a wheel as pip does, unpack it, and return its folder `raftlog`."""
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir"]
-    subprocess.run([*pip, output, source], check=True)
+def build(kind: str, source: Path, output: Path, tools: Path) -> None:
+    """Call the build backend as pip does, with nothing else to import."""
+    program = (
+        f"import sys; sys.path.insert(0, {str(tools)!r}); "
+        f"from setuptools import build_meta; build_meta.build_{kind}({str(output)!r})"
+    )
+    subprocess.run([sys.executable, "-I", "-S", "-c", program], cwd=source, check=True)
+
+
+def build_wheel(source: Path, output: Path, tools: Path) -> Path:
+    """Build a wheel, unpack it, and return its folder `raftlog`."""
+    build("wheel", source, output, tools)
     with zipfile.ZipFile(output / f"raftlog-{VERSION}-py3-none-any.whl") as wheel:
         wheel.extractall(output)
     return output / "raftlog"
@@ -105,32 +114,32 @@ def build_wheel(source: Path, output: Path) -> Path:
 @needs_git
 @pytest.mark.long
 def test_wheels_and_source_distributions_have_the_commit(tree: Path, tmp_path: Path) -> None:
-    for name in ("raftlog", "cli"):
-        ignored = shutil.ignore_patterns("__pycache__", "commit.txt")
-        shutil.copytree(ROOT / name, tree / name, ignore=ignored, dirs_exist_ok=True)
+    tools = tmp_path / "tools"
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
+    subprocess.run([*pip, tools, "setuptools>=77"], check=True)
+    # A few modules are enough here. scripts/wheel builds the whole package.
+    settings = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
+    without_subpackages = re.sub(r'(?m)^    "raftlog(_cli)?\.[\w.]+",\n', "", settings)
+    (tree / "pyproject.toml").write_text(without_subpackages, encoding="utf-8")
+    for module in (ROOT / "raftlog").glob("*.py"):
+        shutil.copy(module, tree / "raftlog")
     for name in ("README.md", "LICENSE"):
         shutil.copy(ROOT / name, tree)
     shutil.copy(ROOT / ".gitignore", tree)
-    assert find_commit(build_wheel(tree, tmp_path / "without git")) is None
+    assert find_commit(build_wheel(tree, tmp_path / "without git", tools)) is None
 
     commit = commit_all(tree)
     earlier_build = tree / "build" / "lib"
     (earlier_build / "raftlog" / "removed.py").touch()
     (earlier_build / "raftlog_cli" / "removed.py").touch()
     (earlier_build / "raftlog" / "ids.py").write_text("# Newer than its source.\n")
-    package = build_wheel(tree, tmp_path / "from a clone")
+    package = build_wheel(tree, tmp_path / "from a clone", tools)
     assert find_commit(package) == commit
     assert list(package.parent.rglob("removed.py")) == []
     assert (package / "ids.py").read_bytes() == (tree / "raftlog" / "ids.py").read_bytes()
 
-    tools = tmp_path / "tools"
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
-    subprocess.run([*pip, tools, "setuptools>=77"], check=True)
-    program = (
-        f"import sys; sys.path.insert(0, {str(tools)!r}); "
-        "from setuptools.build_meta import build_sdist; build_sdist('dist')"
-    )
-    subprocess.run([sys.executable, "-I", "-S", "-c", program], cwd=tree, check=True)
+    build("sdist", tree, tree / "dist", tools)
     assert git(tree, "status", "--porcelain") == ""
-    sdist = tree / "dist" / f"raftlog-{VERSION}.tar.gz"
-    assert find_commit(build_wheel(sdist, tmp_path / "from an sdist")) == commit
+    shutil.unpack_archive(tree / "dist" / f"raftlog-{VERSION}.tar.gz", tmp_path)
+    sdist = tmp_path / f"raftlog-{VERSION}"
+    assert find_commit(build_wheel(sdist, tmp_path / "from an sdist", tools)) == commit

@@ -56,6 +56,7 @@ from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
+from tests.kafka_node import JAVA
 
 T0 = 1_700_000_000_000
 BATCHES = 60
@@ -121,7 +122,7 @@ def dump_log(directory: Path) -> str:
         pytest.skip("kafka-dump-log needs java and KAFKA_CLASSPATH")
     files = sorted(str(path) for path in directory.glob("0*"))
     command = [
-        "java",
+        *JAVA,
         "-cp",
         classpath,
         "org.apache.kafka.tools.DumpLogSegments",
@@ -308,7 +309,7 @@ def read_coordinator_records(
     path = directory / "00000000000000000000.log"
     path.write_bytes(encode_batch([Record(index, T0, *pair) for index, pair in enumerate(pairs)]))
     command = [
-        "java",
+        *JAVA,
         "-cp",
         classpath,
         "org.apache.kafka.tools.DumpLogSegments",

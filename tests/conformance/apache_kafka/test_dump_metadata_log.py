@@ -27,6 +27,7 @@ from raftlog.quorum.voter import Voter
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 from raftlog.slices import at_once
 from raftlog.storage.disk.files import OsFiles
+from tests.kafka_node import JAVA
 
 TOPICS = 30
 
@@ -90,7 +91,7 @@ def write_metadata(directory: Path) -> None:
 
 def dump(path: Path, classpath: str) -> str:
     command = [
-        "java",
+        *JAVA,
         "-cp",
         classpath,
         "org.apache.kafka.tools.DumpLogSegments",

@@ -23,6 +23,8 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from tests.kafka_node import JAVA
+
 sys.path.insert(0, str(Path(__file__).parents[2] / "released"))
 
 from make_data import fill_access, fill_groups, fill_transactions, records
@@ -188,10 +190,8 @@ def test_to_apache_kafka_and_back(tmp_path: Path) -> None:
         ) as file:
             file.writelines(f"{name}={value}\n" for name, value in SETTINGS.items())
     java = (
-        "java",
+        *JAVA,
         "-Xmx800m",
-        "-XX:TieredStopAtLevel=1",
-        "-XX:+UseSerialGC",
         "-cp",
         os.environ["KAFKA_CLASSPATH"],
         "kafka.Kafka",

@@ -20,6 +20,7 @@ from raftlog_cli.main import run
 from raftlog.network.listener import OsNetwork
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
+from tests.kafka_node import JAVA
 from tests.simulation.cluster.mirror_runs import MIRROR_ID, batch_of, empty, produce_fields
 from tests.simulation.cluster.records import Seen
 from tests.unit.datadir.test_migration import prepare, running
@@ -92,7 +93,7 @@ def test_apache_kafka_serves_mirror_topics(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     port = asyncio.run(fill(prepare(tmp_path / "node")))
-    java = ("java", "-Xmx500m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+    java = (*JAVA, "-Xmx500m")
     settings = migrate(tmp_path / "node", capsys)["settings"]
     command = [*java, "-cp", os.environ["KAFKA_CLASSPATH"], "kafka.Kafka", settings]
     client = {"bootstrap.servers": f"127.0.0.1:{port}", "log_level": 0}

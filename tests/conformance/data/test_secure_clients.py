@@ -37,6 +37,7 @@ from joserfc.jwk import KeySet, RSAKey
 from raftlog.errors import RaftlogError
 from raftlog.local.security.authority import Authority
 from raftlog.testing import Cluster, Snapshot
+from tests.kafka_node import JAVA
 
 TIMEOUT_S = 120.0
 PASSWORD = "anna's secret"
@@ -287,7 +288,7 @@ def java(safe: Safe, tool: str, mechanism: str, *arguments: str) -> str:
         f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.files={token}",
     ]
     command = [
-        "java",
+        *JAVA,
         *allowed,
         "-cp",
         classpath,
