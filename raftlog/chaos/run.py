@@ -19,7 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.connected import connect
 from raftlog.admin.elections import ElectionAdmin
@@ -29,7 +29,6 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session, parse_servers
 
-from .checking.histories import Verdict
 from .client_base import copy_topic
 from .cluster import ChaosCluster, rack_of
 from .faults import Faults, named
@@ -41,6 +40,9 @@ from .options import Options
 from .scenario import Scenario
 from .timeline import NS_PER_S, Event, Resumption, Timeline
 from .watch import TopicWatch
+
+if TYPE_CHECKING:
+    from .checking.histories import Verdict
 
 TOPIC: Final = "chaos"
 PARTITIONS: Final = 6

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftlog.admin.queries.configs import broker_report
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
 from raftlog.errors import StorageError
 from raftlog.protocol.aside_report import CONFIG_NAME, AsideReport, Kept, StrayLog
 
 from .facts import Damage, Facts, SetAside
+
+if TYPE_CHECKING:
+    from raftlog.client.brokers import Brokers
+    from raftlog.client.session import Session
 
 
 def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> list[SetAside]:

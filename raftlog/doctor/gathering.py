@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.admin.acls import Acl, AclAdmin
 from raftlog.admin.connected import connect
@@ -56,7 +56,6 @@ from raftlog.ids import (
 )
 from raftlog.pipeline.assessment import assess_jobs
 from raftlog.pipeline.owners import Pipeline
-from raftlog.pipeline.status import JobStatus
 from raftlog.system.clocks import wall_ms
 
 from .aside import set_aside_in_cluster
@@ -91,6 +90,9 @@ from .reading import (
     rebalances_of,
     stopped_groups,
 )
+
+if TYPE_CHECKING:
+    from raftlog.pipeline.status import JobStatus
 
 # The share of the timeout to wait for a broker that hangs. Later requests skip that broker.
 PROBE_SHARE: Final = 0.4

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from raftlog.admin.queries.configs import broker_report
-from raftlog.client.brokers import Brokers
 from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
+
+if TYPE_CHECKING:
+    from raftlog.client.brokers import Brokers
 
 
 def health_reports(brokers: Brokers) -> dict[int, HealthReport]:

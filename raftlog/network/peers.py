@@ -70,8 +70,7 @@ class PeerConnection:
     def __init__(self, protocol: _PeerProtocol, client_id: str | None) -> None:
         self._protocol = protocol
         self._client_id = client_id
-        # The lowest and highest version of each API that the node has.
-        self.versions: Mapping[int, tuple[int, int]] = {}
+        self._versions: Mapping[int, tuple[int, int]] = {}
         self._background = BackgroundTasks()
 
     @classmethod
@@ -124,10 +123,15 @@ class PeerConnection:
         """`ip:port` of the node."""
         return self._protocol.peer
 
+    @property
+    def versions(self) -> Mapping[int, tuple[int, int]]:
+        """The lowest and highest version of each API that the node has."""
+        return self._versions
+
     def version_of(self, api_key: int) -> int:
         """Return the highest version that both nodes have. Raises UnsupportedVersion."""
         ours = API_VERSIONS.get(api_key)
-        theirs = self.versions.get(api_key)
+        theirs = self._versions.get(api_key)
         if ours is not None and theirs is not None:
             our_min, our_max = ours
             their_min, their_max = theirs
@@ -242,7 +246,7 @@ class PeerConnection:
             if not refused:
                 if code:
                     raise PeerUnreachable(f"{self.peer} answered ApiVersions with {code.name}")
-                self.versions = versions
+                self._versions = versions
                 return
             _, their_max = versions.get(ApiKey.API_VERSIONS, (0, 0))
             version = min(version - 1, their_max)

@@ -177,5 +177,7 @@ def why_unread(brokers: Brokers, topic: str) -> str | None:
 
 def _config(brokers: Brokers, topic: str, name: str) -> str:
     """Return the value of a topic's setting, or an empty string if the cluster reports none."""
-    configs = describe_configs(brokers, Resource(TOPIC, topic), [name])
-    return next((str(config.value) for config in configs if config.name == name), "")
+    for config in describe_configs(brokers, Resource(TOPIC, topic), [name]):
+        if config.name == name:
+            return str(config.value)
+    return ""

@@ -82,8 +82,10 @@ class Scanner:
 
     def epoch_before(self, partition: int, offset: int) -> int | None:
         """Return the leader epoch of `offset - 1`, if the last call of `chunks` has read it."""
-        epochs = self._epochs.get(partition, {})
-        return next((epoch for epoch, offsets in epochs.items() if offset - 1 in offsets), None)
+        for epoch, offsets in self._epochs.get(partition, {}).items():
+            if offset - 1 in offsets:
+                return epoch
+        return None
 
     def is_compacted(self, offsets: Offsets) -> bool:
         """True if the last call of `chunks` has met compaction at these offsets, or after them."""

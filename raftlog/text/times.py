@@ -285,8 +285,10 @@ def _is_day(digits: str) -> bool:
 
 def _unit_of(number: int) -> str | None:
     """Return the unit in which a number is a time from 1973 to 5138, or None if it is too small."""
-    units = reversed(UNITS_OF_NUMBERS.items())
-    return next((name for name, unit in units if number >= unit.number_min), None)
+    for name, unit in reversed(UNITS_OF_NUMBERS.items()):
+        if number >= unit.number_min:
+            return name
+    return None
 
 
 def _of_number(digits: str) -> int:

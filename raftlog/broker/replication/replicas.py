@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.controller_channel import ControllerRequests
@@ -94,11 +94,13 @@ from raftlog.protocol.control_records import encode_end_marker
 from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
 from raftlog.storage.compaction.cleaner import LogCleaner
-from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.directories.hung_disks import HungDiskWatch
-from raftlog.storage.log.appending import Appended
-from raftlog.storage.manager import LogManager
 from raftlog.version import RELEASE
+
+if TYPE_CHECKING:
+    from raftlog.storage.directories.directory import LogDirectory
+    from raftlog.storage.log.appending import Appended
+    from raftlog.storage.manager import LogManager
 
 # A coordinator must know whether its records were committed. Its clients stop waiting sooner.
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
@@ -139,7 +141,7 @@ class ReplicaManager:
         self._on_disk_failure = on_disk_failure
         # Called when a log directory goes offline and the node continues with the others.
         self.on_directory_failure: Callable[[], None] = lambda: None
-        self.disk_failed = False
+        self._disk_failed = False
         self._checkpoint_due_ms = 0
         # A write can outlive its connection, while a thread opens its batch or the fast path holds
         # it. It must not reach a log that is closing, whose refusal would count as a disk failure.
@@ -311,13 +313,13 @@ class ReplicaManager:
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         await self._fetch_service.close()
-        if not self.disk_failed:
+        if not self._disk_failed:
             await self.checkpoint_high_watermarks()
 
     def abandon(self) -> None:
         """Stop like a crash: write and answer nothing more."""
         self._is_stopped = True
-        self.disk_failed = True
+        self._disk_failed = True
         self._roles.abandon()
         self._leaders.abandon()
         self.replica_reads.close()
@@ -331,6 +333,10 @@ class ReplicaManager:
         self._syncs.cancel()
 
     # --- The cluster image ---
+
+    @property
+    def disk_failed(self) -> bool:
+        return self._disk_failed
 
     @property
     def image(self) -> MetadataImage:
@@ -748,7 +754,7 @@ class ReplicaManager:
         Coordinators still read for a moment after `abandon`. Such an error must not take a log
         directory offline.
         """
-        if self.disk_failed:
+        if self._disk_failed:
             return KafkaStorageError(str(error))
         return self.storage_failed(partition, error)
 
@@ -878,7 +884,7 @@ class ReplicaManager:
         for partition in led:
             self._roles.tell_listeners(partition, Change.FOLLOWS, True)
         if not self._logs.can_continue:
-            self.disk_failed = True
+            self._disk_failed = True
             self._roles.freeze()
             if self._on_disk_failure is not None:
                 self._on_disk_failure(str(directory.failure))
@@ -975,7 +981,7 @@ class ReplicaManager:
         )
 
     async def _free_space(self) -> None:
-        if not self.disk_failed:
+        if not self._disk_failed:
             await self._delete_old_segments()
             # If the node has to stop, `raftlog disk free` deletes only records below these.
             await self.checkpoint_high_watermarks()
@@ -1006,7 +1012,7 @@ class ReplicaManager:
         async def repeat() -> None:
             while True:
                 await self._clock.sleep_ms(interval_ms)
-                if self.disk_failed:
+                if self._disk_failed:
                     return
                 await action()
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
 from itertools import count, islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.background import lasting
 from raftlog.broker.replication.disks.directory_assignments import Replica
@@ -50,8 +50,10 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.storage.log.log import Log
-from raftlog.storage.manager import LogManager
+
+if TYPE_CHECKING:
+    from raftlog.storage.log.log import Log
+    from raftlog.storage.manager import LogManager
 
 # The logs that `apply` itself creates or deletes. One takes 0.3 ms, or 2 ms on a busy disk.
 LOGS_PER_IMAGE_MAX: Final = 8

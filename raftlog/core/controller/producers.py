@@ -12,7 +12,7 @@ from raftlog.core.controller.brokers import check_broker_epoch
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ErrorCode, error_for
+from raftlog.errors import ApiError, ErrorCode, error_for
 
 BLOCK_SIZE: Final = 1000
 PRODUCER_ID_END: Final = 2**63 - 1
@@ -28,7 +28,8 @@ def decide_allocate_producer_ids(
     check_broker_epoch(image, request.broker_id, request.broker_epoch)
     start = image.next_producer_id
     if start > PRODUCER_ID_END - BLOCK_SIZE:
-        raise error_for(ErrorCode.unknown_server_error, "Exhausted all producerIds")
+        exhausted: ApiError = error_for(ErrorCode.unknown_server_error, "Exhausted all producerIds")
+        raise exhausted
     record = r.ProducerIdsRecord(
         broker_id=request.broker_id,
         broker_epoch=request.broker_epoch,

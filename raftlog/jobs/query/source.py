@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache, partial
+from typing import TYPE_CHECKING
 
 import numpy as np
 import pyarrow as pa
@@ -14,7 +15,6 @@ from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
 from raftlog.records.schemas.declared_types import Place, text_of_place
-from raftlog.records.schemas.registry import SchemaRegistry
 from raftlog.records.schemas.registry_access import HiddenRegistry
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION
@@ -35,6 +35,9 @@ from .source_types import SourceTypes, captured_columns, dropped_columns
 from .step_header import dropped_by_query
 from .uses import Uses
 from .widening import Widening
+
+if TYPE_CHECKING:
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 
 class Widened(Exception):

@@ -335,8 +335,11 @@ def found_cluster_id(directory: Path) -> str | None:
 
 def first_cluster_id(nodes: Iterable[Mapping[str, str]]) -> str | None:
     """Return the first cluster id in the log directories that these settings name, or None."""
-    directories = (path for settings in nodes for path in log_directories(settings))
-    return next(filter(None, map(found_cluster_id, directories)), None)
+    for settings in nodes:
+        for directory in log_directories(settings):
+            if cluster_id := found_cluster_id(directory):
+                return cluster_id
+    return None
 
 
 def remembered_cluster_id(config: Path) -> str | None:

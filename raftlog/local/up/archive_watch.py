@@ -53,7 +53,8 @@ def _reported_problem(brokers: Brokers) -> str | None:
 
     reports = [report for report in archive_reports(brokers).values() if report is not None]
     problems = [each for report in reports if not report.is_read_only for each in report.problems]
-    errors = (
-        each.error for kind in (REFUSED, FULL, CLAIM) for each in problems if each.kind == kind
-    )
-    return next(errors, None)
+    for kind in (REFUSED, FULL, CLAIM):
+        for problem in problems:
+            if problem.kind == kind:
+                return problem.error
+    return None

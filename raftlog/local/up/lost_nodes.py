@@ -277,8 +277,10 @@ def _gone(
     image = max(images, key=lambda image: image.offset, default=None)
     if image is None or not image.brokers:
         return sorted(suspects & expected)
-    partitions = [each for topic in image.topics.values() for each in topic.partitions.values()]
-    needed = {node_id for partition in partitions for node_id in partition.replicas}
+    needed: set[int] = set()
+    for topic in image.topics.values():
+        for partition in topic.partitions.values():
+            needed.update(partition.replicas)
     _, controllers = _quorum(directory, found)
     needed |= controllers.keys() & image.brokers.keys()
     return sorted(suspects & needed)

@@ -94,8 +94,10 @@ class ShareFetcher:
             return f"no leader of {sessions.key(min(self._plan[None]))} can be reached"
         if any(map(sessions.is_slow, sessions.asking)):
             return "a leader does not answer"
-        errors = (str(error) for address, error in self._failures.items() if address in self._plan)
-        return next(errors, None)
+        for address, error in self._failures.items():
+            if address in self._plan:
+                return str(error)
+        return None
 
     def next(self, wait_s: float, *, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if none arrive in time. Raises ClientError."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.batch_validator import openers
@@ -69,7 +69,9 @@ from raftlog.protocol.produce import (
 from raftlog.server.authorization.access import Access
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import Api, Charge, answers
-from raftlog.storage.log.appending import Appended
+
+if TYPE_CHECKING:
+    from raftlog.storage.log.appending import Appended
 
 LEADER_HINTS_FROM: Final = 10  # The version that added the new leader to errors (KIP-951).
 ZSTD_FROM: Final = 7  # KIP-110.

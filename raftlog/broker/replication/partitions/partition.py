@@ -11,10 +11,9 @@ here.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftlog.broker.replication.partitions.purgatory import (
     CommittedBytes,
@@ -73,6 +72,9 @@ from raftlog.protocol.batches import CheckedBatch
 from raftlog.storage.log.appending import Appended, AppendOrigin
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads import timestamps
+
+if TYPE_CHECKING:
+    import asyncio
 
 OK: Final = ErrorCode.none
 READ_COMMITTED: Final = Isolation.READ_COMMITTED

@@ -165,11 +165,14 @@ class ColumnChoice:
 
         Otherwise, only add columns.
         """
-        takes_best = growth.best == growth.additive or (
-            self._is_young() and self._obstacle(growth.best) is None
-        )
-        self._adopt(growth.best if takes_best else growth.additive)
-        for outer, old, new in growth.declared_renamings + ([] if takes_best else growth.renamings):
+        needs_rewrite = growth.best != growth.additive
+        if not needs_rewrite or (self._is_young() and self._obstacle(growth.best) is None):
+            self._adopt(growth.best)
+            not_renamed = growth.declared_renamings
+        else:
+            self._adopt(growth.additive)
+            not_renamed = growth.declared_renamings + growth.renamings
+        for outer, old, new in not_renamed:
             self._warn_once(
                 f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
                 f"{new}; the old column stays, but gets no new values"

@@ -405,9 +405,9 @@ class ClassicGroup(Struct):
         protocols that are not in use.
         """
         # A static member is found by its instance id, because the record may change its member id.
-        known = {
-            member.group_instance_id or member.member_id: member for member in self.members.values()
-        }
+        known = {}
+        for member in self.members.values():
+            known[member.group_instance_id or member.member_id] = member
 
         self.members = {}
         self.static_members = {}

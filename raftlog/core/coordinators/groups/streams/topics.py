@@ -151,12 +151,9 @@ class _Counts:
         repartition = {
             info.name for each in self._topology.subtopologies for info in each.repartition_sources
         }
-        joined = [
-            names
-            for each in self._topology.subtopologies
-            for names in each.copartitioned()
-            if names
-        ]
+        joined: list[frozenset[str]] = []
+        for each in self._topology.subtopologies:
+            joined += [names for names in each.copartitioned() if names]
         for names in joined:
             internal = names & repartition
             # External topics decide the count. Without any, the internal topics decide whose count
