@@ -25,6 +25,7 @@ NOW_MS = 9000
         ({"topic_id": "b"}, Reason.RECREATED, 5),
         ({"topic_id": "b", "shared_end": 9}, Reason.NOT_MIRRORED, 9),
         ({"epoch_end": EpochEnd(3, 8), "offsets": range(9)}, Reason.TRUNCATED, 8),
+        ({"epoch_end": EpochEnd(3, 0), "offsets": range(20)}, Reason.TRUNCATED, 0),
         ({"epoch_end": EpochEnd(-1, -1)}, Reason.UNKNOWN_EPOCH, 10),
         ({"offsets": range(9)}, Reason.SHORT, 9),
         ({"tail": Tail("y", is_compacted=True)}, Reason.REPLACED, 10),

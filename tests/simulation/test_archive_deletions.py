@@ -518,8 +518,7 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(
 
 
 @pytest.mark.parametrize("seed", seeds(100, short=1, long=1))
-# The scene does not retry a request, so only the steps may change the leader.
-@on_stage(3, auto_leader_rebalance_enable="false")
+@on_stage(3)
 async def test_no_record_is_lost_while_tiered_storage_is_switched_at_random(
     scene: Scene, seed: int
 ) -> None:

@@ -11,17 +11,20 @@ from unittest import mock
 import pytest
 
 from raftlog import Admin, ClientError, Record
+from raftlog.client.errors import Unreachable
 from raftlog.client.session import Session
 from raftlog.core.metadata.entities import Partition
 from raftlog.ids import TopicPartition
 from raftlog.jobs.sink import sink as sinks
 from raftlog.jobs.sink.stores import delta
 from raftlog.records.reading.reader import Events, Reader, Selection
+from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.restored import in_kit
 from tests.tables.lakes import Lake
+from tests.tables.sink_runs import follow
 from tests.waiting import WAIT_S
 
 TOPIC = "orders"
@@ -127,6 +130,35 @@ def test_a_running_sink_notices_a_quick_unclean_election(lake: Lake, election: E
             status=1,
         )
     assert "has lost the offsets 2 to 3" in error
+    assert lake.column() == [1, 2, 3, 4]
+
+
+def test_after_an_outage_a_running_sink_notices_other_records_with_the_same_end(
+    lake: Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = tmp_path / "data"
+    with Cluster(nodes=1, directory=str(data)) as cluster:
+        cluster.create_topic(TOPIC)
+        produce(cluster, 1, 2)
+        cluster.stop(1)
+        earlier = shutil.copytree(data, tmp_path / "earlier")
+        cluster.restart(1)
+        produce(cluster, 3, 4)
+
+        def go_down() -> None:
+            cluster.stop(1)
+            # The client would report this only after its timeout.
+            monkeypatch.setattr(TableClient, "find", mock.Mock(side_effect=Unreachable("down")))
+
+        def return_with_other_records() -> None:
+            monkeypatch.undo()
+            shutil.rmtree(data)
+            earlier.rename(data)
+            cluster.restart(1)
+            produce(cluster, 5, 6)
+
+        with pytest.raises(ClientError, match="before offset 4, was replaced"):
+            follow(cluster, TOPIC, lake, go_down, return_with_other_records)
     assert lake.column() == [1, 2, 3, 4]
 
 

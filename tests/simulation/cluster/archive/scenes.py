@@ -38,6 +38,8 @@ CONFIGS: Final = {
     "local_retention_bytes": 0,
 }
 WAIT_S_MAX: Final = 40.0
+# How many leaders a request tries. The controller returns leadership at a time of its own.
+LEADERS_MAX: Final = 3
 TOPIC_CONFIGS = 2
 BROKER_CONFIGS = 4
 GROUP_CONFIGS = 32
@@ -175,8 +177,14 @@ class Scene(Client):
 
     async def delete_records(self, offset: int) -> None:
         topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": offset}]}]
-        answer = await self.ask_leader(ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 4000})
-        assert not answer.topics[0].partitions[0].error_code, answer
+        for _ in range(LEADERS_MAX):
+            answer = await self.ask_leader(
+                ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 4000}
+            )
+            error = answer.topics[0].partitions[0].error_code
+            if error != ErrorCode.not_leader_or_follower:
+                break
+        assert not error, answer
 
     async def start(self, *node_ids: int) -> None:
         for node_id in node_ids:
@@ -219,15 +227,26 @@ class Scene(Client):
                     for index, value in enumerate(values)
                 ]
             )
-            topics = [{"name": TOPIC, "partition_data": [{"index": partition, "records": batch}]}]
-            answer = await self.ask_leader(
-                ApiKey.PRODUCE,
-                {"acks": -1, "timeout": 4500, "topic_data": topics},
-                partition=partition,
-            )
+            offset = await self._produce(batch, values[0], partition)
+            self.written += enumerate(values, offset) if partition == 0 else ()
+
+    async def _produce(self, batch: bytes, first_value: bytes, partition: int) -> int:
+        """Write a batch once, also if the leader changes meanwhile. Return its offset."""
+        topics = [{"name": TOPIC, "partition_data": [{"index": partition, "records": batch}]}]
+        fields = {"acks": -1, "timeout": 4500, "topic_data": topics}
+        for _ in range(LEADERS_MAX):
+            answer = await self.ask_leader(ApiKey.PRODUCE, fields, partition=partition)
             result = answer.responses[0].partition_responses[0]
-            assert not result.error_code, result
-            self.written += enumerate(values, result.base_offset) if partition == 0 else ()
+            if result.error_code != ErrorCode.not_leader_or_follower or partition != 0:
+                break
+            # The new leader may have the batch, and can't tell a repetition without a producer id.
+            await asyncio.sleep(0.1)
+            end_offset = self.written[-1][0] + 1 if self.written else 0
+            for offset, value in await self.read(end_offset):
+                if value == first_value:
+                    return offset
+        assert not result.error_code, result
+        return result.base_offset
 
     def transactional(self, name: str, *, is_old: bool = False) -> TransactionalProducer:
         return TransactionalProducer(name, *self._args, transactional_id=name, is_old=is_old)
