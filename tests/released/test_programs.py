@@ -8,39 +8,28 @@ and run in this order.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import shutil
-import threading
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import chdir, closing, contextmanager
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
 import deltalake
 import pytest
-from stored_cluster import TIMEOUT_S, reduced, unpack
-from stored_nodes import StoredNodes, relocate, rows_of, stored_database
+from stored_cluster import reduced, unpack
+from stored_nodes import relocate, rows_of, stored_database
+from stored_up import PORTS_PER_NODE, Running, started
 
 import raftlog
 from raftlog.local.ports import free_ports
 from tests.in_process import outcome_of, run_here
 
 FORMER_PORT = 23400
-PORTS_PER_NODE = 3
 FIRST_CLICK_MS = 1_797_999_960_000
 BAD_CLICK = 25
 LATE_CLICKS = (100, 103)  # They belong to the first window.
-# The files lack these settings. Nothing may vanish because time passes.
-SETTINGS = {
-    "log.retention.ms": -1,
-    "offsets.retention.minutes": 2**31 - 1,
-    "log.message.timestamp.after.max.ms": 2**63 - 1,
-    "log.cleaner.delete.retention.ms": 10**13,
-    "log.remote.storage.enable": "false",
-    "broker.session.timeout.ms": 30_000,
-}
 QUERIES = {
     "pages": (
         "select page, count(*) n, sum(ms)::bigint as ms from clicks "
@@ -51,63 +40,6 @@ QUERIES = {
 }
 
 pytestmark = pytest.mark.long
-
-
-class Running(StoredNodes):
-    def __init__(self, directory: Path, *, port: int) -> None:
-        super().__init__(directory, port=port)
-        self.client = {"bootstrap_servers": self.server, "timeout_s": TIMEOUT_S}
-        self.admin = raftlog.Admin(**self.client)
-
-    def close(self) -> None:
-        self.admin.close()
-        super().close()
-
-    def configs(self, kind: str, name: str) -> dict[str, str | None]:
-        return {key: each.value for key, each in self.admin.describe_configs(kind, name).items()}
-
-    def topic(self, name: str) -> dict[str, Any]:
-        """Describe a topic. Of a compacted one, `rows` has only the latest records."""
-        described = self.admin.describe_topic(name)
-        offsets = []
-        rows = []
-        for partition in range(described.partition_count):
-            start, end, records = self.records(name, partition)
-            offsets.append([start, end])
-            rows += [(partition, offset, time, *rest) for offset, (_, time), *rest in records]
-        if "compact" in described.configs.get("cleanup.policy", ""):
-            latest = {row[3]: row for row in rows}
-            rows = sorted(row for row in latest.values() if row[4] is not None)
-        return {
-            "id": described.topic_id,
-            "configs": dict(described.configs),
-            "offsets": offsets,
-            "count": len(rows),
-            "sha256": hashlib.sha256(repr(rows).encode()).hexdigest(),
-            "rows": rows,
-        }
-
-    def values(self, topic: str, field: str = "n") -> list[Any]:
-        return sorted(json.loads(value)[field] for *_, value, _ in self.topic(topic)["rows"])
-
-    def work(self, count: int) -> list[int]:
-        """Run a worker until it has had `count` jobs, and return their numbers."""
-        jobs = []
-        stop = threading.Event()
-
-        def handle(job: Any) -> None:
-            jobs.append(job)
-            if len(jobs) == count:
-                stop.set()
-
-        limit = threading.Timer(TIMEOUT_S, stop.set)
-        limit.start()
-        try:
-            raftlog.work("jobs", handle, group="billing", stop=stop, **self.client)
-        finally:
-            limit.cancel()
-        assert all((job.topic, job.offset) == ("jobs", json.loads(job.value)["n"]) for job in jobs)
-        return sorted(job.offset for job in jobs)
 
 
 def table(place: str) -> list[Any]:
@@ -131,15 +63,6 @@ def ports(directory: Path) -> list[int]:
     found = list(free_ports(3 * PORTS_PER_NODE))
     relocate(directory, ("*/node-1/server.properties",), FORMER_PORT, found)
     return found[::PORTS_PER_NODE]
-
-
-@contextmanager
-def started(directory: Path, name: str, port: int) -> Iterator[Running]:
-    config = directory / name / "node-1" / "server.properties"
-    settings = [f"--set={key}={value}" for key, value in SETTINGS.items()]
-    with closing(Running(directory, port=port)) as running:
-        running.start(["start", "-c", str(config), *settings], broker_count=1)
-        yield running
 
 
 @pytest.fixture(scope="module")
@@ -216,10 +139,13 @@ def test_what_the_archive_lacks_is_as_it_was(main: Running, source: Running) -> 
 
 
 def test_the_queue_continues(cluster: Running) -> None:
+    def worked(count: int) -> list[int]:
+        return sorted(job.offset for job in cluster.work("jobs", count, group="billing"))
+
     cluster.run("configs", "set", "group", "billing", "share.release.backoff.ms=100")
-    assert cluster.work(6) == [6, 14, 17, 20, 21, 22]
+    assert worked(6) == [6, 14, 17, 20, 21, 22]
     cluster.run("groups", "retry-dead-letters", "billing")
-    assert cluster.work(2) == [7, 12]
+    assert worked(2) == [7, 12]
 
 
 def test_the_queries_continue(cluster: Running) -> None:

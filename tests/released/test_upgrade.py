@@ -36,7 +36,13 @@ nodes = 1
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=RELEASES)
+# CI has the first release and the last two. Those between them run with `--soak`.
+@pytest.fixture(
+    params=[
+        pytest.param(release, marks=[pytest.mark.soak] if release in RELEASES[1:-2] else [])
+        for release in RELEASES
+    ]
+)
 def former_python(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return python_of(request.param, tmp_path)
 
