@@ -6,7 +6,7 @@ begin_stages() {
   work=$(cd "$1" && pwd)
   failed=0
   : >"$work/times"
-  touch "$work/passed"
+  passed=$work/passed
   trap report EXIT
   trap 'exit 130' INT TERM
 }
@@ -35,14 +35,14 @@ stage() {
 # to Windows or to compiled code, or Wine's installation can't run it. .ci/run runs these on Linux.
 INAPPLICABLE="Windows |compiled code |Wine's icacls "
 
-# once COMMAND…: run it unless it has passed with this directory of results.
+# once COMMAND…: run it unless the file `passed` says that it has passed.
 once() {
-  if grep -qxF "$*" "$work/passed"; then echo "it has passed before" && return; fi
+  if grep -sqxF "$*" "$passed"; then echo "it has passed before" && return; fi
   local output=$work/output-$$
   "$@" 2>&1 | tee "$output" || return
   # A script says one of these if the machine lacks a program. That is no pass.
   ! grep -aiE '^(not tested|skipped)' "$output" | grep -avE "^SKIPPED .*\.py[:0-9]*: ($INAPPLICABLE)" &&
-    echo "$*" >>"$work/passed"
+    echo "$*" >>"$passed"
 }
 
 verdict() {  # See verdict.py.

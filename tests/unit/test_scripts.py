@@ -1,8 +1,10 @@
 """The shell functions that the scripts share."""
 
 import os
+import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -29,7 +31,7 @@ def test_a_failed_stage_fails_the_run_and_later_stages_still_run(tmp_path):
     assert report == ["FAILED: false", "ok: true", "in all"]
 
 
-def test_the_release_check_continues_on_an_unchanged_tree(tmp_path):
+def test_the_release_check_repeats_only_what_has_failed_or_changed(tmp_path):
     files = {
         ".gitignore": "build",
         "scripts/environment.sh": "prepare_environment() { :; }; new_seed() { echo $$; }",
@@ -59,6 +61,32 @@ def test_the_release_check_continues_on_an_unchanged_tree(tmp_path):
     assert check_after("touch fix.py", "wine 'part seeds'") == (0, ["seeds", "wine"])
     assert check_after(":", "year by_the_script") == (2, [])
     assert check_after(":") == (0, ["year"])
+
+    with (tmp_path / "tests/outside_ci.txt").open("a") as lines:
+        lines.write("scripts/simulate node SEED\nscripts/wheel kit\n")
+    copies = "cp scripts/part scripts/simulate; cp scripts/part scripts/wheel"
+    everything = ["seeds", "year", "wine", "node", "kit"]
+    assert check_after(f"{copies}; mkdir -p raftlog/{{jobs,docs/messaging}}") == (0, everything)
+    assert check_after("touch README.md raftlog/docs/index.md") == (0, [])
+    assert check_after("touch raftlog/docs/messaging/testing.md") == (0, ["kit"])
+    assert check_after("touch raftlog/jobs/sink.py") == (0, ["seeds", "year", "wine", "kit"])
+    assert check_after("echo changed >fix.py") == (0, everything)
+
+
+def test_the_release_check_knows_what_its_lines_depend_on():
+    script = (SCRIPTS / "release-check").read_text(encoding="utf-8")
+    pages = re.findall(r"raftlog/docs/\S+\.md", script)
+    assert pages
+    assert [page for page in pages if not (SCRIPTS.parent / page).exists()] == []
+
+    left_out = {"raftlog_cli"}
+    for package, folders in re.findall(r"':!(\w+)/'\{(.*)\}", script):
+        left_out |= {f"{package}.{folder}" for folder in folders.split(",")}
+    assert "raftlog.jobs" in left_out
+    program = "import sys, checks.simulate_cluster, checks.simulate_quorum; print(*sys.modules)"
+    done = bash(f"PYTHONPATH=scripts '{sys.executable}' -c '{program}'", SCRIPTS.parent)
+    assert "raftlog.broker" in done.stdout.split(), done.stderr
+    assert left_out.intersection(done.stdout.split()) == set()
 
 
 @pytest.mark.parametrize(
