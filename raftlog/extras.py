@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 from raftlog.text.shell import shell_command
@@ -38,20 +39,80 @@ PACKAGES: Final = {
     "google.type": "googleapis-common-protos",
     "re2": "google-re2",
 }
+# Older versions of these may load, and then fail in the middle of the work. pip checks the bounds
+# of an extra only while it installs that extra, so a user's own version can be older.
+VERSIONS_MIN: Final = {
+    "deltalake": "1.7",
+    "duckdb": "2.0.1",
+    "obstore": "0.12.1",
+    "pyiceberg": "0.12",
+}
 
 
 @contextmanager
 def needed_for(feature: str, *, extra: str = "all") -> Iterator[None]:
     """Wrap the import of an optional package.
 
-    If it is missing, raise a ConfigError that says how to install it.
+    If it is missing or can't be loaded, raise a ConfigError that says how to install it.
     """
     try:
         yield
     except ModuleNotFoundError as error:
-        from raftlog.errors import ConfigError  # The command line starts faster without it.
+        raise _config_error(missing_text(feature, error.name or "", extra=extra)) from None
+    except Exception as error:  # protobuf and numpy have their own errors for versions that clash.
+        module = _unloadable_module(error)
+        if module is None:
+            raise
+        reason = str(error).strip().partition("\n")[0]
+        raise _unusable(feature, module, f"{type(error).__name__}: {reason}", extra) from error
 
-        raise ConfigError(missing_text(feature, error.name or "", extra=extra)) from None
+
+def require_version(feature: str, module: ModuleType, *, extra: str) -> None:
+    """Raise ConfigError if a module is older than VERSIONS_MIN allows."""
+    version_min = VERSIONS_MIN[module.__name__]
+    if _numbers(module.__version__) < _numbers(version_min):
+        reason = f"{module.__version__} is older than {version_min}"
+        raise _unusable(feature, module.__name__, reason, extra)
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(digits) for digits in re.findall(r"\d+", version)]
+
+
+def _unloadable_module(error: Exception) -> str | None:
+    """Return the module of another project whose import has raised this error, if there is one."""
+    from traceback import walk_tb
+
+    modules: list[str] = [
+        frame.f_globals.get("__name__", "")
+        for frame, _ in walk_tb(error.__traceback__)
+        if frame.f_code.co_name == "<module>"
+    ]
+    if isinstance(error, ImportError) and error.name:
+        modules.append(error.name)  # It has loaded, but lacks a name.
+    for module in modules:
+        if not module.startswith(PROJECT):
+            return module
+    return None
+
+
+def _unusable(feature: str, module: str, reason: str, extra: str) -> Exception:
+    package = _package_of(module)
+    return _config_error(
+        f"{feature} can't use the installed package {package} ({reason}); "
+        f"install a suitable version with: {install_command(extra, package)}"
+    )
+
+
+def _config_error(message: str) -> Exception:
+    from raftlog.errors import ConfigError  # The command line starts faster without it.
+
+    return ConfigError(message)
+
+
+def _package_of(module: str) -> str:
+    top = module.partition(".")[0]
+    return PACKAGES.get(module) or PACKAGES.get(top) or top.replace("_", "-")
 
 
 def require(feature: str, *, extra: str, also: tuple[str, ...] = ()) -> None:
@@ -67,8 +128,7 @@ def require(feature: str, *, extra: str, also: tuple[str, ...] = ()) -> None:
 
 def missing_text(feature: str, module: str, *, extra: str = "all") -> str:
     """Return the message for a module that can't be imported."""
-    top = module.partition(".")[0]
-    package = PACKAGES.get(module) or PACKAGES.get(top) or top.replace("_", "-")
+    package = _package_of(module)
     return (
         f"{feature} needs the package {package}; install it with: {install_command(extra, package)}"
     )

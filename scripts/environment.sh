@@ -8,7 +8,8 @@ unset PYTHONDONTWRITEBYTECODE
 
 find_python() {  # prints a Python that is new enough and has venv, or says what is missing
   local python without_venv=
-  for python in ${PYTHON:-python3 python3.13 python3.12 python3.11}; do
+  # 3.15 is last, because aiokafka and pyiceberg have no wheels for it.
+  for python in ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11 python3.15}; do
     "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue
     if "$python" -c 'import ensurepip, venv' 2>/dev/null; then
       echo "$python"

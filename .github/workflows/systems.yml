@@ -16,7 +16,9 @@ jobs:
       fail-fast: false
       matrix:
         system: [macos-latest, windows-latest, ubuntu-24.04-arm]
-        python: ["3.11", "3.13"]
+        python: ["3.11", "3.14"]
+        include: # With 3.15, pip must compile aiokafka for the kit's tests.
+          - { system: ubuntu-24.04-arm, python: "3.15" }
     runs-on: ${{ matrix.system }}
     timeout-minutes: 45
     defaults:

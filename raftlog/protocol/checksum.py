@@ -1,8 +1,9 @@
 """CRC-32C (Castagnoli), the checksum of record batches and producer snapshots.
 
-The first of these packages that is available computes it:
+The first of these packages that works computes it:
 
-1. google-crc32c uses a CPU instruction: 15 GiB/s on one core. It has no build for Alpine.
+1. google-crc32c uses a CPU instruction: 15 GiB/s on one core. It has no build for Alpine, and
+   refuses a memoryview before version 1.9.1.
 2. crc32c, a dependency of kio, does the same with more overhead for each call.
 3. crcmod works everywhere: 0.23 GiB/s if it was compiled.
 """
@@ -49,6 +50,11 @@ def _fastest() -> Extend:
             from google_crc32c.cext import extend as accelerated
         except ImportError:
             return _second_fastest()
+    try:
+        # Nodes check batches in place, in their receive buffers.
+        accelerated(0, memoryview(bytearray(1)))
+    except TypeError:
+        return _second_fastest()
     found: Extend = accelerated
     return found
 

@@ -27,6 +27,7 @@ import pyarrow.dataset as ds
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress
+from raftlog.extras import require_version
 from raftlog.pipeline.results import has_versions
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.declared_types import text_of_place
@@ -69,6 +70,8 @@ from .sql_tables import (
 from .sql_uses import ColumnUses, TableUses, name_in_query
 from .table import Cut, Misfits, TopicTable, progress_of
 from .usual_types import respelled
+
+require_version("SQL", duckdb, extra="tables")
 
 OFFLINE: Final = {
     "autoinstall_known_extensions": False,

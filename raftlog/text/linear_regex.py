@@ -10,7 +10,7 @@ from typing import Final
 
 try:
     import re2
-except ModuleNotFoundError:  # It comes with the extra `all`.
+except ImportError:  # It comes with the extra `all`. An installed one may also fail to load.
     re2 = None
 
 MEMORY_BYTES_MAX: Final = 1 << 20  # RE2 refuses an expression for names that needs more.

@@ -1,4 +1,4 @@
-"""The transactional writer works with each version of librdkafka that the package allows."""
+"""The transactional writer works with old and new versions of confluent-kafka."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ import pytest
 from raftlog.jobs.runtime.writer import TransactionalWriter
 
 
-@pytest.mark.parametrize(("version", "strategy"), [(0x020601FF, None), (0x020A00FF, "none")])
+@pytest.mark.parametrize(
+    ("version", "strategy"),
+    [(("2.6.1", 0x020601FF), None), (("2.10.0", 0x020A00FF), "none"), ("2.12.0", "none")],
+)
 def test_it_gives_only_known_settings(
-    monkeypatch: pytest.MonkeyPatch, version: int, strategy: str | None
+    monkeypatch: pytest.MonkeyPatch, version: object, strategy: str | None
 ) -> None:
-    monkeypatch.setattr("confluent_kafka.libversion", lambda: ("", version))
+    monkeypatch.setattr("confluent_kafka.libversion", lambda: version)
     monkeypatch.setattr(TransactionalWriter, "look_up", lambda *_: None)
     session = MagicMock()
     TransactionalWriter(session, "job", ["orders"])

@@ -10,6 +10,7 @@ import sys
 import tomllib
 from importlib import metadata
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from raftlog import extras
 from raftlog.client.session import Session
 from raftlog.errors import ConfigError
 from raftlog.extras import needed_for
+from raftlog.protocol import checksum
 from raftlog.version import VERSION
 
 ROOT = Path(__file__).parents[2]
@@ -61,6 +63,51 @@ def test_a_missing_package_is_named_with_the_way_to_install_it(
     message = "^this command needs the package confluent-kafka; install it with: .* install "
     with pytest.raises(ConfigError, match=message), needed_for("this command"):
         import confluent_kafka  # noqa: F401
+
+
+@pytest.mark.parametrize(
+    ("source", "reason"),
+    [
+        ("", "ImportError: cannot import"),
+        (r"raise TypeError('clash\nof versions')", "TypeError: clash)"),
+    ],
+)
+def test_a_package_that_does_not_load_is_named_in_one_line(
+    source: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "old_lake.py").write_text(source, encoding="utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(ConfigError) as refusal, needed_for("--delta", extra="delta"):
+        from old_lake import Table  # noqa: F401
+    sys.modules.pop("old_lake", None)
+    (line,) = str(refusal.value).splitlines()
+    assert line.startswith(f"--delta can't use the installed package old-lake ({reason}")
+    assert line.endswith(extras.install_command("delta", "old-lake"))
+
+
+def test_our_own_error_is_not_blamed_on_a_package() -> None:
+    with pytest.raises(ImportError), needed_for("this command"):
+        from raftlog.version import MISSING  # noqa: F401
+
+
+@pytest.mark.parametrize("name", extras.VERSIONS_MIN)
+def test_a_version_below_the_bound_is_refused(name: str) -> None:
+    bound = re.search(rf"'{name}[^'>]*>=([\d.]+)", str(PROJECT["project"]))[1]
+    assert extras.VERSIONS_MIN[name] == bound
+    module = ModuleType(name)
+    for version in (bound, "10.0.0.dev3"):
+        module.__version__ = version
+        extras.require_version("it", module, extra="tables")
+    module.__version__ = "0.9.0"
+    with pytest.raises(ConfigError, match=rf"package {name} \(0.9.0 is older than {bound}\)"):
+        extras.require_version("it", module, extra="tables")
+
+
+def test_a_checksum_library_that_takes_only_bytes_is_replaced(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("google_crc32c.cext.extend", lambda _, data: bytes.__len__(data))
+    assert checksum._fastest()(0, memoryview(b"123456789")) == 0xE3069283
 
 
 @pytest.mark.parametrize("client", ["producer", "consumer"])

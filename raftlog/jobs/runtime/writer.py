@@ -30,7 +30,7 @@ TRANSACTION_S_MAX: Final = 60
 ABORT_S_MAX: Final = 1.0
 BATCH_BYTES_MAX: Final = 1_000_000
 BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
-REBOOTSTRAP_VERSION_MIN: Final = 0x020A0000  # Before 2.10, librdkafka refuses the setting.
+REBOOTSTRAP_VERSION_MIN: Final = (2, 10)  # An older librdkafka refuses the setting.
 # Another attempt would get these errors again.
 LASTING_CODES: Final = (
     Code.MESSAGE_TOO_LARGE,
@@ -172,7 +172,11 @@ def _without_rebootstrap() -> dict[str, str]:
     with needed_for("sending records"):
         from confluent_kafka import libversion
 
-    is_known = libversion()[1] >= REBOOTSTRAP_VERSION_MIN
+    found = libversion()
+    # It is a pair of a text and a number, except in confluent-kafka 2.12.0.
+    text = found if isinstance(found, str) else found[0]
+    major, minor, *_ = text.split(".")
+    is_known = (int(major), int(minor)) >= REBOOTSTRAP_VERSION_MIN
     return {"metadata.recovery.strategy": "none"} if is_known else {}
 
 

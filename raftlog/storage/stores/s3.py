@@ -26,8 +26,11 @@ from obstore.exceptions import BaseError
 from raftlog.config.archive_url import Bucket
 from raftlog.environment import Buffer, StoredObject
 from raftlog.errors import ConfigError, ObjectMissing, ObjectUnreadable, StoreError, StoreFull
+from raftlog.extras import require_version
 from raftlog.storage.stores.keys import checked_key, checked_prefix
 from raftlog.storage.stores.s3_access import Access
+
+require_version("an archive in a bucket", obstore, extra="s3")
 
 PART_BYTES: Final = 5 * 2**20  # The minimum of S3. Its 10,000 parts then hold 48 GiB.
 PARTS_IN_FLIGHT_MAX: Final = 2  # For each upload.

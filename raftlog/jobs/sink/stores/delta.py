@@ -46,6 +46,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
 from urllib.request import url2pathname
 
+import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 from deltalake import (
@@ -60,6 +61,7 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 from deltalake.fs import DeltaStorageHandler
 from deltalake.transaction import AddAction, RemoveAction
 
+from raftlog.extras import require_version
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.lake_partitions import days_of
@@ -93,6 +95,8 @@ from .store import (
     padded,
     wall_ms,
 )
+
+require_version("--delta", deltalake, extra="delta")
 
 APPLICATION: Final = "raftlog"
 LOG_DIRECTORY: Final = "_delta_log"

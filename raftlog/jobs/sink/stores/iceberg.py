@@ -48,6 +48,7 @@ from pyiceberg.utils.truncate import truncate_upper_bound_text_string
 from sqlalchemy.exc import IntegrityError, OperationalError
 
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.extras import require_version
 from raftlog.system import files
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
 
@@ -79,6 +80,8 @@ from .store import (
     joined,
     wall_ms,
 )
+
+require_version("--iceberg", pyiceberg, extra="iceberg")
 
 OFFSETS_PROPERTY: Final = "raftlog.offsets"
 # A snapshot id and a row. The user has accepted that this snapshot lacks the sink's last row.
