@@ -9,13 +9,13 @@ from typing import Final
 
 from raftlog.errors import StorageError
 from raftlog.ids import Offset
-from raftlog.protocol.batches import iterate_headers
 from raftlog.slices import at_once
 from raftlog.storage.directories.directory_names import log_paths
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.journal.layout import FOLDER
 from raftlog.storage.journal.replay import has_journal, read_journal
 from raftlog.storage.segments.segment_files import LOG_SUFFIX
+from raftlog.storage.side_files import inventory
 from raftlog.system.files import absolute_path
 
 REMEDY: Final = "start the node once with this release, and stop it"
@@ -29,7 +29,10 @@ def incomplete_segments(directory: Path) -> dict[Path, Offset]:
     files = OsFiles()
     if not has_journal(files, str(directory)):
         return {}
-    journal = at_once(read_journal(files, str(directory), log_paths(files, str(directory))))
+    found = None
+    with suppress(StorageError):  # A start replays the journal without it, too.
+        found = inventory.read(files, str(directory))
+    journal = at_once(read_journal(files, str(directory), found, log_paths(files, str(directory))))
     ends = {}
     for path in filter(files.exists, journal.entries):
         entries = journal.entries[path]
@@ -37,8 +40,7 @@ def incomplete_segments(directory: Path) -> dict[Path, Offset]:
             if any(
                 file.read_at(each.position, len(each.content)) != each.content for each in entries
             ):
-                headers = iterate_headers(entries[-1].content)
-                ends[Path(path)] = max(header.end_offset for _, header in headers)
+                ends[Path(path)] = entries[-1].end_offset()
     return ends
 
 

@@ -12,6 +12,7 @@ from tests.seeds import seeds
 from tests.simulation.cluster import shared_disk_runs as runs
 from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.shared_disk_runs import Scene, run_scene
+from tests.simulation.one_log.journal_sweep import flip
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -59,6 +60,23 @@ def test_all_flush_while_a_replica_is_away_or_on_another_disk(
 @pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=2))
 def test_a_cut_at_a_bad_moment(steps: runs.Steps, seed: int) -> None:
     assert not run_scene(steps, seed).problems
+
+
+@pytest.mark.parametrize("position", [100, 15], ids=["record", "epoch"])
+def test_a_bad_bit_in_an_old_batch_of_the_flushed_copy_loses_nothing(position: int) -> None:
+    async def steps(scene: Scene) -> None:
+        cluster = scene.cluster
+        for node in cluster.nodes.values():
+            node.logs.get(runs.NAME).segments.active.sync()  # As the kernel does in time.
+        await scene.write()
+        leader = scene.state.leader
+        path = cluster.nodes[leader].logs.get(runs.NAME).segments.active.path()
+        await cluster.cut_power()
+        flip(cluster.disks[leader], path, position)
+        await scene.start_first(leader)
+
+    (problem,) = run_scene(steps, 1).problems
+    assert ".log is damaged" in str(problem)
 
 
 class Judged(BaseException):

@@ -95,7 +95,8 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
         else:
             why = (
                 "No replica is known to have all the records: a disk was replaced, or put back "
-                "from an old copy, or the logs may contradict each other."
+                "from an old copy, a crash has left a damaged journal or log, or the logs may "
+                "contradict each other. The log of each node names the damage that it has found."
             )
         electable = [
             partition.name

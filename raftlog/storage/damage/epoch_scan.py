@@ -1,4 +1,4 @@
-"""Rebuilds the leader epochs of a log from its batches, if their checkpoint is damaged."""
+"""Rebuilds the leader epochs of a log from its batches, if their checkpoint is damaged or old."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Files
+from raftlog.ids import Offset
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage.damage.inspection import NEVER, ExpectedSegment
 from raftlog.storage.damage.intact_batches import Salvaged, salvage
@@ -41,4 +42,23 @@ async def epochs_in(files: Files, segment_paths: Sequence[str]) -> EpochCache:
                 unconfirmed = piece.header if epoch > epochs.latest_epoch else None
     if unconfirmed is not None:
         epochs.assign(unconfirmed.leader_epoch, unconfirmed.base_offset)
+    return epochs
+
+
+def continued_epochs(
+    known: EpochCache, found: EpochCache, *, start_offset: Offset, bad: BatchHeader | None
+) -> EpochCache:
+    """Return the `known` epochs below `start_offset`, and then those that `epochs_in` has `found`.
+
+    `bad` is the header of a damaged batch. The scan has skipped it, but it may begin an epoch.
+    """
+    starts = {start: epoch for epoch, start in found.entries()}
+    if bad is not None and bad.leader_epoch <= found.epoch_at(bad.end_offset):
+        starts.setdefault(bad.base_offset, bad.leader_epoch)
+    epochs = EpochCache.from_text(known.to_text())
+    epochs.truncate_from_end(start_offset)
+    for start, epoch in sorted(starts.items()):
+        if epoch > epochs.latest_epoch:
+            # The first batch of a log needs an epoch, too, even if its own is destroyed.
+            epochs.assign(epoch, start if len(epochs) else min(start, start_offset))
     return epochs

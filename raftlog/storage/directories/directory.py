@@ -31,6 +31,8 @@ from functools import partial
 from itertools import count, takewhile
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from raftlog.background import BackgroundTasks, for_each, lasting
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
@@ -131,7 +133,7 @@ class LogDirectory(DirectoryCheckpoints):
         # The broker epoch of the last clean shutdown. It is NO_BROKER_EPOCH if the shutdown was not
         # clean, or if something was lost since.
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH
-        # Logs that ended below their recovery points at startup.
+        # Logs that ended below their recovery points, or the journal's entries, at startup.
         self.shortened: list[TopicPartition] = []
         # Logs whose recovery point had the tag of another topic. Either the log or the checkpoint
         # may be the outdated one.
@@ -162,6 +164,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._journal = Journal(
             path, environment, announce=self._announce_journal, on_error=self.fail
         )
+        self._durable_ends: dict[str, Offset] = {}  # See `Inventory.durable_ends`.
         self._work = asyncio.Event()
         self._background = BackgroundTasks()
         self._unlock: Callable[[], None] | None = None
@@ -214,7 +217,8 @@ class LogDirectory(DirectoryCheckpoints):
         `others` are the node's other log directories. Raises StorageError.
         """
         found = self.inventory
-        is_announced = found is not None and found.version == inventory.VERSION_WITH_JOURNAL
+        self._durable_ends = {} if found is None else dict(found.durable_ends)
+        is_announced = found is not None and found.has_journal
         if not is_announced and not replay.has_journal(self._files, self.path):
             return
         other_logs = []
@@ -222,11 +226,17 @@ class LogDirectory(DirectoryCheckpoints):
             with contextlib.suppress(StorageError):  # That directory goes offline by itself.
                 other_logs += log_paths(self._files, other)
         logs = log_paths(self._files, self.path)
-        journal = await in_slices(replay.read_journal(self._files, self.path, logs, other_logs))
-        # Apache Kafka may leave this file when it refuses to start.
-        self._files.remove(self._path(checkpoints.CLEAN_SHUTDOWN))
+        journal = await in_slices(
+            replay.read_journal(self._files, self.path, found, logs, other_logs)
+        )
+        for path in journal.leftovers:
+            logger.warning("%s is ignored: it is left over from an earlier state of the logs", path)
+        if is_announced or not self._has_own_clean_mark():
+            # Apache Kafka may leave this file when it refuses to start.
+            self._files.remove(self._path(checkpoints.CLEAN_SHUTDOWN))
         await self.sync_names()
         await replay.restore_segments(self._files, journal)
+        self._durable_ends |= await replay.durable_ends(self._files, self.path, journal)
         if found is not None:
             if is_announced and journal.problem is not None and journal.logs:
                 logger.error(
@@ -235,8 +245,19 @@ class LogDirectory(DirectoryCheckpoints):
                     len(journal.logs),
                 )
                 found = found.doubting(journal.logs)
-            await self.write_inventory(found)  # Earlier releases may start again.
+            # This write ends the journal. What it has proven must survive a second crash.
+            found = msgspec.structs.replace(found, durable_ends=self._durable_ends)
+            await self.write_inventory(found)
         await replay.remove_journal(self._files, self.path)
+
+    def _has_own_clean_mark(self) -> bool:
+        """True if the process that wrote the inventory has also written the clean shutdown file."""
+        try:
+            mark = self._files.read(self._path(checkpoints.CLEAN_SHUTDOWN))
+        except StorageError:
+            return False
+        epoch = checkpoints.broker_epoch_in(mark)
+        return self.inventory is not None and NO_BROKER_EPOCH < epoch == self.inventory.broker_epoch
 
     async def open(self, cluster_id: str, node_id: NodeId) -> None:
         """Open every log. Call `check`, `lock` and `replay_journal` first. Raises StorageError."""
@@ -375,6 +396,7 @@ class LogDirectory(DirectoryCheckpoints):
             log_start_offset=stored.log_starts.get(name, 0),
             clean_shutdown=clean,
             high_watermark=self.high_watermarks.get(name),
+            durable_offset=self._durable_ends.get(str(name), 0),
             first_offset=first_offset,
             cleaned_offset=self.cleaned_offsets.get(name, 0),
             is_taken_over=is_taken_over,
@@ -502,16 +524,18 @@ class LogDirectory(DirectoryCheckpoints):
             for name, offset in recovery_points.items()
             if name not in self.logs and name not in removed
         }
+        ends = {
+            name: max(recovery_points.get(name, 0), self._durable_ends.get(str(name), 0))
+            for name in self.logs
+        }
         self.shortened = [
-            name
-            for name, log in self.logs.items()
-            if log.log_end_offset < recovery_points.get(name, 0)
+            name for name, log in self.logs.items() if log.log_end_offset < ends[name]
         ]
 
         untrusted = () if self.inventory is None else self.inventory.doubtful
         self.trusted_before = {name for name in self.exchanged if str(name) not in untrusted}
         self.former_ends = {
-            name: recovery_points[name] for name in self.shortened if str(name) not in untrusted
+            name: ends[name] for name in self.shortened if str(name) not in untrusted
         }
         if not self.was_closed_cleanly:  # Readers may have seen records that were not flushed.
             self.former_ends = {

@@ -16,8 +16,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-import msgspec
-
 from raftlog.environment import Files
 from raftlog.ids import Offset, TopicPartition
 from raftlog.storage.log.log import Log
@@ -40,7 +38,7 @@ class DirectoryCheckpoints:
         self.vanished: dict[TopicPartition, Offset] = {}
         self.inventory: inventory.Inventory | None = None  # As it is on disk.
         self.inventory_lock = asyncio.Lock()
-        self._inventory_version = inventory.VERSION
+        self._journal_name = ""  # Empty while the logs rely on no journal.
         # Logs that differ from their seals, or begin later than the checkpoints say. The value is
         # the stored base offset of the first segment, or None if only the log start is stored. The
         # checkpoint keeps it until the broker has decided what to do.
@@ -109,20 +107,19 @@ class DirectoryCheckpoints:
     async def write_inventory(self, content: inventory.Inventory) -> None:
         """Write the inventory if it has changed. Raises StorageError."""
         async with self.inventory_lock:
-            if msgspec.structs.replace(content, version=self._inventory_version) != self.inventory:
+            if content.with_journal(self._journal_name) != self.inventory:
                 await self._replace_inventory(content)
 
-    async def _announce_journal(self, is_needed: bool) -> None:
-        """Keep earlier releases from starting, or let them start again. Raises StorageError."""
+    async def _announce_journal(self, name: str) -> None:
+        """Store which journal a start must replay, if any. Raises StorageError."""
         async with self.inventory_lock:
-            version = inventory.VERSION_WITH_JOURNAL if is_needed else inventory.VERSION
-            if is_needed or version != self._inventory_version:
-                self._inventory_version = version
+            if name != self._journal_name:
+                self._journal_name = name
                 await self._replace_inventory(self.inventory or inventory.Inventory())
 
     async def _replace_inventory(self, content: inventory.Inventory) -> None:
         if self.failure is None:
-            content = msgspec.structs.replace(content, version=self._inventory_version)
+            content = content.with_journal(self._journal_name)
             await inventory.write(self._files, self.path, content)
             self.inventory = content
 

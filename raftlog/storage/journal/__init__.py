@@ -4,8 +4,37 @@ Appends go to the segments as always. To settle logs, their unsynced tails are c
 commit of a zero-filled file. After a crash, those bytes are written to the segments again, before
 the logs are recovered. Start with writer.py.
 
-writer.py    creates the journal, writes commits, and reuses its halves
-tickets.py   the permission to replay into a segment, which keeps old commits harmless
-replay.py    reads a journal after a crash, and restores the segments
-layout.py    the names of the files, and the format of a commit
+writer.py     creates the journal, writes commits, and reuses its halves
+tickets.py    the permission to replay into a segment, which keeps old commits harmless
+replay.py     reads a journal after a crash, and restores the segments
+ownership.py  recognizes segments that are newer than their tickets, as in a copy over a copy
+layout.py     the names of the files, and the format of a commit
+
+The directory's inventory says whether the logs rely on a journal, and on which one:
+
+state      inventory              file      a start in this state             next state
+---------  ---------------------  --------  --------------------------------  -----------------
+absent     version 1              none      has nothing to replay             creating
+creating   version 1              partial   removes the file                  open, absent
+open       version 2, generation  complete  replays it                        stopped, replayed
+stopped    version 2, generation  complete  replays it                        removing, replayed
+removing   version 1              leftover  removes the file                  absent
+replayed   version 1, log ends    leftover  removes the file, uses the ends   absent
+
+Only an open journal takes commits. A shutdown or a failed commit stops it. If the inventory is
+lost, or is from release 0.5.0 and names no generation, each journal in the folder is replayed.
+
+A worked crash, with one record in each batch:
+
+1. A log syncs offsets 0 to 9 in its segment, and gets a ticket. Its recovery point stays 0.
+2. Commits save offsets 10 to 19, which are then acknowledged. Offset 20 is only appended.
+3. The power fails. The segment has 0 to 11, zeros, and half of 20. Offset 4 has a bad bit.
+4. The start finds the ticket, writes 10 to 19 to the segment again, and syncs it.
+5. An entry is written only if all bytes before it are durable. So the log was durable below 20.
+   One write of the inventory stores that end and drops the generation. Then the journal goes.
+6. Recovery finds two bad batches. Offset 4 is below 20, so it is damage: it gets a placeholder,
+   which another replica fills. Offset 20 is a torn write, and is cut off.
+7. When all logs are open, the inventory drops the end, because a log may now be truncated.
+
+After a second crash, the next start continues with step 4, or with step 6 if the end is stored.
 """

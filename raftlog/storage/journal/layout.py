@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import re
 import struct
+import uuid
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from raftlog.environment import Buffer
+from raftlog.ids import Offset, TopicId
+from raftlog.protocol.batches import iterate_headers
+from raftlog.storage.side_files.checkpoints import TAG_BITS, tag_of
 
 # Apache Kafka does not start with a directory that is not named like a partition.
 FOLDER: Final = "raftlog-journal"
@@ -18,6 +22,7 @@ TICKET_NAME: Final = re.compile(r"raftlog-journal-(?P<number>[0-9a-f]{16})\.tmp"
 # An empty file beside the journal. A copy that lacks it has left out the tickets, too.
 CANARY: Final = "canary.tmp"
 BLOCK_BYTES: Final = 4096  # Each commit begins a block, so a torn one harms no earlier one.
+_SERIAL_BITS: Final = 64 - TAG_BITS  # The low part of a ticket's number.
 
 _FRAME: Final = struct.Struct(">QII")  # The generation, then the size and the CRC of the body.
 _BODY: Final = struct.Struct(">QQI")  # As in `Commit`. The entries follow.
@@ -34,6 +39,9 @@ class Entry(NamedTuple):
     position: int
     content: Buffer
 
+    def end_offset(self) -> Offset:
+        return max(header.end_offset for _, header in iterate_headers(self.content))
+
 
 class Commit(NamedTuple):
     """What one flush of the journal has saved."""
@@ -46,6 +54,17 @@ class Commit(NamedTuple):
 
 def journal_name(generation: int) -> str:
     return f"{generation:016x}.v{VERSION}"
+
+
+def ticket_number(serial: int, topic_id: TopicId) -> int:
+    """Return a number that ties a ticket to its topic. Those of release 0.5.0 are only serial."""
+    tag = topic_id.int % (1 << TAG_BITS)
+    return (tag << _SERIAL_BITS) + serial % (1 << _SERIAL_BITS)
+
+
+def topic_tag_of(ticket: int) -> str:
+    """Return the tag that a checkpoint has for the topic of this ticket."""
+    return tag_of(uuid.UUID(int=ticket >> _SERIAL_BITS))
 
 
 def ticket_name(number: int) -> str:

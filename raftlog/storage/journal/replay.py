@@ -14,9 +14,14 @@ from typing import Final
 from raftlog.background import for_each
 from raftlog.environment import Files
 from raftlog.errors import StorageError
-from raftlog.storage.journal import layout
+from raftlog.ids import Offset
+from raftlog.storage.journal import layout, ownership
 from raftlog.storage.journal.layout import BLOCK_BYTES, Commit, Entry
+from raftlog.storage.journal.ownership import Checkpoint
+from raftlog.storage.segments.scanning import Scan, chunks
 from raftlog.storage.segments.segment_files import LOG_SUFFIX, file_name
+from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, RECOVERY_POINTS
+from raftlog.storage.side_files.inventory import Inventory
 
 SYNCS_AT_A_TIME: Final = 8
 
@@ -28,6 +33,7 @@ class StoredJournal:
     entries: dict[str, list[Entry]] = field(default_factory=dict)  # By the path of the segment.
     problem: str | None = None  # Why commits may be lost.
     logs: list[str] = field(default_factory=list)  # The directory's logs that may have entries.
+    leftovers: list[str] = field(default_factory=list)  # The paths of ignored journals and tickets.
 
 
 def has_journal(files: Files, directory: str) -> bool:
@@ -35,7 +41,11 @@ def has_journal(files: Files, directory: str) -> bool:
 
 
 def read_journal(
-    files: Files, directory: str, logs: Sequence[str], others: Iterable[str] = ()
+    files: Files,
+    directory: str,
+    inventory: Inventory | None,
+    logs: Sequence[str],
+    others: Iterable[str] = (),
 ) -> Generator[None, None, StoredJournal]:
     """Read the journal of a log directory, which has logs with these paths. Works in slices.
 
@@ -53,16 +63,37 @@ def read_journal(
         yield
 
     folder = f"{directory}/{layout.FOLDER}"
-    commits, journal.problem = yield from _read_commits(files, folder)
+    names = []
+    for name in filter(layout.JOURNAL_NAME.fullmatch, files.list(folder)):
+        if inventory is None or inventory.may_rely_on(name):
+            names.append(name)
+        else:
+            journal.leftovers.append(f"{folder}/{name}")
+    commits, journal.problem = yield from _read_commits(files, folder, names)
     if commits and not files.exists(f"{folder}/{layout.CANARY}"):
         journal.problem = f"{directory} has lost its *.tmp files, which its journal needs"
         journal.logs = [log.rpartition("/")[2] for log in logs]
+
+    by_ticket: dict[int, list[Entry]] = {}
     for commit in commits:
         for entry in commit.entries:
-            for log in tickets.get(entry.ticket, ()):
-                path = f"{log}/{file_name(entry.base_offset, LOG_SUFFIX)}"
-                journal.entries.setdefault(path, []).append(entry)
+            by_ticket.setdefault(entry.ticket, []).append(entry)
         yield
+
+    points = Checkpoint(files, directory, RECOVERY_POINTS)
+    are_tagged = inventory is not None and bool(inventory.journal)  # See `layout.ticket_number`.
+    for ticket, entries in by_ticket.items():
+        base_offset = entries[0].base_offset
+        for log in tickets.get(ticket, ()):
+            yield
+            if ownership.is_closed_and_flushed(files, log, base_offset, points):
+                continue
+            path = f"{log}/{file_name(base_offset, LOG_SUFFIX)}"
+            is_foreign = are_tagged and ownership.is_of_another_topic(files, log, ticket, points)
+            if is_foreign or (yield from ownership.has_other_batches(files, path, entries)):
+                journal.leftovers.append(f"{log}/{layout.ticket_name(ticket)}")
+            else:
+                journal.entries.setdefault(path, []).extend(entries)
     return journal
 
 
@@ -75,15 +106,15 @@ def _add_tickets(files: Files, log: str, tickets: dict[int, list[str]]) -> bool:
 
 
 def _read_commits(
-    files: Files, folder: str
+    files: Files, folder: str, names: Sequence[str]
 ) -> Generator[None, None, tuple[list[Commit], str | None]]:
     """Return the intact commits that are needed, oldest first, and why others may be lost."""
-    matches = list(filter(None, map(layout.JOURNAL_NAME.fullmatch, files.list(folder))))
+    matches = list(filter(None, map(layout.JOURNAL_NAME.fullmatch, names)))
     if not matches:
         return [], f"the journal in {folder} is missing"
     commits: list[Commit] = []
     problem = None
-    # There are several if the directory was copied over an older copy.
+    # There can be several only if no inventory names the right one.
     for match in matches:
         path = f"{folder}/{match[0]}"
         if int(match["version"]) != layout.VERSION:
@@ -141,6 +172,38 @@ async def restore_segment(files: Files, path: str, entries: Sequence[Entry]) -> 
                 file.write_at(entry.position, (entry.content,))
                 await asyncio.sleep(0)
         await file.sync_later()
+
+
+async def durable_ends(files: Files, directory: str, journal: StoredJournal) -> dict[str, Offset]:
+    """Return the offset that each log of the directory must reach, after `restore_segments`.
+
+    An entry proves that all earlier records of its log were durable.
+    """
+    high_watermarks = Checkpoint(files, directory, HIGH_WATERMARKS)
+    ends = {}
+    for path, entries in journal.entries.items():
+        log = path.rpartition("/")[0]
+        parent, _, name = log.rpartition("/")
+        if parent == directory:
+            ends[name] = entries[-1].end_offset()
+            if await _may_be_truncated(files, path, entries[-1]):
+                # The ticket is revoked after a truncation, which spares the committed records.
+                ends[name] = min(ends[name], high_watermarks.offset_of(log))
+        await asyncio.sleep(0)
+    return ends
+
+
+async def _may_be_truncated(files: Files, path: str, last: Entry) -> bool:
+    """True if a segment is gone, or ends with a whole batch before its last entry."""
+    if not files.exists(path):
+        return True
+    if files.size(path) > last.position:
+        return False
+    with closing(files.open(path)) as file:
+        scan = Scan(0, file.size(), crc=False)
+        async for _ in chunks(lambda: file, scan):
+            pass
+    return scan.problem is None
 
 
 async def remove_journal(files: Files, directory: str) -> None:

@@ -7,6 +7,7 @@ never reaches another log of the same name.
 A log has at most one ticket. It expires with a roll or a truncation, and the log's next sync of any
 kind revokes it. A truncation counts only after such a sync, and nothing is appended before.
 `Log.replace_segments` revokes it too. So the bytes under a ticket are never replaced by others.
+A copy of the files can bring a revoked ticket back: see ownership.py.
 """
 
 from __future__ import annotations

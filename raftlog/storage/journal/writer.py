@@ -52,10 +52,10 @@ class Journal:
         directory: str,
         environment: Environment,
         *,
-        announce: Callable[[bool], Awaitable[None]],
+        announce: Callable[[str], Awaitable[None]],
         on_error: Callable[[StorageError], object],
     ) -> None:
-        """`announce` stores whether the logs rely on a journal.
+        """`announce` stores the name of the journal that the logs rely on, or "" for none.
 
         `on_error` is called if a segment can't be synced. The journal then stays on disk.
         """
@@ -139,7 +139,7 @@ class Journal:
             await canary.sync_later()
         await files.sync_directory_later(folder)
         await files.sync_directory_later(self._directory)
-        await self._announce(True)
+        await self._announce(layout.journal_name(self._generation))
 
     # --- committing -------------------------------------------------------------------------------
 
@@ -254,7 +254,7 @@ class Journal:
 
     async def _remove(self) -> None:
         self._close_file()
-        await self._announce(False)
+        await self._announce("")
         await replay.remove_journal(self._files, self._directory)
 
     def abandon(self) -> None:

@@ -26,6 +26,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
 from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.journal.layout import ticket_number
 from raftlog.storage.journal.tickets import Ticket
 from raftlog.storage.journal.writer import Journal
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
@@ -272,7 +273,7 @@ class LogFlusher:
         """Let the journal take the next records, if there is one."""
         journal = self.journal
         if self.ticket is None and journal and journal.is_open and not self._segments.is_abandoned:
-            number = next(journal.ticket_numbers)
+            number = ticket_number(next(journal.ticket_numbers), self.topic_id)
             self.ticket = Ticket(number, self._directory, self._segments, self._saved)
             await self.ticket.issue()
 

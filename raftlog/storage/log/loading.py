@@ -42,7 +42,7 @@ from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_header
 from raftlog.slices import in_slices
-from raftlog.storage.damage.epoch_scan import epochs_in
+from raftlog.storage.damage.epoch_scan import continued_epochs, epochs_in
 from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
 from raftlog.storage.damage.ranges import (
     DAMAGE_FILE,
@@ -125,6 +125,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
+    durable_offset: Offset = 0  # A journal has proven that the records below it were on disk.
     first_offset: Offset | None = None  # Where the checkpoints say that the first segment begins.
     cleaned_offset: Offset = 0  # The log is not known to be compacted beyond this offset.
     is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
@@ -134,6 +135,7 @@ class Loader:
     segments: list[Segment] = field(default_factory=list)
     epochs: EpochCache = field(default_factory=EpochCache)
     stored_epochs: EpochCache = field(init=False)  # As they were before the recovery.
+    scanned_epochs: EpochCache | None = None  # See `_scan_epochs`.
     producers: ProducerStates = field(default_factory=ProducerStates)
     snapshots: ProducerSnapshots = field(init=False)
     cut_bytes: int = 0
@@ -519,7 +521,12 @@ class Loader:
 
     @property
     def _torn_offset(self) -> Offset:
-        """The offset from which a bad batch may be a torn write of a crash, and not damage.
+        """The offset from which a bad batch may be a torn write of a crash, and not damage."""
+        return max(self._flushed_offset, self.durable_offset)
+
+    @property
+    def _flushed_offset(self) -> Offset:
+        """The offset below which the records were on disk together with their leader epochs.
 
         A power loss during a truncation can leave zeros below the recovery point, but not below the
         high watermark.
@@ -549,12 +556,15 @@ class Loader:
         segment = self.segments[number]
         is_closed = number < len(self.segments) - 1
         end_offset = self.segments[number + 1].base_offset if is_closed else self.recovery_point
+        # After a crash, the file has no epochs that begin above the recovery point.
+        epochs = self.stored_epochs.known_below(self._flushed_offset)
+        if self.scanned_epochs is not None:
+            epochs = self.scanned_epochs.known_below(self._torn_offset)
         return ExpectedSegment(
             base_offset=segment.base_offset,
             end_offset=end_offset,
             size_bytes=self.directory.files.size(segment.path()),
-            # After a crash, the file has no epochs that begin above the recovery point.
-            epochs=self.stored_epochs.known_below(self._torn_offset),
+            epochs=epochs,
             is_closed=is_closed,
             is_end_known=is_closed or (self.clean_shutdown and segment.is_sealed_at(end_offset)),
         )
@@ -578,7 +588,7 @@ class Loader:
         for number in range(first, len(self.segments)):
             is_closed = number < len(self.segments) - 1
             if self.clean_shutdown or (
-                is_closed and self.segments[number + 1].base_offset < self._torn_offset
+                is_closed and self.segments[number + 1].base_offset < self._flushed_offset
             ):
                 await self._repair(number)
         if first < len(self.segments) and any(
@@ -595,9 +605,26 @@ class Loader:
             if segment.base_offset in self.repaired:
                 continue
             if problem := await self._repairer.read_error_of(segment):
+                await self._scan_epochs(segment)
                 await self._repair_and_begin_again(number, problem)
 
+    async def _scan_epochs(self, segment: Segment) -> None:
+        """Find the leader epochs for the repair of batches that only a journal proves durable.
+
+        The file of the epochs does not have them. With a wrong epoch, a placeholder would end the
+        log, or no other replica could fill it.
+        """
+        start_offset = max(self._flushed_offset, segment.base_offset)
+        if self.durable_offset <= start_offset:
+            return
+        found = await epochs_in(self.directory.files, [segment.path()])
+        known = self.stored_epochs if start_offset == self._flushed_offset else self.epochs
+        self.scanned_epochs = continued_epochs(
+            known, found, start_offset=start_offset, bad=_header_after(segment)
+        )
+
     async def _begin_again_if_damaged(self, number: int) -> None:
+        await self._scan_epochs(self.segments[number])
         problem = await self._repairer.problem_of(self.segments[number], self._expected(number))
         if problem is not None:
             await self._repair_and_begin_again(number, problem)
@@ -610,7 +637,7 @@ class Loader:
         await self._repairer.repair(
             segment,
             self._expected(number),
-            self.stored_epochs,
+            self.scanned_epochs or self.stored_epochs,
             problem,
             torn_offset=self._torn_offset,
         )
@@ -741,7 +768,7 @@ class Loader:
             stored=self.stored_epochs,
             start_offset=end_offset if marked is None else marked.end_offset,
             recovery_point=self.recovery_point,
-            torn_offset=self._torn_offset,
+            torn_offset=self._flushed_offset,
         )
         for number in range(first, len(self.segments)):
             segment = self.segments[number]
@@ -867,13 +894,8 @@ class Loader:
         entry = (last.leader_epoch, last.base_offset)
         if entry not in self.epochs.entries() or entry in self.stored_epochs.entries():
             return False
-        rest = segment.file.read_at(segment.size_bytes, HEADER_BYTES)
-        if len(rest) < HEADER_BYTES:
-            return False
-        following = parse_header(rest)
-        # The bytes may be zeros or garbage, and then say nothing about the epoch.
-        is_next = following.magic == MAGIC and following.base_offset == last.end_offset
-        return is_next and following.leader_epoch < last.leader_epoch
+        following = _header_after(segment)
+        return following is not None and following.leader_epoch < last.leader_epoch
 
     async def _cut_and_begin_again(self, number: int, position: int) -> NoReturn:
         """Truncate a segment before a batch whose offset or epoch can't be trusted.
@@ -929,7 +951,9 @@ class Loader:
         last = segment.last_header()
         if last is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
-        if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
+        if last.end_offset <= self._flushed_offset and not has_known_epoch(
+            last, self.stored_epochs
+        ):
             await self._begin_again_if_damaged(number)
 
     def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
@@ -1007,6 +1031,15 @@ class Loader:
         stored = set(self.stored_epochs.entries())
         later = self.epochs.entries()[1:]
         return {start for epoch, start in later if (epoch, start) not in stored}
+
+
+def _header_after(segment: Segment) -> BatchHeader | None:
+    """Return the header of the batch at which recovery has stopped, unless it is garbage."""
+    try:
+        header = parse_header(segment.file.read_at(segment.size_bytes, HEADER_BYTES))
+    except (StorageError, CorruptMessage):
+        return None
+    return header if header.magic == MAGIC and header.base_offset == segment.end_offset else None
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:

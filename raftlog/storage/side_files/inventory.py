@@ -21,7 +21,7 @@ import msgspec
 from raftlog.config.node import Settings
 from raftlog.environment import Files
 from raftlog.errors import StorageError, WrongDirectory
-from raftlog.ids import METADATA_TOPIC, NO_BROKER_EPOCH, BrokerEpoch
+from raftlog.ids import METADATA_TOPIC, NO_BROKER_EPOCH, BrokerEpoch, Offset
 from raftlog.storage.side_files import checkpoints
 from raftlog.storage.side_files.json_checksums import verified, with_checksum
 from raftlog.text.shell import shell_command
@@ -55,6 +55,23 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     accepted: tuple[str, ...] = ()  # Lost logs of the node that may be created again, once.
     # The node's untrusted logs: they may lack records that they once had, and have not caught up.
     doubtful: tuple[str, ...] = ()
+    journal: str = ""  # With version 2, the name of the journal's file. Release 0.5.0 has none.
+    # A journal has proven that these logs were durable below these offsets. They are stored from
+    # its replay until the logs are recovered.
+    durable_ends: dict[str, Offset] = {}
+
+    def with_journal(self, name: str) -> Inventory:
+        """Return the inventory of logs that rely on this journal, or on none if `name` is empty."""
+        version = VERSION_WITH_JOURNAL if name else VERSION
+        return msgspec.structs.replace(self, version=version, journal=name)
+
+    @property
+    def has_journal(self) -> bool:
+        return self.version == VERSION_WITH_JOURNAL
+
+    def may_rely_on(self, journal: str) -> bool:
+        """False if the journal with this name is a leftover."""
+        return self.has_journal and self.journal in (journal, "")
 
     def started(self, incarnation: str) -> Inventory:
         """Return the inventory with one more process start.

@@ -2,6 +2,9 @@
 
 A history runs once, and copies the disk and the promises made so far at each crash point. Each copy
 then suffers each kind of crash, and a node starts on it.
+
+Two more sweeps use the same copies. One puts each over an earlier one, as a second `cp -a` does.
+The other adds a bad bit to a power cut.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ from tests.unit.storage.storage_helpers import (
 
 OTHER: Final = TopicPartition("other", 0)
 CONFIG: Final = config_of(flush_messages=1)
+SEGMENT: Final = f"/a/{NAME}/{0:020}.log"
 SETTINGS: Final = settings_for("/a,/b")
 
 
@@ -255,6 +259,21 @@ class History:
         await self.write(size_bytes=9_000)
         self.promises.removed.update(removed)
 
+    async def do_create_alike(self) -> None:
+        """The new topic's segment grows through the positions of the former one's entries."""
+        removed = self.release()
+        self.create(NAME, uuid.UUID(int=7)).flusher.journal = None
+        await self.write()
+        self.promises.removed.update(removed)
+        await self.write(count=len(removed))
+
+    async def do_stop_and_truncate(self) -> None:
+        await self.manager.close()
+        self.manager = await start(self.files)
+        self.create(NAME)
+        self.create(OTHER)
+        await self.do_truncate()
+
     async def do_set_aside(self) -> None:
         self.promises.set_aside = self.release()
         self.manager.set_aside(NAME)
@@ -313,7 +332,7 @@ class History:
 
 OPERATIONS: Final = [name.removeprefix("do_") for name in vars(History) if name.startswith("do_")]
 # In memory, a directory is renamed file by file. No real crash leaves a part of that.
-RENAMING: Final = ("delete_and_create", "set_aside", "move_and_return")
+RENAMING: Final = ("delete_and_create", "create_alike", "set_aside", "move_and_return")
 
 
 async def check(files: MemoryFiles, promises: Promises) -> None:
@@ -340,6 +359,13 @@ def _erase_blocks_in_flight(files: MemoryFiles) -> None:
             inode.durable[position : position + len(content)] = bytes(len(content))
 
 
+def restored(state: bytes) -> tuple[MemoryFiles, Promises]:
+    files, promises = pickle.loads(state)
+    files._locked.clear()
+    files._directories = {"/a", "/b"}  # A lost rename would leave an empty directory.
+    return files, promises
+
+
 def first_failure(operation: str, *, seed: int = 0, step: int = 1) -> str | None:
     """Return what goes wrong in every `step`th pair of a crash point and a kind of crash."""
     history = History(seed)
@@ -349,9 +375,7 @@ def first_failure(operation: str, *, seed: int = 0, step: int = 1) -> str | None
         for number, ((point, state), crash) in cases[::step]:
             if operation in RENAMING and crash == "torn writes and names":
                 continue
-            files, promises = pickle.loads(state)
-            files._locked.clear()
-            files._directories = {"/a", "/b"}  # A lost rename would leave an empty directory.
+            files, promises = restored(state)
             if rng := CRASHES[crash](seed + number):
                 _erase_blocks_in_flight(files)
                 files.crash(rng)
@@ -359,4 +383,67 @@ def first_failure(operation: str, *, seed: int = 0, step: int = 1) -> str | None
                 runner.run(check(files, promises))
             except (AssertionError, KafkaStorageError) as error:
                 return f"seed {seed}, case {number}, before {point}, {crash}: {error}"
+    return None
+
+
+def first_failure_of_a_copy(operation: str, *, seed: int = 0, step: int = 1) -> str | None:
+    """Return where the journal and the tickets of the first state change a later state."""
+    history = History(seed)
+    with asyncio.Runner() as runner:
+        runner.run(history.run(operation))
+        earlier, first = restored(history.points[0][1])
+        leftovers = {path: earlier.read(path) for path in earlier._names if "journal" in path}
+        for number, (point, state) in list(enumerate(history.points))[::step]:
+            files, promises = restored(state)
+            for path, content in leftovers.items():
+                is_in_use = "journal/" in path or files.list(path.rpartition("/")[0])
+                if is_in_use and not files.exists(path):
+                    files.replace(path, content)
+            # Until the next append, a revoked ticket can undo a truncation, as a crash can.
+            has_grown = any(key[0] == NAME for key, _ in promises.kept.items() - first.kept.items())
+            if operation.startswith("truncate") and not has_grown:
+                promises.removed.clear()
+            try:
+                runner.run(check(files, promises))
+            except (AssertionError, KafkaStorageError) as error:
+                return f"seed {seed}, copy {number}, before {point}: {error}"
+    return None
+
+
+def flip(files: MemoryFiles, path: str, position: int, mask: int = 1) -> None:
+    content = bytearray(files.read(path))
+    content[position] ^= mask
+    files.replace(path, bytes(content))
+
+
+def first_failure_with_a_bad_bit(position: int, *, step: int = 1) -> str | None:
+    """Damage a byte that only a segment has, cut the power, and cut it again during the start."""
+    history = History()
+
+    async def run() -> None:
+        await history.begin()
+        history.manager.abandon()
+        history.files.crash(LosesWrites(False))
+        flip(history.files, SEGMENT, position)
+        history.release(0, 1)
+        history.is_watched = True
+        (await start(history.files)).abandon()
+        history._before("end", "")
+
+    async def lacks_records(files: MemoryFiles, promises: Promises) -> bool:
+        manager = await start(files, seed=1)
+        manager.abandon()
+        content = files.read(SEGMENT)
+        kept = [value for (name, _), value in promises.kept.items() if name == NAME]
+        return not manager.logs[NAME].damage or not all(value in content for value in kept)
+
+    with asyncio.Runner() as runner:
+        runner.run(run())
+        cases = list(enumerate(itertools.product(history.points, CRASHES)))
+        for number, ((point, state), crash) in cases[::step]:
+            files, promises = restored(state)
+            if rng := CRASHES[crash](number):
+                files.crash(rng)
+            if runner.run(lacks_records(files, promises)):
+                return f"case {number}, before {point}, {crash}"
     return None
