@@ -5,6 +5,9 @@
 A record is recognized by its *fingerprint*: a hash of its timestamp, key, value and headers. So it
 does not matter who has written it again: an earlier restore, a restore from another replica, or the
 producer itself. That makes a restore safe to repeat.
+
+A record whose leader epoch and offset are in the partition's history was never lost. If readers do
+not get it, it was deleted on purpose, or is not committed yet. It is not written either.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from raftlog.core.log.placeholders import stands_for_damage
 from raftlog.datadir.unpacking import unpack
 from raftlog.errors import CorruptMessage, MessageTooLarge, StorageError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId, TopicPartition
@@ -34,6 +38,7 @@ from raftlog.system.files import absolute_path, native_path, open_file
 from raftlog.text.display import size_text
 
 Batches = Iterable[tuple[BatchHeader, memoryview]]
+_BatchId = tuple[ProducerId, int, int, int]
 
 GAPS_SHOWN_MAX: Final = 5
 
@@ -188,6 +193,15 @@ class Counts:
     superseded: int = 0  # The partition is compacted, and has a newer record with the same key.
     aborted: int = 0
     undecided: int = 0  # The end of their transaction is not in the files, so they are not written.
+    deleted: int = 0  # They are below the partition's start, or compaction has removed them.
+
+
+class History(NamedTuple):
+    """The offsets of the records' own partition. The defaults are for any other target."""
+
+    start_offset: Offset = 0
+    high_watermark: Offset = 0
+    shared_end: Offset = 0  # Below it, the partition has had the same records as the files.
 
 
 class _Seen(NamedTuple):
@@ -216,6 +230,11 @@ class Restoration:
         self._batch_mib_max = batch_mib_max
         self.counts = Counts()
         self.damages: dict[str, str] = {}  # The rest of these files can't be read.
+        self.epoch_ends: dict[LeaderEpoch, Offset] = {}  # Of the files.
+        self.history = History()  # Set it before `see`.
+        self._given_up: list[range] = []  # The target has lost these offsets to damage.
+        # The batches of idempotent producers, and whether the target has them.
+        self._is_resent: dict[_BatchId, bool] = {}
         self._stored = stored
         self._is_compacted = is_compacted
         self._offsets: dict[bytes, Offset] = {}  # The last offset of each fingerprint.
@@ -231,6 +250,9 @@ class Restoration:
         self._markers: dict[ProducerId, list[tuple[Offset, bool]]] = defaultdict(list)
 
         for header, batch in self._stored.batches(self.damages):
+            self.epoch_ends[header.leader_epoch] = header.end_offset
+            if header.producer_id >= 0 and not header.is_transactional:
+                self._is_resent[_batch_id(header)] = False
             if header.is_control:
                 if (is_committed := self._outcome(header, batch)) is not None:
                     self._markers[header.producer_id].append((header.base_offset, is_committed))
@@ -251,6 +273,11 @@ class Restoration:
         """
         ongoing: dict[ProducerId, list[_Seen]] = defaultdict(list)
         for header, batch in batches:
+            if stands_for_damage(header):
+                self._given_up.append(range(header.base_offset, header.end_offset))
+            if self.history != History() and _batch_id(header) in self._is_resent:
+                # With LogAppendTime, the producer's retry has other fingerprints.
+                self._is_resent[_batch_id(header)] = True
             if header.is_control:
                 records = ongoing.pop(header.producer_id, [])
                 self._note(records if self._outcome(header, batch) else ())
@@ -298,7 +325,9 @@ class Restoration:
         """Note written records that `see` can't recognize, because they got new timestamps."""
         self._present |= fingerprints
 
-    def missing(self, *, with_undecided: bool) -> Iterator[tuple[BatchHeader, Record]]:
+    def missing(
+        self, *, with_undecided: bool, with_deleted: bool
+    ) -> Iterator[tuple[BatchHeader, Record]]:
         """Yield the records to write, in their order, each with the header of its batch.
 
         Raises OSError, CorruptMessage.
@@ -313,17 +342,36 @@ class Restoration:
                     counts.aborted += 1
                     continue
                 mark = fingerprint(record)
-                if self._present[mark] > 0:
+                if record.offset < self.history.start_offset and not with_deleted:
+                    counts.deleted += 1
+                elif self._present[mark] > 0:
                     # Each record in the target accounts for only one of several equal records.
                     self._present[mark] -= 1
                     counts.present += 1
                 elif self._is_superseded(header, record):
                     counts.superseded += 1
+                elif self._is_unseen(header, record):
+                    counts.present += 1
+                elif self._is_compacted and self._is_in_history(record) and not with_deleted:
+                    counts.deleted += 1
                 elif is_committed is None and not with_undecided:
                     counts.undecided += 1
                 else:
                     counts.written += 1
                     yield header, record
+
+    def _is_in_history(self, record: Record) -> bool:
+        is_shared = self.history.start_offset <= record.offset < self.history.shared_end
+        return is_shared and not any(record.offset in offsets for offsets in self._given_up)
+
+    def _is_unseen(self, header: BatchHeader, record: Record) -> bool:
+        """True if the target has a record, although `see` could not recognize it."""
+        if self._is_resent.get(_batch_id(header)):
+            return True
+        # If the files lack the end of a transaction, the partition decides it.
+        is_undecided = self._is_committed(header) is None
+        may_be_hidden = is_undecided or record.offset >= self.history.high_watermark
+        return may_be_hidden and self._is_in_history(record)
 
     def _is_superseded(self, header: BatchHeader, record: Record) -> bool:
         """True if the target is compacted, and has a newer record with the same key."""
@@ -368,6 +416,10 @@ class Restoration:
         if kind not in (ControlType.ABORT, ControlType.COMMIT):
             return None
         return kind == ControlType.COMMIT
+
+
+def _batch_id(header: BatchHeader) -> _BatchId:
+    return header.producer_id, header.producer_epoch, header.base_sequence, header.last_offset_delta
 
 
 def fingerprint(record: Record) -> bytes:

@@ -26,7 +26,7 @@ from raftlog.ids import BROKERS_TOPICS, TopicPartition, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record
 from raftlog.text.display import counted
 
-from .set_aside_records import Counts, Restoration, StoredSetAside, fingerprint
+from .set_aside_records import Counts, History, Restoration, StoredSetAside, fingerprint
 from .unpacking import UNPACKED_MIB_MAX
 
 BATCH_BYTES_MAX: Final = 256 * 1024
@@ -52,6 +52,7 @@ def restore_records(
     topic: str | None = None,
     partition: int | None = None,
     write_open_transactions: bool | None = None,
+    write_deleted: bool = False,
     batch_mib_max: int | None = None,
     on_restored: Callable[[Restored], object] | None = None,
     warn: Callable[[str], object] = warnings.warn,
@@ -62,6 +63,7 @@ def restore_records(
         topic, partition: The target. The default is the partition that had the records.
         write_open_transactions: Whether to write the records of transactions without a known end.
             With None, such records are reported as a problem.
+        write_deleted: Also write records whose offsets their partition has deleted or compacted.
         batch_mib_max: The largest size of a decompressed batch.
         on_restored: Called with each result as soon as it is known.
         warn: Called with a line for each created topic and each skipped directory.
@@ -72,7 +74,9 @@ def restore_records(
     # Sort by time, because the names of the directories do not show their order.
     given = sorted(map(StoredSetAside.at, directories), key=lambda each: each.about.time_ms)
     restorer = Restorer(brokers, given, warn, batch_mib_max=batch_mib_max or UNPACKED_MIB_MAX)
-    is_default = topic is None and partition is None and not write_open_transactions
+    is_default = (
+        topic is None and partition is None and not (write_open_transactions or write_deleted)
+    )
 
     results = []
     for stored in given:
@@ -84,7 +88,10 @@ def restore_records(
             continue
         try:
             counts, damages = restorer.restore(
-                stored, target, with_undecided=bool(write_open_transactions)
+                stored,
+                target,
+                with_undecided=bool(write_open_transactions),
+                with_deleted=write_deleted,
             )
             shortage = stored.shortage()
         except OSError as error:
@@ -144,7 +151,12 @@ class Restorer:
         self._restamped: dict[TopicPartition, Counter[bytes]] = defaultdict(Counter)
 
     def restore(
-        self, stored: StoredSetAside, target: TopicPartition, *, with_undecided: bool
+        self,
+        stored: StoredSetAside,
+        target: TopicPartition,
+        *,
+        with_undecided: bool,
+        with_deleted: bool,
     ) -> tuple[Counts, dict[str, str]]:
         """Write the records that the target lacks.
 
@@ -169,6 +181,9 @@ class Restorer:
         client = PartitionClient(self._brokers, target)
         offsets = client.offsets()
         is_same_log = is_own and topic_id == stored.about.topic_id
+        if is_same_log:
+            shared_end = client.shared_end(restoration.epoch_ends)
+            restoration.history = History(offsets.start, offsets.stop, shared_end)
         if is_same_log and stored.about.start_offset <= offsets.stop:
             # Skip what comes before the set-aside offsets. An equal record there is another record.
             offsets = range(max(offsets.start, stored.about.start_offset), offsets.stop)
@@ -184,7 +199,7 @@ class Restorer:
 
         # Write what the target lacks.
         size_bytes_max = min(BATCH_BYTES_MAX, int(configs["max.message.bytes"]) // 2)
-        missing = restoration.missing(with_undecided=with_undecided)
+        missing = restoration.missing(with_undecided=with_undecided, with_deleted=with_deleted)
         for compression, records in _batched(missing, size_bytes_max):
             client.write(records, compression)
             if configs["message.timestamp.type"] == "LogAppendTime":

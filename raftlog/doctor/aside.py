@@ -39,6 +39,7 @@ def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> Se
     from raftlog.datadir.stored import identity_of, strays_in
 
     kept = []
+    strays = [StrayLog(each.path, each.size_bytes) for each in strays_in(place)]
     for path in paths_in(str(place)):
         try:
             stored = StoredSetAside.at(path)
@@ -51,7 +52,11 @@ def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> Se
                 )
             )
             continue
-        if not stored.is_restored:
+        if stored.is_restored:
+            continue
+        if stored.about.is_of_topic_in(image.deletions):  # A restore would undo that deletion.
+            strays.append(StrayLog(stored.path, stored.about.size_bytes))
+        else:
             kept.append(
                 Kept(
                     stored.path,
@@ -61,14 +66,13 @@ def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> Se
                     stored.about.reason,
                 )
             )
-    strays = tuple(StrayLog(each.path, each.size_bytes) for each in strays_in(place))
     identity = None
     with contextlib.suppress(ValueError):  # Another check reports it.
         identity = identity_of(place)
     return SetAside(
         -1 if identity is None else identity.node_id,
         "",
-        AsideReport(tuple(kept), strays=strays),
+        AsideReport(tuple(kept), strays=tuple(strays)),
         _options_in(image),
     )
 

@@ -40,6 +40,14 @@ class StrayLog(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
+class CutTail(msgspec.Struct, frozen=True):
+    """A file with intact records that followed a bad batch, and that the partition lacks."""
+
+    path: str
+    topic: str
+    partition: int
+
+
 class AsideReport(JsonReport, frozen=True):
     """What one broker has set aside. `left_out` counts the directories that did not fit."""
 
@@ -47,6 +55,7 @@ class AsideReport(JsonReport, frozen=True):
     waiting: tuple[Waiting, ...] = ()
     left_out: int = 0
     strays: tuple[StrayLog, ...] = ()
+    cut_tails: tuple[CutTail, ...] = ()
 
     def format(self) -> str:
         """Return the JSON. The lists are halved until it fits, or until they have one item."""
@@ -55,7 +64,10 @@ class AsideReport(JsonReport, frozen=True):
             kept = report.kept[: (len(report.kept) + 1) // 2]
             waiting = report.waiting[: (len(report.waiting) + 1) // 2]
             strays = report.strays[: (len(report.strays) + 1) // 2]
-            report = AsideReport(kept, waiting, left_out=len(self.kept) - len(kept), strays=strays)
-            if max(len(kept), len(waiting), len(strays)) <= 1:
+            tails = report.cut_tails[: (len(report.cut_tails) + 1) // 2]
+            report = AsideReport(
+                kept, waiting, left_out=len(self.kept) - len(kept), strays=strays, cut_tails=tails
+            )
+            if max(len(kept), len(waiting), len(strays), len(tails)) <= 1:
                 return msgspec.json.encode(report).decode()
         return text.decode()

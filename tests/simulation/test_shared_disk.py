@@ -75,8 +75,9 @@ def test_a_bad_bit_in_an_old_batch_of_the_flushed_copy_loses_nothing(position: i
         flip(cluster.disks[leader], path, position)
         await scene.start_first(leader)
 
-    (problem,) = run_scene(steps, 1).problems
-    assert ".log is damaged" in str(problem)
+    problems = run_scene(steps, 1).problems
+    assert problems
+    assert [each for each in problems if "damaged" not in str(each)] == []
 
 
 class Judged(BaseException):

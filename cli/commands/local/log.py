@@ -177,6 +177,13 @@ def restore(
             help="What to do with records of transactions whose end was not set aside.",
         ),
     ] = None,
+    with_deleted: Annotated[
+        bool,
+        typer.Option(
+            "--with-deleted",
+            help="Also write records whose offsets the partition has deleted or compacted.",
+        ),
+    ] = False,
     batch_mib_max: BatchLimitOption = None,
 ) -> int:
     """Write records that a replica has set aside to the end of their partition.
@@ -185,7 +192,8 @@ def restore(
     topic is created. The files stay.
 
     It leaves out records that the partition has already, so it can be repeated. It also leaves out
-    aborted transactions and, in a compacted topic, records whose key has a newer value.
+    deleted records, aborted transactions and, in a compacted topic, records whose key has a newer
+    value.
     """
     from raftlog.client.brokers import Brokers
     from raftlog.datadir.set_aside_replay import restore_records
@@ -212,6 +220,7 @@ def restore(
             topic=topic,
             partition=partition,
             write_open_transactions=None if undecided is None else undecided is Undecided.WRITE,
+            write_deleted=with_deleted,
             batch_mib_max=batch_mib_max,
             on_restored=show,
             warn=print_warning,
@@ -230,6 +239,7 @@ def _outcome_text(target: TopicPartition, counts: Counts) -> str:
         "with a newer value of their key": counts.superseded,
         "of aborted transactions": counts.aborted,
         "of open transactions": counts.undecided,
+        "at deleted offsets (see --with-deleted)": counts.deleted,
     }
     others = ", ".join(f"{count:,} {why}" for why, count in left_out.items() if count)
     written = f"wrote {counted(counts.written, 'record')} to {target}"

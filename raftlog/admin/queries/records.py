@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
-from raftlog.admin.queries.offsets import list_offsets
+from raftlog.admin.queries.offsets import epoch_ends, list_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.lookups import (
@@ -57,6 +57,20 @@ class PartitionClient:
         if isinstance(found, ClientError):
             raise ClientError(f"{self.name}: {found}")
         return found.offset
+
+    def shared_end(self, ends: Mapping[int, int]) -> int:
+        """Return the offset below which another replica's log has the leader's history.
+
+        `ends` has the end offset of each leader epoch in that log. The result proves nothing about
+        offsets below the log start, whose epochs the leader has forgotten.
+        """
+        for epoch in sorted(ends, reverse=True):
+            found = epoch_ends(self._brokers, {self.name: epoch})[self.name]
+            if isinstance(found, ClientError):
+                raise ClientError(f"{self.name}: {found}")
+            if found.epoch == epoch:
+                return min(found.offset, ends[epoch])
+        return 0
 
     def batches(self, offsets: range) -> Iterator[tuple[BatchHeader, memoryview]]:
         """Yield the batches with these offsets, including control batches and aborted ones."""

@@ -28,6 +28,8 @@ After the operator has recovered the controller quorum, it is unknown which repl
 `last_known_elr` then lists all replicas that still have their disks, and all of them must report.
 
 The new leader is always RECOVERING, so the other replicas set aside the records that they truncate.
+They need not if the election is *lossless*: it is proven, and each committed record was on a disk.
+Then a record that the leader lacks was never committed, as after a clean election.
 
 Source: KIP-966.
 """
@@ -38,6 +40,8 @@ import enum
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
 
 from raftlog.config.node import Settings
 from raftlog.core.controller.elections import (
@@ -159,12 +163,13 @@ class Candidates:
         self._is_quorum_recovered = (
             self.partition.leader_epoch > 0 and self.partition.leader_epoch % EPOCHS_SKIPPED == 0
         )
+        self._shares_flushes = not self._is_quorum_recovered and shares_flushes(
+            image, name.topic, self.partition.replicas
+        )
         # The members claim to be durable as soon as a replica is out of sync. Without a claim, all
         # were in sync until the crash, and any of them may have the flushed copy.
-        self._has_one_copy = (
-            not self._is_quorum_recovered
-            and shares_flushes(image, name.topic, self.partition.replicas)
-            and not any(report.was_durable for report in self.reports.values())
+        self._has_one_copy = self._shares_flushes and not any(
+            report.was_durable for report in self.reports.values()
         )
         # Brokers of Kafka and of earlier releases do not report.
         self._non_reporting = [
@@ -250,6 +255,12 @@ class Candidates:
             for node_id in (needed if self._has_one_copy else self._members)
         )
 
+    def is_lossless(self, winner: NodeId) -> bool:
+        """True if `winner` is proven, and the crash can't have taken a record from all replicas."""
+        trusted = [report for report in self.reports.values() if not report.is_doubtful]
+        has_flushed_copy = self._shares_flushes and len(trusted) == len(self.partition.replicas)
+        return self.is_proven(winner) and (has_flushed_copy or self._has_durable_proof(winner))
+
     def _lineage(self, node_id: NodeId, *, among: Iterable[NodeId]) -> Lineage:
         """Compare a replica's log with the most complete trusted log of the members in `among`."""
         report = self.reports.get(node_id)
@@ -319,7 +330,10 @@ def decide_recoveries(
         if winner != NO_NODE and (
             candidates.is_proven(winner) or allows_unclean(image, settings, name.topic)
         ):
-            records += _election(image, settings, name, winner)
+            records += [
+                msgspec.structs.replace(change, is_lossless=candidates.is_lossless(winner))
+                for change in _election(image, settings, name, winner)
+            ]
     return Decision(records, None)
 
 

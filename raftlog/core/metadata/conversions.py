@@ -68,16 +68,16 @@ def _elections_of(past: r.RecordElections) -> Elections:
     return Elections(past.known_since, past.doubted_in, past.restarted)
 
 
-def elections_after(before: Partition, after: Partition) -> Elections:
+def elections_after(before: Partition, after: Partition, *, is_lossless: bool) -> Elections:
     """Return the election history of a partition after a change.
 
     The new leader may lack committed records if its election is unclean, or if its broker has
-    restarted since it was in sync.
+    restarted since it was in sync. With `is_lossless`, the controller has proof that it lacks none.
     """
     past = before.elections
     leader = after.leader
     is_doubtful = False
-    if leader != NO_NODE and after.leader_epoch != before.leader_epoch:
+    if leader != NO_NODE and after.leader_epoch != before.leader_epoch and not is_lossless:
         # The change with which a leader completes a reassignment can bring its successor into the
         # ISR.
         is_handed_over = before.leader in before.removing and before.leader not in after.replicas

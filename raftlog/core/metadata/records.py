@@ -51,8 +51,7 @@ RECORDS_CHANGED_AT: Final = (
     UNREGISTER_METADATA_VERSION,
 )
 
-# The tag of raftlog's own fields in snapshots. A new format of these fields needs a new tag. See
-# history.py.
+# The tag of raftlog's own fields. A new format of these fields needs a new tag. See history.py.
 HISTORY_TAG: Final = 16001
 # The size of the caches of patterns. A pattern is a partition's record with partition id 0.
 PATTERNS_KEPT_MAX: Final = 512
@@ -203,6 +202,8 @@ class PartitionChangeRecord(MetadataRecord, frozen=True, kw_only=True):
     directories: Annotated[tuple[Uuid, ...] | None, Versions(since=1, tag=8)] = None
     eligible_leader_replicas: Annotated[tuple[Int32, ...] | None, Versions(since=2, tag=6)] = None
     last_known_elr: Annotated[tuple[Int32, ...] | None, Versions(since=2, tag=7)] = None
+    # The replicas' logs prove that the new leader has all committed records. See recovery.py.
+    is_lossless: Annotated[Bool, Versions(tag=HISTORY_TAG)] = False
 
 
 @_record(7)

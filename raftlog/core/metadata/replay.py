@@ -427,7 +427,7 @@ class Replay:
                 "which does not exist"
             )
         after = changed_partition(before, record)
-        elections = elections_after(before, after)
+        elections = elections_after(before, after, is_lossless=record.is_lossless)
         # Histories always compare as equal, so only identity shows a change.
         if elections is not after.elections:
             after = replace(after, elections=elections)

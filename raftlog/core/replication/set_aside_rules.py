@@ -8,9 +8,14 @@ The `reason_at_` functions return why to set the records aside, or None if they 
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftlog.core.metadata.history import Elections
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import NO_UUID, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
+
+MOVED_AWAY: Final = "the replica was moved away"
+FEW_IN_SYNC: Final = "at most one of the remaining replicas is in sync"
 
 
 def reason_at_truncation(
@@ -75,8 +80,8 @@ def reason_at_removal(
     reason = _doubt(state.elections, agreed_epoch)
     # One in-sync replica is not enough: its broker may be dead, and not fenced yet.
     if reason is None and len(state.isr) < min(2, len(state.replicas)):
-        reason = "at most one of the remaining replicas is in sync"
-    return reason and f"the replica was moved away, and {reason}"
+        reason = FEW_IN_SYNC
+    return reason and f"{MOVED_AWAY}, and {reason}"
 
 
 def is_deleted_for_certain(

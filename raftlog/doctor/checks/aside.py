@@ -20,6 +20,8 @@ def check_set_aside(facts: Facts) -> Iterator[Finding]:
     for found in facts.set_aside or ():
         if found.report.waiting:
             yield _without_room(found)
+        if found.report.cut_tails:
+            yield _cut_off(found)
         yield from _strays(found)
     machines = grouped((each.host, each) for each in facts.set_aside or () if each.report.kept)
     for host, brokers in machines.items():
@@ -47,6 +49,26 @@ def _without_room(found: SetAside) -> Finding:
             ),
         ),
         (f"broker {found.broker}", *names),
+    )
+
+
+def _cut_off(found: SetAside) -> Finding:
+    names = [f"{each.topic}-{each.partition}" for each in found.report.cut_tails]
+    paths = [each.path for each in found.report.cut_tails]
+    where = f"on {found.host or 'this machine'}"
+    return Finding(
+        Level.PROBLEM,
+        f"after a crash, broker {found.broker} has cut intact records off "
+        f"{some(names, 'partition')}, and the leader lacks them",
+        "They followed a bad batch. If the crash has torn it, they were never acknowledged. "
+        "If the disk has damaged it, they may have been. The files are kept for seven days.",
+        (
+            Fix(
+                shell_command("raftlog", "log", "dump", names=paths), f"{where}; shows the records"
+            ),
+            Fix(SHELL.remove(*paths), "once you have sent again those that you need"),
+        ),
+        (f"broker {found.broker}", *names, *paths),
     )
 
 

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
 from raftlog.errors import RecordsDamaged, RecordsLost, StorageError
-from raftlog.ids import Offset
+from raftlog.ids import LeaderEpoch, Offset
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.side_files import checked_json
 from raftlog.storage.side_files.checkpoints import RebuiltFile
@@ -70,10 +70,19 @@ class StoredDamage(msgspec.Struct, frozen=True, kw_only=True):
 NO_DAMAGE: Final = StoredDamage()
 
 
+class KeptTail(NamedTuple):
+    """A `.damaged` file with intact batches, which this start has cut off as a torn write."""
+
+    name: str
+    last_epoch: LeaderEpoch
+    end_offset: Offset
+
+
 class LogDamage:
     """The known damage of one log. The object is truthy if there is something to repair."""
 
     __slots__ = (
+        "cut_tail",
         "deletion_marker",
         "has_no_copy",
         "kept_names",
@@ -90,6 +99,7 @@ class LogDamage:
         # from a log that lacked batches. They are read again when the log is whole.
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All sources have answered, and none has the records.
+        self.cut_tail: KeptTail | None = None
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
         # As startup found it. See `segments/chain.py`.
         self.deletion_marker: tuple[Offset, str] | None = None

@@ -23,7 +23,7 @@ from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.damage.inspection import SEAL_REASON, ExpectedSegment
 from raftlog.storage.damage.intact_batches import Salvaged, batch_at, salvage
-from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
+from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, KeptTail, LogDamage
 from raftlog.storage.damage.segment_writer import SegmentWriter
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.disk.handles import PartitionDirectory
@@ -200,7 +200,11 @@ class StartupRepair:
         files = self.directory.files
         with closing(SegmentReader.open(files, segment.path())) as reader:
             pieces = salvage(reader, expected, ends_early=True, position=segment.size_bytes)
-            if await anext(pieces, None) is None:
+            last = None
+            async for piece in pieces:
+                if isinstance(piece, Salvaged):
+                    last = piece.header
+            if last is None:
                 return
             tail_bytes = reader.size_bytes - segment.size_bytes
             if not await has_room(files, self.directory.path, tail_bytes):
@@ -219,3 +223,4 @@ class StartupRepair:
                     window = await reader.read(position, WINDOW_BYTES)
                     copy.write_at(position - segment.size_bytes, (window,))
                 await copy.sync_later()
+            self.damage.cut_tail = KeptTail(kept_name, last.leader_epoch, last.end_offset)

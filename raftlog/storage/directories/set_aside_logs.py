@@ -24,9 +24,19 @@ from typing import Final
 
 import msgspec
 
+from raftlog.core.metadata.history import Deletions
 from raftlog.environment import Buffer, File, Files
 from raftlog.errors import StorageError
-from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition, format_uuid
+from raftlog.ids import (
+    NO_LEADER_EPOCH,
+    NO_UUID,
+    LeaderEpoch,
+    Offset,
+    TopicName,
+    TopicPartition,
+    format_uuid,
+    parse_uuid,
+)
 from raftlog.protocol.batches import iterate_headers, parse_header
 from raftlog.storage.directories.directory_names import (
     DELETED_SUFFIX,
@@ -73,6 +83,14 @@ class SetAsideInfo(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
     time_ms: int
     reason: str
+    # If a move has set the log aside: the leader epoch of its last record.
+    moved_epoch: LeaderEpoch = NO_LEADER_EPOCH
+
+    def is_of_topic_in(self, deletions: Deletions) -> bool:
+        try:
+            return parse_uuid(self.topic_id) in deletions
+        except ValueError:  # The description has no checksum.
+            return False
 
     @property
     def name(self) -> TopicPartition:

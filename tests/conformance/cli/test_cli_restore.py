@@ -14,10 +14,11 @@ import pytest
 from command_line import CommandLine, unique
 from raftlog_cli.main import run
 
+from raftlog.admin.queries.offsets import delete_records
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, format_uuid
 from raftlog.protocol.batches import Compression, Record, decode_batch, encode_batch
 from raftlog.server.metrics.families import FIGURES
 from raftlog.testing import Cluster
@@ -217,6 +218,28 @@ def test_a_directory_that_has_lost_a_segment_does_not_count_as_restored(
     assert f"lacks offsets {offset} to {offset};" in cli.errors("log", "restore", path)[0]
     assert len(values(cli, topic)) == 2
     assert not Path(path, "restored.json").exists()
+
+
+def test_deleted_records_come_back_only_on_request(cli: CommandLine, tmp_path: Path) -> None:
+    name = TopicPartition(unique("deleted"), 0)
+    cli("topics", "create", name.topic, "-p", "1", "-c", "retention.ms=-1")
+    for value in "ab":
+        write(cli.cluster, name.topic, record(value))
+    with Brokers(Session(cli.cluster.bootstrap_servers, timeout_s=60)) as brokers:
+        client = PartitionClient(brokers, name)
+        batches = [bytes(batch) for _, batch in client.batches(range(2))]
+        assert client.shared_end({0: 3, 7: 4}) == 2
+        assert delete_records(brokers, {name: 1}) == {name: 1}
+        (topic,) = brokers.metadata([name.topic]).topics
+    path = directory_with(tmp_path, name.topic, 1, *batches, encode_batch([record("lost")]))
+    about = Path(path, "aside.json")
+    about.write_text(about.read_text().replace('""', f'"{format_uuid(topic.topic_id)}"'))
+
+    counts = cli.json("log", "restore", path)
+    assert [counts[each] for each in ("deleted", "present", "written")] == [1, 1, 1]
+    assert values(cli, name.topic) == ["k=b", "k=lost"]
+    cli("log", "restore", path, "--with-deleted")
+    assert values(cli, name.topic) == ["k=b", "k=lost", "k=a"]
 
 
 def test_a_batch_is_unpacked_only_up_to_the_limit(cli: CommandLine, tmp_path: Path) -> None:

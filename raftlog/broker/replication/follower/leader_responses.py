@@ -232,7 +232,8 @@ class LeaderResponses:
             return
         logger.info(
             "%s: truncating the log from offset %d to %d, "
-            "where it diverges from the leader's (node %d, leader epoch %d)",
+            "where it diverges from the leader's (node %d, leader epoch %d); "
+            "no committed record is lost",
             partition.name,
             log.log_end_offset,
             offset,

@@ -10,7 +10,7 @@ Such records leave the log only after they are safe elsewhere on the same disk:
   their answer. A crash in between leaves it set aside.
 
 Records that were set aside are deleted by an operator's command, or after the topic's
-`retention.ms`.
+`retention.ms`. The log of a moved replica is deleted once it is needless: see moved_logs.py.
 
 `core/replication/set_aside_rules.py` decides which records to keep, and
 `storage/directories/set_aside_logs.py` has their format.
@@ -21,14 +21,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
+
+import msgspec
 
 from raftlog.background import OccasionalWork
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside.cancelled_moves import CancelledMoves, LogEnd
+from raftlog.broker.replication.set_aside.moved_logs import MovedLogs
 from raftlog.broker.replication.set_aside.removed_replicas import (
     DROPPED_REASON,
     RemovedReplica,
@@ -39,6 +42,8 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.replication.set_aside_rules import (
+    FEW_IN_SYNC,
+    MOVED_AWAY,
     reason_at_removal,
     reason_at_restart,
     reason_at_truncation,
@@ -57,7 +62,7 @@ from raftlog.ids import (
     format_uuid,
 )
 from raftlog.network.peer_login import PeerLogin
-from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
+from raftlog.protocol.aside_report import AsideReport, CutTail, Kept, StrayLog, Waiting
 from raftlog.storage.directories import set_aside_logs as aside
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.directories.set_aside_logs import SetAsideInfo
@@ -104,6 +109,7 @@ class SetAside(OccasionalWork):
         self._cancelled = CancelledMoves(environment.network, hosted, settings, login)
         self._removed = RemovedReplicas(hosted, reads)
         self._strays = StrayLogs(environment, logs, hosted, reads)
+        self._moved = MovedLogs(hosted, reads, self._discard_moved)
         self._known: dict[str, SetAsideInfo] = {}
         # Renamed logs that still need a sync and a description, by path.
         self._incomplete: dict[str, SetAsideInfo] = {}
@@ -128,6 +134,11 @@ class SetAside(OccasionalWork):
             async with asyncio.timeout(CLOSE_WAIT_S):
                 await self.settled()
         await super().close()
+        await self._moved.close()
+
+    def abandon(self) -> None:
+        super().abandon()
+        self._moved.abandon()
 
     def entries(self) -> list[Entry]:
         """Return what is set aside now.
@@ -151,16 +162,42 @@ class SetAside(OccasionalWork):
 
     def report(self) -> AsideReport:
         """Return the unrestored entries, the replicas that wait for room, and the stray logs."""
-        kept = (
-            Kept(path, info.topic, info.partition, info.size_bytes, info.reason)
-            for path, info, is_done in self.entries()
-            if not is_done
-        )
+        kept = []
+        strays = list(self._strays.report())
+        for path, info, is_done in self.entries():
+            if is_done:
+                continue
+            if self._is_topic_deleted(info):
+                strays.append(StrayLog(path, info.size_bytes))
+            else:
+                kept.append(Kept(path, info.topic, info.partition, info.size_bytes, info.reason))
         return AsideReport(
             tuple(kept),
             tuple(Waiting(*name, error) for name, error in self.waiting.items()),
-            strays=self._strays.report(),
+            strays=tuple(strays),
+            cut_tails=tuple(self._cut_tails()),
         )
+
+    def _is_topic_deleted(self, info: SetAsideInfo) -> bool:
+        """True if a restore would undo a request to delete the topic."""
+        images = (self._hosted.image, self._first_image)
+        return any(info.is_of_topic_in(image.deletions) for image in images)
+
+    def _cut_tails(self) -> Iterator[CutTail]:
+        """Yield what this start has cut off durable logs, and their leaders did not have."""
+        for partition in self._hosted:
+            log = partition.log
+            tail = log.damage.cut_tail
+            if tail is None or log.config.flush_messages != 1:
+                continue
+            state = self._hosted.image.partition(partition.name)
+            if state is None or state.leader == NO_NODE or self._hosted.node_id not in state.isr:
+                continue
+            path = f"{log.directory}/{tail.name}"
+            is_lacking = not _has_history(log, tail.last_epoch, tail.end_offset)
+            with contextlib.suppress(StorageError):
+                if is_lacking and self._files.exists(path):
+                    yield CutTail(absolute_path(path), *partition.name)
 
     @property
     def waiting(self) -> dict[TopicPartition, str]:
@@ -477,6 +514,8 @@ class SetAside(OccasionalWork):
             reason=reason,
             now_ms=now_ms,
         )
+        if reason.startswith(MOVED_AWAY):
+            info = msgspec.structs.replace(info, moved_epoch=_last_epoch(log))
         path = aside.path_for(log, self._environment.random.randbytes(16))
         try:
             directory.keep_as(log, path)
@@ -494,6 +533,17 @@ class SetAside(OccasionalWork):
 
     def _report(self, path: str, info: SetAsideInfo) -> None:
         self._known[path] = info
+        if self._is_topic_deleted(info):
+            logger.warning("%s has records of the deleted topic %s", path, info.topic)
+            return
+        if info.moved_epoch != NO_LEADER_EPOCH and info.reason.endswith(FEW_IN_SYNC):
+            logger.warning(
+                "%s: %s. Its log stays in %s until the others are known to have its records",
+                info.name,
+                info.reason,
+                path,
+            )
+            return
         logger.error(
             "%s: %s may have been committed and were set aside, because %s. "
             "To write them to the topic again, run: %s",
@@ -542,6 +592,7 @@ class SetAside(OccasionalWork):
             try:
                 if await self._directory_with(path).record_removal(path):
                     await aside.complete(self._files, path, info)
+                    self._moved.add(path, info)
             except StorageError as error:
                 logger.warning(
                     "the records in %s get their description at the next start: %s", path, error
@@ -566,6 +617,11 @@ class SetAside(OccasionalWork):
                 needless.append(path)
             del self._removed.waiting[path]
         await asyncio.gather(*map(self._delete, needless))
+
+    async def _discard_moved(self, path: str) -> None:
+        if self._directory_with(path).failure is None and (info := self._known.pop(path, None)):
+            logger.info("%s: deleting %s: none of its committed records was lost", info.name, path)
+            await self._delete(path)
 
     def _directory_with(self, path: str) -> LogDirectory:
         parent = path.rpartition("/")[0]
@@ -602,6 +658,7 @@ class SetAside(OccasionalWork):
             )
             if not self._files.exists(f"{path}/{aside.DESCRIPTION}"):
                 self._incomplete[path] = info
+            self._moved.add(path, info)
             if not aside.is_restored(self._files, path):
                 self._report(path, info)
         except StorageError as error:
@@ -653,9 +710,12 @@ def _contains(log: Log, other: Log) -> bool:
         log.topic_id == other.topic_id and other.log_end_offset <= log.log_start_offset
     ):
         return True
-    epoch, end_offset = log.end_offset_for_epoch(_last_epoch(other))
-    return (
-        log.topic_id == other.topic_id
-        and epoch == _last_epoch(other)
-        and end_offset >= other.log_end_offset
+    return log.topic_id == other.topic_id and _has_history(
+        log, _last_epoch(other), other.log_end_offset
     )
+
+
+def _has_history(log: Log, epoch: LeaderEpoch, end_offset: Offset) -> bool:
+    """True if the log's records of this leader epoch reach `end_offset`."""
+    found_epoch, found_offset = log.end_offset_for_epoch(epoch)
+    return found_epoch == epoch and found_offset >= end_offset
