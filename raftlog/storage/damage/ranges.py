@@ -84,6 +84,7 @@ class LogDamage:
     __slots__ = (
         "cut_tail",
         "deletion_marker",
+        "had_bad_batch",
         "has_no_copy",
         "kept_names",
         "lost_start",
@@ -99,6 +100,7 @@ class LogDamage:
         # from a log that lacked batches. They are read again when the log is whole.
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All sources have answered, and none has the records.
+        self.had_bad_batch = False  # Recovery has cut or repaired the log at a bad batch.
         self.cut_tail: KeptTail | None = None
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
         # As startup found it. See `segments/chain.py`.

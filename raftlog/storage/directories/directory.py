@@ -236,7 +236,7 @@ class LogDirectory(DirectoryCheckpoints):
             self._files.remove(self._path(checkpoints.CLEAN_SHUTDOWN))
         await self.sync_names()
         await replay.restore_segments(self._files, journal)
-        self._durable_ends |= await replay.durable_ends(self._files, self.path, journal)
+        self._durable_ends |= await in_slices(replay.durable_ends(self.path, journal))
         if found is not None:
             if is_announced and journal.problem is not None and journal.logs:
                 logger.error(
@@ -525,8 +525,7 @@ class LogDirectory(DirectoryCheckpoints):
             if name not in self.logs and name not in removed
         }
         ends = {
-            name: max(recovery_points.get(name, 0), self._durable_ends.get(str(name), 0))
-            for name in self.logs
+            name: max(recovery_points.get(name, 0), self._proven_end(name)) for name in self.logs
         }
         self.shortened = [
             name for name, log in self.logs.items() if log.log_end_offset < ends[name]
@@ -549,6 +548,15 @@ class LogDirectory(DirectoryCheckpoints):
         )
         if self.vanished or self.untrusted_logs or has_lost_topic_id:
             self.closed_in = NO_BROKER_EPOCH
+
+    def _proven_end(self, name: TopicPartition) -> Offset:
+        """Return the offset that a recovered log must reach, according to the journal."""
+        end_offset = self._durable_ends.get(str(name), 0)
+        if self.logs[name].damage.had_bad_batch:
+            return end_offset
+        # The crash may have come between a truncation and the removal of the ticket. A truncation
+        # leaves whole batches, and spares the committed ones.
+        return min(end_offset, self.high_watermarks.get(name, 0))
 
     def _take_clean_mark(self) -> bool:
         """Return whether the last shutdown was clean, and remove the file that says so.

@@ -23,14 +23,15 @@ from raftlog.storage.side_files import checkpoints
 from raftlog.storage.side_files.checkpoints import TaggedOffsets
 
 
-class Checkpoint:
-    """A checkpoint of a log directory, before its logs are open. A damaged one is empty."""
+class RecoveryPoints:
+    """The recovery points of a log directory whose logs are not open. A damaged file has none."""
 
-    def __init__(self, files: Files, directory: str, name: str) -> None:
+    def __init__(self, files: Files, directory: str) -> None:
         self._files = files
         self._stored = TaggedOffsets({}, {})
+        path = f"{directory}/{checkpoints.RECOVERY_POINTS}"
         with suppress(StorageError):
-            self._stored = checkpoints.read(files, f"{directory}/{name}", TaggedOffsets.parse)
+            self._stored = checkpoints.read(files, path, TaggedOffsets.parse)
 
     def tag_of(self, log: str) -> str:
         return self._stored.tags.get(_partition_of(log), "")
@@ -55,7 +56,9 @@ def _topic_id_of(files: Files, log: str) -> TopicId:
         return NO_UUID
 
 
-def is_of_another_topic(files: Files, log: str, ticket: int, recovery_points: Checkpoint) -> bool:
+def is_of_another_topic(
+    files: Files, log: str, ticket: int, recovery_points: RecoveryPoints
+) -> bool:
     """True if the log's topic id differs from the ticket's, and no checkpoint overrules it."""
     tag = topic_tag_of(ticket)
     is_confirmed = tag == recovery_points.tag_of(log)
@@ -63,7 +66,7 @@ def is_of_another_topic(files: Files, log: str, ticket: int, recovery_points: Ch
 
 
 def is_closed_and_flushed(
-    files: Files, log: str, base_offset: Offset, recovery_points: Checkpoint
+    files: Files, log: str, base_offset: Offset, recovery_points: RecoveryPoints
 ) -> bool:
     """True if a segment needs no journal any more, and may have been compacted.
 

@@ -17,10 +17,8 @@ from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.journal import layout, ownership
 from raftlog.storage.journal.layout import BLOCK_BYTES, Commit, Entry
-from raftlog.storage.journal.ownership import Checkpoint
-from raftlog.storage.segments.scanning import Scan, chunks
+from raftlog.storage.journal.ownership import RecoveryPoints
 from raftlog.storage.segments.segment_files import LOG_SUFFIX, file_name
-from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, RECOVERY_POINTS
 from raftlog.storage.side_files.inventory import Inventory
 
 SYNCS_AT_A_TIME: Final = 8
@@ -80,7 +78,7 @@ def read_journal(
             by_ticket.setdefault(entry.ticket, []).append(entry)
         yield
 
-    points = Checkpoint(files, directory, RECOVERY_POINTS)
+    points = RecoveryPoints(files, directory)
     are_tagged = inventory is not None and bool(inventory.journal)  # See `layout.ticket_number`.
     for ticket, entries in by_ticket.items():
         base_offset = entries[0].base_offset
@@ -174,36 +172,20 @@ async def restore_segment(files: Files, path: str, entries: Sequence[Entry]) -> 
         await file.sync_later()
 
 
-async def durable_ends(files: Files, directory: str, journal: StoredJournal) -> dict[str, Offset]:
-    """Return the offset that each log of the directory must reach, after `restore_segments`.
+def durable_ends(
+    directory: str, journal: StoredJournal
+) -> Generator[None, None, dict[str, Offset]]:
+    """Return where the entries end, for each log of the directory. Works in slices.
 
     An entry proves that all earlier records of its log were durable.
     """
-    high_watermarks = Checkpoint(files, directory, HIGH_WATERMARKS)
     ends = {}
     for path, entries in journal.entries.items():
-        log = path.rpartition("/")[0]
-        parent, _, name = log.rpartition("/")
+        parent, log, _ = path.rsplit("/", 2)
         if parent == directory:
-            ends[name] = entries[-1].end_offset()
-            if await _may_be_truncated(files, path, entries[-1]):
-                # The ticket is revoked after a truncation, which spares the committed records.
-                ends[name] = min(ends[name], high_watermarks.offset_of(log))
-        await asyncio.sleep(0)
+            ends[log] = entries[-1].end_offset()
+        yield
     return ends
-
-
-async def _may_be_truncated(files: Files, path: str, last: Entry) -> bool:
-    """True if a segment is gone, or ends with a whole batch before its last entry."""
-    if not files.exists(path):
-        return True
-    if files.size(path) > last.position:
-        return False
-    with closing(files.open(path)) as file:
-        scan = Scan(0, file.size(), crc=False)
-        async for _ in chunks(lambda: file, scan):
-            pass
-    return scan.problem is None
 
 
 async def remove_journal(files: Files, directory: str) -> None:

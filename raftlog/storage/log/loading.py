@@ -797,6 +797,7 @@ class Loader:
             await self._check_last_offset(number)
             await self._check_last_epoch(number)
             if problem is not None:
+                self.damage.had_bad_batch = True
                 self.cut_bytes += segment.file.size() - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
                 segment.file.sync()
@@ -1011,6 +1012,7 @@ class Loader:
         self.epochs.truncate_from_end(end_offset)
         self.epochs.truncate_from_start(self.log_start_offset)
         recovery_point = end_offset if self.clean_shutdown else min(self.recovery_point, end_offset)
+        self.damage.had_bad_batch |= bool(self.repaired)
         self.damage.keep_within(range(start_offset, end_offset))
         return Loaded(
             segments=self.segments,

@@ -166,5 +166,7 @@ def set_aside_after_clean_elections() -> Any:
 )
 def elections_forgotten() -> Any:
     return mock.patch.object(
-        replay, "elections_after", lambda _before, after: Elections(known_since=after.leader_epoch)
+        replay,
+        "elections_after",
+        lambda _before, after, is_lossless: Elections(known_since=after.leader_epoch),
     )
