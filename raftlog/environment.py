@@ -283,6 +283,7 @@ class Space(NamedTuple):
 
     total_bytes: int
     usable_bytes: int
+    free_inodes: int | None = None  # None if the number of files has no limit.
 
 
 class JournalPlan(NamedTuple):

@@ -55,6 +55,10 @@ class StorageError(RaftlogError):
     """
 
 
+class DiskFull(StorageError):
+    """A write was refused for lack of space, inodes or quota. It may be repeated."""
+
+
 class WrongDirectory(StorageError):
     """A log directory is not this node's to use, so the node does not start.
 

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from raftlog.config.node import Settings
 from raftlog.errors import StorageError
+from raftlog.storage.directories.removed_logs import RemovedLogs
 from raftlog.storage.disk.files import OsFiles, is_locked
 from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.system.permissions import let_others_read
@@ -102,10 +103,14 @@ def _lost_logs(files: OsFiles, directories: Sequence[str]) -> Iterator[Loss]:
                 if files.exists(listed)
                 else {}
             )
+            # The checkpoint may still wait for room, or a crash came before it was written.
+            is_clean = files.exists(f"{path}/{checkpoints.CLEAN_SHUTDOWN}")
+            removed = RemovedLogs(files, path, () if is_clean else files.list(path))
             gone = [
                 str(name)
                 for name in names
-                if not any(files.exists(f"{other}/{name}") for other in directories)
+                if name not in removed
+                and not any(files.exists(f"{other}/{name}") for other in directories)
             ]
         except StorageError:
             continue

@@ -24,6 +24,7 @@ from raftlog.codes import Code
 from raftlog.errors import MessageTooLarge
 from raftlog.ids import BROKERS_TOPICS, TopicPartition, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record
+from raftlog.records.sending.expiry import EXPIRY_CONFIGS, ExpiryWatch
 from raftlog.text.display import counted
 
 from .set_aside_records import Counts, Restoration, StoredSetAside, fingerprint
@@ -32,7 +33,7 @@ from .unpacking import UNPACKED_MIB_MAX
 BATCH_BYTES_MAX: Final = 256 * 1024
 RECORD_OVERHEAD_BYTES: Final = 32  # At most, for lengths and deltas. A header has less.
 INTERNAL_PREFIX: Final = "restored"  # Clients can't write to internal topics.
-CONFIGS: Final = ("cleanup.policy", "max.message.bytes", "message.timestamp.type")
+CONFIGS: Final = (*EXPIRY_CONFIGS, "max.message.bytes")
 
 
 @dataclass(frozen=True)
@@ -125,7 +126,7 @@ def target_of(stored: StoredSetAside, topic: str | None, partition: int | None) 
 class Restorer:
     """Restores the `given` directories one after the other.
 
-    `tell` gets a line for each topic that is created or extended.
+    `tell` gets a line for each topic that is created or extended, or gets expired records.
     """
 
     def __init__(
@@ -140,6 +141,7 @@ class Restorer:
         self._batch_mib_max = batch_mib_max
         self._brokers = brokers
         self._tell = tell
+        self._expiry_watch = ExpiryWatch()
         # The fingerprints of the records that were written to topics with LogAppendTime.
         self._restamped: dict[TopicPartition, Counter[bytes]] = defaultdict(Counter)
 
@@ -186,6 +188,9 @@ class Restorer:
         size_bytes_max = min(BATCH_BYTES_MAX, int(configs["max.message.bytes"]) // 2)
         missing = restoration.missing(with_undecided=with_undecided)
         for compression, records in _batched(missing, size_bytes_max):
+            oldest_ms = min(record.timestamp_ms for record in records)
+            if text := self._expiry_watch.warning(target.topic, oldest_ms, lambda _: configs):
+                self._tell(text)
             client.write(records, compression)
             if configs["message.timestamp.type"] == "LogAppendTime":
                 self._restamped[target].update(map(fingerprint, records))

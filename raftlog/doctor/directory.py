@@ -47,7 +47,7 @@ from raftlog.local.files.node_files import (
 from raftlog.local.up.last_start import read_last_start
 from raftlog.local.up.lost_nodes import GoneNodes, gone_nodes, replace_command
 from raftlog.local.up.running import RESTORE_FOLDER
-from raftlog.system.file_systems import is_read_only, space_of
+from raftlog.system.file_systems import free_inodes_of, is_read_only, space_of
 from raftlog.text.properties import read_text
 from raftlog.text.shell import shell_command
 
@@ -533,6 +533,7 @@ def directory_of(
         *space_of(place),
         tuple(growth),
         largest_topic((each.topic, each.size_bytes) for each in files),
+        free_inodes_of(place),
     )
 
 

@@ -125,6 +125,7 @@ class Directory(NamedTuple):
     free_bytes: int | None = None
     growth: tuple[Growth, ...] = ()
     largest: str = ""  # The topic that takes the most space.
+    free_inodes: int | None = None  # Only `doctor DIR` sets it. Brokers report it as their health.
 
 
 class Reading(NamedTuple):
@@ -248,6 +249,8 @@ class Facts:
     topic_settings: Mapping[str, Mapping[str, Setting]] | None = None
     directories: Sequence[Directory] | None = None
     health: Mapping[int, HealthReport] | None = None  # By the brokers that report it.
+    # The offset and timestamp of the first record from the future, where retention is by time.
+    future_records: Mapping[TopicPartition, tuple[int, int]] | None = None
     readings: Sequence[Reading] | None = None
     # The offsets of groups, with or without members, that are beyond the end of their partition.
     beyond_end: Sequence[Reading] | None = None

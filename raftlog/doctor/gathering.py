@@ -80,7 +80,7 @@ from .facts import (
     Setting,
     Voter,
 )
-from .growth import growth_of_replicas, largest_topic
+from .growth import future_records, growth_of_replicas, largest_topic
 from .health import health_reports
 from .queues import ordered_queues_of, queues_of
 from .reading import (
@@ -530,6 +530,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
         scrub_reports(look.brokers) if look.facts.is_raftlog else {}, wall_ms()
     ),
     "directories": log_directories_of,
+    "future_records": lambda look: future_records(look.brokers, look.facts, now_ms=wall_ms()),
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,
     "jobs": jobs_of,

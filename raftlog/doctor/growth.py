@@ -29,6 +29,7 @@ from .facts import Facts, Growth, Setting
 SIZE_BYTES_MIN: Final = 1 << 20  # Smaller partitions do not fill a disk.
 PARTITIONS_MAX: Final = 200  # Only this many of the largest partitions of a directory are measured.
 OLDEST: Final = 0  # Finds the first record with its timestamp. EARLIEST returns no timestamp.
+FUTURE_MS_MIN: Final = 2 * 3600_000  # By default, a broker accepts an hour.
 
 
 def growth_of_replicas(
@@ -143,3 +144,23 @@ def largest_topic(sizes: Iterable[tuple[str, int]]) -> str:
     for topic, size_bytes in sizes:
         sums[topic] += size_bytes
     return max(sums, key=sums.__getitem__, default="")
+
+
+def future_records(
+    brokers: Brokers, facts: Facts, *, now_ms: int
+) -> dict[TopicPartition, OffsetAt]:
+    """Return the first record from the future in each partition with retention by time."""
+    # Retention follows the cluster's clock, which may be ahead of this machine's.
+    ahead_ms = max((clock.ahead_ms for clock in facts.clocks or ()), default=0)
+    times = {
+        partition.name: now_ms + max(int(ahead_ms), 0) + FUTURE_MS_MIN
+        for partition in facts.partitions or ()
+        if partition.leader >= 0 and _expires(facts, partition.name.topic)
+    }
+    found = list_offsets(brokers, times, retry_s=0) if times else {}
+    return {name: at for name, at in found.items() if isinstance(at, OffsetAt) and at.offset >= 0}
+
+
+def _expires(facts: Facts, topic: str) -> bool:
+    deletes = "delete" in (facts.topic_setting(topic, "cleanup.policy") or "")
+    return deletes and int(facts.topic_setting(topic, "retention.ms") or -1) >= 0

@@ -17,6 +17,7 @@ CONFIG_NAME: Final = "raftlog.health"
 # With these limits, the report fits into a string of Kafka's protocol.
 LEADERS_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 100
+FEW_INODES: Final = 1000  # Enough for about 200 segments.
 UNCLEANABLE_MAX: Final = 50
 QUEUES_BYTES_MAX: Final = 12_000
 
@@ -55,6 +56,8 @@ class HealthReport(JsonReport, frozen=True):
     release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
     queues: tuple[QueueReport, ...] = ()  # Only groups with something to report.
     full_directories: tuple[str, ...] = ()  # Producers are refused there.
+    # The free inodes of each log directory that has fewer than FEW_INODES.
+    few_inodes: dict[str, int] = msgspec.field(default_factory=dict)
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]

@@ -16,6 +16,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
+from raftlog.errors import DiskFull
 from raftlog.quorum.applying import Applier
 from raftlog.quorum.disk.snapshots import Snapshot, SnapshotStore, SnapshotWriter, encode_snapshot
 from raftlog.quorum.engine.raft_state import RaftState
@@ -52,6 +53,7 @@ class OwnSnapshots:
         self._wall_ms = wall_ms
         self._writing: tuple[SnapshotWriter, Iterator[bytes]] | None = None
         self._is_early = False
+        self._lacks_room = False
         self._written_bytes = 0  # The size of the last snapshot that this process has written.
         # True if the snapshot is complete, but another program has locked its file. Later turns
         # try the rename again.
@@ -85,6 +87,16 @@ class OwnSnapshots:
 
         `in_use` lists the snapshots that are being sent to other nodes.
         """
+        try:
+            self._write_some(in_use)
+        except DiskFull as error:
+            # The log still has all entries. The next snapshot is due when it has grown again.
+            self.abandon()
+            if not self._lacks_room:
+                _log.warning("a metadata snapshot is postponed: %s", error)
+            self._lacks_room = True
+
+    def _write_some(self, in_use: Collection[SnapshotId]) -> None:
         if self._writing is None:
             # Wait until the applier's queue is empty. It may hold a newer snapshot from the leader,
             # and in that case the log already begins at that snapshot.
@@ -144,6 +156,7 @@ class OwnSnapshots:
             self._raft.journal.cut_before(cut)
         writer.finish(durable=is_durable)
         self._written_bytes = writer.position
+        self._lacks_room = False
         self._store.adopt(writer.snapshot, in_use=in_use)
         if is_durable:
             self._raft.journal.cut_before(cut)

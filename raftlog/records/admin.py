@@ -24,6 +24,7 @@ from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
+from raftlog.records.sending.expiry import ExpiryWatch
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.spelling import as_keyword
 
@@ -74,6 +75,7 @@ class RecordAdmin(Connected):
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
         super()._use(session, brokers)
         self._producers = KeptProducers()
+        self._expiry_watch = ExpiryWatch()
         # A forked child must neither use nor close the connections and threads of its parent.
         self._schemas_by_process: dict[int, KeptSchemas] = {}
 
@@ -106,6 +108,9 @@ class RecordAdmin(Connected):
         At the first failure, it takes no more records, waits for those that are in flight, and
         raises. Records that were written by then stay, unless their transaction is aborted. An
         exception from `records` ends the call in the same way, and is raised unchanged.
+
+        Records that are already older than the topic's retention cause a warning, at most once a
+        minute for each topic. Without `progress`, it is a RuntimeWarning.
 
         Args:
             topic: The name of an existing topic.
@@ -192,6 +197,8 @@ class RecordAdmin(Connected):
                 partial(options.open_sender, session, producer, rejects=rejects, warn=warn)
             )
             sender.limit = limit
+            sender.expiry_watch = self._expiry_watch
+            sender.warn_of_expiry = Events().warn if progress is None else warn
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
 
         end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))

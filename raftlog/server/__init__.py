@@ -15,6 +15,7 @@ run.py                       the process: settings, signals, logging, exit statu
 __main__.py                  the entry point `python -m raftlog.server`
 supervised.py                the entry point of a node that is one of several on a machine
 open_files.py                divides the limit of open files between files and connections
+disk_reserves.py             keeps space in reserve for a disk that another program fills
 log_file.py, log_levels.py   the rotated log file, and log levels that change at run time
 
 apis/            the declarations and handlers of all APIs, one family in each file

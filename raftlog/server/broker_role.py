@@ -609,6 +609,7 @@ class BrokerRole:
 
     async def close(self, closing: Closing) -> None:
         """Stop all parts. The node closes the logs."""
+        self.replicas.space.stop_waiting()
         # The listeners close first, so that no request reaches a part that is already closed.
         steps: list[tuple[str, Callable[[], Awaitable[object]]]] = [
             (f"listener {name}", listener.close) for name, listener in self.listeners.items()

@@ -27,7 +27,6 @@ from raftlog.quorum.engine.no_cipher import leave_out_cipher
 from raftlog.server.log_file import STANDARD_ERROR, LogFile
 from raftlog.server.metrics.loop_watch import LoopWatch, TurnWatch
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
-from raftlog.storage.disk.spare_space import RESERVE
 from raftlog.system import descriptors
 from raftlog.system.garbage import long_lived_objects
 from raftlog.system.loops import new_fast_loop, on_stop_signals
@@ -60,8 +59,6 @@ SIGNAL_REPEAT_S: Final = 0.5
 # Time for threads to end after the node has stopped. A thread may still wait, for example for a DNS
 # lookup.
 ENDING_TIMEOUT_S: Final = 3.0
-
-RESERVE_INTERVAL_S: Final = 10.0  # How often the reserve of disk space is refilled.
 
 NO_SERVICE: Final = ServiceOptions()
 # Error messages have this in place of the file's name if the node has no file.
@@ -289,6 +286,8 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
 
 
 async def _run_node(node: Node, managed: ManagedNode) -> int:
+    from raftlog.server.disk_reserves import hold_reserves
+
     loop = asyncio.get_running_loop()
     asked_to_stop: asyncio.Future[signal.Signals] = loop.create_future()
     asked_s: list[float] = []
@@ -299,9 +298,9 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
     if not await _start(managed, asked_to_stop):
         return EXIT_OK
 
-    reserving = asyncio.ensure_future(_hold_reserve(node))
     ready = asyncio.ensure_future(node.wait_until_ready())
     ready.add_done_callback(_freeze_startup_objects)
+    reserving = asyncio.ensure_future(hold_reserves(node, ready))
     ends: set[asyncio.Future[Any]] = {asked_to_stop, node.failed}
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
     ready.cancel()
@@ -321,14 +320,6 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
     )
     logger.info("stopped")
     return _end_soon(EXIT_OK)
-
-
-async def _hold_reserve(node: Node) -> None:
-    settings = node.settings
-    of_metadata = [settings.metadata_directory] if settings.is_controller else []
-    while True:
-        await asyncio.to_thread(RESERVE.hold, {*node.online_directories(), *of_metadata})
-        await asyncio.sleep(RESERVE_INTERVAL_S)
 
 
 async def _start(managed: ManagedNode, asked_to_stop: asyncio.Future[signal.Signals]) -> bool:

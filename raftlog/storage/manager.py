@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.environment import Environment
-from raftlog.errors import KafkaStorageError, StorageError, WrongDirectory
+from raftlog.errors import DiskFull, KafkaStorageError, StorageError, WrongDirectory
 from raftlog.ids import (
     DIRECTORY_UNASSIGNED,
     NO_BROKER_EPOCH,
@@ -35,6 +35,7 @@ from raftlog.ids import (
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.directories.log_trust import LogTrust
 from raftlog.storage.disk.handles import OpenFiles
+from raftlog.storage.disk.room import is_disk_full
 from raftlog.storage.log.log import Log
 from raftlog.storage.side_files import inventory
 
@@ -201,10 +202,15 @@ class LogManager:
     def log_failed(self, log: Log, error: Exception) -> None:
         """Take the directory of a log offline after a disk error.
 
-        Nothing happens if the log was deleted or has moved.
+        Nothing happens if the log was deleted or has moved. A write that had no room is only noted,
+        if it has left the log intact. The caller tries it again later.
         """
         directory = self.directory_of(log.topic_partition)
-        if directory is not None and directory.logs[log.topic_partition] is log:
+        if directory is None or directory.logs[log.topic_partition] is not log:
+            return
+        if is_disk_full(error) and not log.failed:
+            directory.room.note_refusal(error)
+        else:
             directory.fail(error)
 
     # --- creating and deleting logs ---------------------------------------------------------------
@@ -235,7 +241,7 @@ class LogManager:
 
         A new log goes to the directory that `preferred` names, or else to the one with
         `directory_id`, if that directory is online. Raises KafkaStorageError if no directory is
-        left, and FilesHeld if a former log still has the name.
+        left, FilesHeld if a former log still has the name, and DiskFull.
         """
         log = self.logs.get(name)
         if log is not None and log.topic_id not in (topic_id, NO_UUID):
@@ -250,11 +256,14 @@ class LogManager:
             directory = (
                 self.directory_of(name)
                 or assigned
-                or min(usable, key=lambda directory: (directory.is_cordoned, len(directory.logs)))
+                or min(usable, key=lambda each: (each.is_cordoned, each.is_full, len(each.logs)))
             )
             try:
                 return directory.create(name, topic_id, config)
             except StorageError as error:
+                if isinstance(error, DiskFull) and name not in directory.logs:
+                    directory.room.note_refusal(error)
+                    raise
                 directory.fail(error)
         raise KafkaStorageError("all log directories failed")
 
@@ -359,10 +368,16 @@ class LogManager:
             lambda directory: directory.checkpoint_high_watermarks(high_watermarks), self.online
         )
 
+    async def free_deleted(self) -> None:
+        """Remove the files of deleted records where the checkpoints have no room."""
+        lacking = [directory for directory in self.online if directory.room.is_lacking]
+        await self._checkpoint(LogDirectory.free_deleted, lacking)
+
     async def _checkpoint(
         self, write: Callable[[LogDirectory], Awaitable[None]], directories: Iterable[LogDirectory]
     ) -> None:
-        for directory in directories:
+        # A directory that waits for room comes last, so that the others are still written.
+        for directory in sorted(directories, key=lambda directory: directory.room.is_lacking):
             try:
                 await write(directory)
             except StorageError as error:

@@ -18,6 +18,7 @@ from raftlog.system.files import native_path
 
 NO_DESCRIPTOR: Final = -1
 
+_STAT_BLOCK_BYTES: Final = 512
 _KEEP_SIZE: Final = 1  # Linux's FALLOC_FL_KEEP_SIZE.
 # ext4, XFS and btrfs. The syncfs of others may not report failed writes (overlayfs), or do nothing
 # (FUSE).
@@ -30,6 +31,14 @@ def space_of(directory: str | os.PathLike[str]) -> tuple[int, int]:
     """Return the size of a directory's file system and the bytes that are free for this user."""
     usage = shutil.disk_usage(native_path(directory))
     return usage.total, usage.free
+
+
+def free_inodes_of(directory: str | os.PathLike[str]) -> int | None:
+    """Return how many more files this user can create, or None if there is no fixed limit."""
+    if sys.platform == "win32":
+        return None
+    found = os.statvfs(directory)
+    return found.f_favail if found.f_files else None
 
 
 def is_read_only(directory: str | os.PathLike[str]) -> bool:
@@ -57,6 +66,14 @@ def reserver() -> Callable[[int, int], int] | None:
     return lambda fd, size_bytes: (
         ctypes.get_errno() if fallocate(fd, _KEEP_SIZE, 0, size_bytes) else 0
     )
+
+
+def preallocated_bytes(path: str) -> int:
+    """Return about how much space a file has after its end."""
+    if sys.platform == "win32":
+        return 0
+    found = os.stat(path)
+    return found.st_blocks * _STAT_BLOCK_BYTES - found.st_size
 
 
 def open_file_system(directory: str) -> int:

@@ -430,6 +430,24 @@ def test_the_removed_first_segment_of_a_compacted_log_comes_back(ending: str) ->
     with_cluster(scenario)
 
 
+def test_a_log_that_is_copied_whole_empties_the_copy_of_its_move_on_disk() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(3, COMPACTED)
+        directory = cluster.nodes[3].logs.directories[0]
+        copy = await directory.open_future(COMPACTED, log.topic_id, log.config)
+        copy.append_as_follower(cluster.disks[3].read(log.segments.from_offset(0)[0].path()))
+        await copy.flush()
+        assert copy.log_end_offset > 0
+
+        log.damage.doubt(range(log.log_end_offset), "a test")  # This repair keeps no damaged file.
+        log.on_damage(COMPACTED)
+        await until(lambda: not log.damage)
+        assert copy.log_end_offset == 0
+        assert not copy.flusher.has_unsynced_cut
+
+    with_cluster(scenario)
+
+
 @pytest.mark.parametrize("policy", ["delete", "compact,delete"])
 def test_the_stored_start_shows_a_first_segment_that_was_lost_in_a_crash(policy: str) -> None:
     async def scenario(cluster: Cluster) -> None:

@@ -52,6 +52,7 @@ from raftlog.protocol.batches import (
 from raftlog.protocol.control_records import encode_skip
 from raftlog.slices import in_slices
 from raftlog.storage.archive.archived_backups import list_backup, read_head
+from raftlog.storage.log.retention_reasons import GONE_FROM_ARCHIVE
 from raftlog.storage.reads import timestamps
 from raftlog.storage.reads.consumer_reads import reaches, without_empty_batches
 from raftlog.storage.reads.timestamps import TimestampOffset
@@ -136,7 +137,8 @@ class ArchivedLogs:
                 log.epochs,
                 start_offset=log.earliest_offset,
                 local_start_offset=log.log_start_offset,
-            )
+            ),
+            GONE_FROM_ARCHIVE,
         )
         if offset < log.earliest_offset:
             raise OffsetOutOfRange(f"offset {offset} of {partition.name} was deleted")

@@ -31,6 +31,7 @@ from raftlog.ids import Offset
 from raftlog.protocol.batches import iterate_batches
 from raftlog.slices import in_slices
 from raftlog.storage.damage.intact_batches import BATCH_BYTES_MAX
+from raftlog.storage.log.retention_reasons import GONE_FROM_ARCHIVE
 from raftlog.storage.segments.markers import end_marker
 
 REPLAYED_BYTES: Final = 64 * 1024  # The smallest batches of this size take 2 ms.
@@ -75,7 +76,7 @@ class LostProducers:
             start_offset=log.earliest_offset,
             local_start_offset=log.log_start_offset,
         )
-        partition.advance_start(start_offset)
+        partition.advance_start(start_offset, GONE_FROM_ARCHIVE)
 
         # The next attempt follows if records were deleted meanwhile, or if a segment needs a
         # repair.

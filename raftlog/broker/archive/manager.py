@@ -59,6 +59,7 @@ from raftlog.errors import CorruptMessage, KafkaStorageError, RaftlogError, Stor
 from raftlog.ids import REMOTE_METADATA_TOPIC, Offset
 from raftlog.protocol import archive_report as problem_kinds
 from raftlog.slices import Turns
+from raftlog.storage.log.retention_reasons import ONLY_IN_ARCHIVE
 from raftlog.storage.manager import LogManager
 from raftlog.storage.stores.opening import open_store
 
@@ -443,15 +444,21 @@ class ArchiveManager:
         # For each local segment, first check in the store the remote segments that have its
         # records. Then delete it, if the catalog still names exactly the checked ones.
         checked = None
-        while True:
-            await self._trims.wait()
-            if not may_trim():
-                return
-            if not is_archived():
-                checked = tiered_state.holders_of_oldest(archive.topic.catalog)
-                await require_all(archive, tiered_state.name, checked)
-            elif not await log.drop_oldest(is_archived=is_archived):
-                return
+        first_offset = end_offset = log.segments.bases[0]
+        try:
+            while True:
+                await self._trims.wait()
+                if not may_trim():
+                    return
+                if not is_archived():
+                    checked = tiered_state.holders_of_oldest(archive.topic.catalog)
+                    await require_all(archive, tiered_state.name, checked)
+                elif await log.drop_oldest(is_archived=is_archived):
+                    end_offset = log.segments.bases[0]
+                else:
+                    return
+        finally:
+            log.log_deletion(range(first_offset, end_offset), ONLY_IN_ARCHIVE)
 
     async def _leader_has(self, tiered_state: TieredReplicaState, offset: Offset) -> bool:
         """Return True if the leader says that it has this offset on its disk.

@@ -27,6 +27,7 @@ change, and so finds the mark. The leader then uploads the records again.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from itertools import chain, islice, takewhile
 from typing import Final
@@ -37,6 +38,7 @@ from raftlog.broker.archive.partition_progress import Mode, PartitionProgress
 from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.config.topic import TopicConfig
 from raftlog.core.archive import records
 from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.retention import (
@@ -57,6 +59,7 @@ from raftlog.core.metadata.records import RESOURCE_TOPIC
 from raftlog.errors import ApiError, StoreError, error_for
 from raftlog.protocol.apis import ApiKey
 from raftlog.slices import in_slices
+from raftlog.storage.log.retention_reasons import GONE_FROM_ARCHIVE, retention_reason
 
 SEGMENTS_PER_STEP: Final = 100  # Their records fit one batch.
 REMOVALS_MAX: Final = 4  # Partitions at the same time.
@@ -124,7 +127,8 @@ class Removals:
                 log.epochs,
                 start_offset=log.earliest_offset,
                 local_start_offset=log.log_start_offset,
-            )
+            ),
+            GONE_FROM_ARCHIVE,
         )
 
         # A broker that is cut off from the controllers may have outdated configs.
@@ -158,7 +162,8 @@ class Removals:
             and partition.log is log
             and log.config is config
         ):
-            partition.advance_start(start_offset)
+            last = parts[bisect_left(parts, start_offset, key=lambda part: part.end_offset)]
+            partition.advance_start(start_offset, _why_deleted(last, config, now_ms=now_ms))
 
     def needless(
         self,
@@ -380,3 +385,11 @@ class Removals:
                 for segment in segments
             ],
         )
+
+
+def _why_deleted(last: Part, config: TopicConfig, *, now_ms: int) -> str:
+    """Return why retention deletes the remote segments up to this one."""
+    is_old = is_expired(last, config, now_ms=now_ms)
+    return retention_reason(
+        config, newest_ms=last.newest_ms if is_old else None, is_by_size=not is_old
+    )

@@ -34,6 +34,7 @@ from raftlog.broker.repair.lost_markers import LostMarkers
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
+from raftlog.errors import FilesHeld
 from raftlog.ids import NO_LEADER_EPOCH, NodeId
 from raftlog.protocol.scrub_report import Outcome
 from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, Inspection
@@ -73,6 +74,7 @@ class RepairAttempt:
     sources: RepairSources
     history: ScrubHistory
     hand_over: Callable[[], Awaitable[None]]  # Lets another replica lead, if this one does.
+    discard_copy: Callable[[Log], Awaitable[None]]  # See `DirectoryMoves.discard_copy`.
     # The replica is in the ISR, or the partition has no leader to catch up with.
     is_caught_up: bool
     accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
@@ -285,6 +287,11 @@ class RepairAttempt:
         # Until the last segment is replaced, the log is a mix of two replicas.
         log.damage.doubt(offsets, COPYING_REASON)
         await self._replace_segments(offsets, source_id)
+        # The doubt is on disk until after this step, so a crash repeats both.
+        try:
+            await self.discard_copy(log)
+        except FilesHeld as error:
+            raise RepairPostponed(str(error)) from error
 
         await self._replay()
         log.damage.replace(offsets, ())

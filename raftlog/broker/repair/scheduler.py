@@ -21,6 +21,7 @@ from raftlog.broker.repair.attempt import RepairAttempt
 from raftlog.broker.repair.hand_over import HandOver
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.other_copies import RepairSources
+from raftlog.broker.replication.disks.directory_moves import DirectoryMoves
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
@@ -66,6 +67,7 @@ class RepairScheduler:
         logs: LogManager,
         hosted: HostedPartitions,
         cleaner: LogCleaner,
+        moves: DirectoryMoves,
         reads: ReplicaReads,
         controller: ControllerRequests,
         history: ScrubHistory,
@@ -75,6 +77,7 @@ class RepairScheduler:
         self._logs = logs
         self._hosted = hosted
         self._cleaner = cleaner
+        self._moves = moves
         self._reads = reads
         self._controller = controller
         self._history = history
@@ -171,6 +174,7 @@ class RepairScheduler:
             sources=sources,
             history=self._history,
             hand_over=HandOver(partition, self._hosted, self._reads, self._controller).once,
+            discard_copy=self._moves.discard_copy,
             is_caught_up=self._hosted.node_id in state.isr or state.leader == NO_NODE,
             accepted=accepted,
         )

@@ -45,6 +45,7 @@ class RepairService:
             logs=logs,
             hosted=self._hosted,
             cleaner=replicas.cleaner,
+            moves=replicas.moves,
             reads=replicas.replica_reads,
             controller=controller,
             history=self.history,

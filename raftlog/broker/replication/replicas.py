@@ -10,6 +10,7 @@ that. A disk error takes the whole log directory offline, with all its partition
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Final
@@ -91,11 +92,12 @@ from raftlog.ids import (
 from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.batches import CheckedBatch
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.protocol.health_report import HealthReport
+from raftlog.protocol.health_report import FEW_INODES, HealthReport
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
 from raftlog.storage.compaction.cleaner import LogCleaner
 from raftlog.storage.directories.directory import LogDirectory
 from raftlog.storage.directories.hung_disks import HungDiskWatch
+from raftlog.storage.disk.room import is_disk_full
 from raftlog.storage.log.appending import Appended
 from raftlog.storage.manager import LogManager
 from raftlog.version import RELEASE
@@ -104,6 +106,7 @@ from raftlog.version import RELEASE
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
 # With one minute, three nodes and one record a second wrote 1.1 GB a day (`scripts/bench disk`).
 CHECKPOINT_DELAY_MS_MAX: Final = 300_000
+FULL_CHECKPOINT_TIMEOUT_S: Final = 0.5
 PARTITIONS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop.
 
 logger = logging.getLogger(__name__)
@@ -290,6 +293,7 @@ class ReplicaManager:
         The caller closes the logs.
         """
         self._is_stopped = True
+        self.space.stop_waiting()
         self._roles.stop()
         self._background.cancel()
         self._syncs.cancel()
@@ -435,6 +439,8 @@ class ReplicaManager:
         now_ms = self._clock.monotonic_ms()
         if not internal:
             self.space.require_room(hosted, len(records), now_ms)
+        if hosted.has_lacked_room:
+            self.space.require_retry_due(hosted, now_ms)
         try:
             appended = hosted.append_as_leader(
                 records,
@@ -579,7 +585,13 @@ class ReplicaManager:
     # --- Deleting ---
 
     def delete_records(
-        self, partition: TopicPartition, offset: Offset, *, timeout_ms: int, internal: bool = False
+        self,
+        partition: TopicPartition,
+        offset: Offset,
+        *,
+        timeout_ms: int,
+        internal: bool = False,
+        reason: str = "its coordinator no longer needs them",
     ) -> Offset | asyncio.Future[Offset]:
         """Delete the records below `offset` (-1: the high watermark).
 
@@ -597,7 +609,7 @@ class ReplicaManager:
             )
         self.space.look()  # On a full disk, retention then runs soon.
         return self._hosted.find(partition).delete_records(
-            offset, timeout_ms=timeout_ms, brokers=self.image.brokers
+            offset, timeout_ms=timeout_ms, brokers=self.image.brokers, reason=reason
         )
 
     async def checkpoint_log_starts(self) -> None:
@@ -720,6 +732,9 @@ class ReplicaManager:
             len(uncleanable),
             RELEASE,
             full_directories=self.space.look(),
+            few_inodes={
+                path: count for path, count in self.space.free_inodes.items() if count < FEW_INODES
+            },
         )
 
     def is_offline(self, partition: TopicPartition) -> bool:
@@ -853,8 +868,10 @@ class ReplicaManager:
     def storage_failed(self, partition: Partition, error: Exception) -> KafkaStorageError:
         """Take the log directory of a partition offline after a disk error.
 
-        Return the error for the client.
+        A full disk only refuses the write. Return the error for the client.
         """
+        if is_disk_full(error):
+            self.space.note_refusal(partition)
         self._logs.log_failed(partition.log, error)
         return error if isinstance(error, KafkaStorageError) else KafkaStorageError(str(error))
 
@@ -978,7 +995,11 @@ class ReplicaManager:
         if not self.disk_failed:
             await self._delete_old_segments()
             # If the node has to stop, `raftlog disk free` deletes only records below these.
-            await self.checkpoint_high_watermarks()
+            # They may wait for the room that the next round frees.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FULL_CHECKPOINT_TIMEOUT_S):
+                    await self.checkpoint_high_watermarks()
+            self._roles.retry_without_room()
 
     async def _delete_old_segments(self) -> None:
         for partition in list(self._hosted):

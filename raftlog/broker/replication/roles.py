@@ -38,7 +38,7 @@ from raftlog.core.metadata.image import Partition as PartitionImage
 from raftlog.core.metadata.records import RESOURCE_TOPIC
 from raftlog.core.metadata.shared_disk import unflushed_heirs
 from raftlog.environment import Clock
-from raftlog.errors import FilesHeld, KafkaStorageError
+from raftlog.errors import DiskFull, FilesHeld, KafkaStorageError
 from raftlog.ids import (
     DIRECTORY_LOST,
     NO_UUID,
@@ -134,6 +134,7 @@ class ReplicaRoles:
         self._later: OrderedDict[TopicPartition, None] = OrderedDict()
         # The remaining partition indexes of very large topics. They enter `_later` in slices.
         self._unqueued: deque[tuple[TopicName, Iterator[int]]] = deque()
+        self._without_room: dict[TopicPartition, None] = {}  # Their logs could not be created.
         # No longer hosted, but their logs are still there.
         self._to_delete: dict[TopicPartition, Partition] = {}
         # The background task that empties `_later`, `_unqueued` and `_to_delete`.
@@ -180,6 +181,13 @@ class ReplicaRoles:
     def _unblock(self) -> None:
         if self.missing.blocked:
             self._apply_later(self.missing.blocked)
+
+    def retry_without_room(self) -> None:
+        """Try again to create the logs that a full disk has refused."""
+        names = self._without_room
+        self._without_room = {}
+        if names:
+            self._apply_later(names)
 
     def freeze(self) -> None:
         """Ignore further images."""
@@ -389,6 +397,9 @@ class ReplicaRoles:
         try:
             config = self._config_of(_overrides_of(name.topic, image))
             return self._add(name, topic_id, config, state)
+        except DiskFull:
+            self._without_room[name] = None
+            return None
         except FilesHeld:
             # The log of another topic has this name, and can't be renamed yet.
             self.missing.holds_back(name, topic_id, state)

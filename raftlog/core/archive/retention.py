@@ -71,13 +71,8 @@ def start_after_retention(
 
 
 def is_expired(part: Part, config: TopicConfig, *, now_ms: int) -> bool:
-    """Return True if all records of a part are older than `retention.ms`.
-
-    Records without a timestamp count from their upload.
-    """
-    segment = part.segment
-    newest_ms = segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.started_ms
-    return 0 <= config.retention_ms < now_ms - newest_ms
+    """Return True if all records of a part are older than `retention.ms`."""
+    return 0 <= config.retention_ms < now_ms - part.newest_ms
 
 
 def _own_bytes(part: Part) -> int:

@@ -102,6 +102,12 @@ class Part(NamedTuple):
     start_offset: Offset
     end_offset: Offset
 
+    @property
+    def newest_ms(self) -> int:
+        """The time for retention. Records without a timestamp count from their upload."""
+        segment = self.segment
+        return segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.started_ms
+
 
 class RemotePartition:
     """The remote segments of one partition. Only `add` and `update` change them."""

@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from raftlog.config.topic import keeps_every_key
-from raftlog.text.display import duration_text, size_text
+from raftlog.protocol.health_report import FEW_INODES
+from raftlog.text.display import counted, duration_text, size_text
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Directory, Facts, Growth
@@ -20,6 +21,7 @@ FULL_SHARE: Final = 0.02  # Free space below both limits is too little.
 FULL_BYTES: Final = 10 * GIB
 LOW_SHARE: Final = 0.1
 LOW_BYTES: Final = 50 * GIB
+FULL_INODES: Final = 20  # With fewer, a start or a new partition may fail.
 SAME_SHARE: Final = 0.01  # Directories on one disk report nearly the same free space.
 URGENT_S: Final = 12 * 3600.0  # A disk that will be full sooner is a problem, and not a warning.
 # Pairs of a window and a horizon: the growth within the window is extrapolated up to the horizon.
@@ -51,6 +53,12 @@ def check_space(facts: Facts) -> Iterator[Finding]:
         free = min(directory.free_bytes or 0 for directory in disk)
         nodes = list(dict.fromkeys(directory.broker for directory in disk))
         what = f"the disk of {listed(nodes, 'broker')}"
+        counts = (_free_inodes(facts, directory) for directory in disk)
+        inodes = min((count for count in counts if count is not None), default=FEW_INODES)
+        if inodes < FEW_INODES:
+            yield _few_inodes(what, disk, inodes)
+        if inodes < FULL_INODES and free >= LOW_SHARE * total:
+            continue  # That explains why producers are refused.
         left_s = min((seconds for window_s, seconds in forecasts(disk, free)), default=None)
         refuses = any(_refuses_producers(facts, directory) for directory in disk)
         is_full = refuses or (free < FULL_SHARE * total and free < FULL_BYTES)
@@ -94,6 +102,23 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             ),
             tuple(f"broker {node}" for node in nodes),
         )
+
+
+def _free_inodes(facts: Facts, directory: Directory) -> int | None:
+    report = (facts.health or {}).get(directory.broker)
+    reported = {} if report is None else report.few_inodes
+    return reported.get(directory.path, directory.free_inodes)
+
+
+def _few_inodes(what: str, disk: Sequence[Directory], count: int) -> Finding:
+    return Finding(
+        Level.PROBLEM if count < FULL_INODES else Level.WARNING,
+        f"{what} has {counted(count, 'free inode')}",
+        "Each file needs an inode. Without one, a running broker serves reads and refuses "
+        "producers, and a start waits. Remove other files from this disk, or enlarge it.",
+        (Fix(shell_command("df", "-i", disk[0].path), "on that machine: counts the inodes"),),
+        tuple(dict.fromkeys(f"broker {directory.broker}" for directory in disk)),
+    )
 
 
 def _refuses_producers(facts: Facts, directory: Directory) -> bool:

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from raftlog.grouping import grouped
 from raftlog.ids import (
     AUTO_REPLICATION,
     GAPS_TOPIC_PREFIX,
@@ -16,7 +17,7 @@ from raftlog.ids import (
     REPLICATION_MAX,
     TRANSACTION_STATE_TOPIC,
 )
-from raftlog.text.display import duration_text, size_text
+from raftlog.text.display import duration_text, iso_time, size_text
 from raftlog.text.shell import KAFKA_START, Word, shell_command, with_options
 
 from ..facts import Facts, Setting
@@ -163,6 +164,39 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
 
 
 def check_retention(facts: Facts) -> Iterator[Finding]:
+    """Report topics that keep more than their retention says."""
+    yield from _blocked_by_future(facts)
+    yield from _large_segments(facts)
+
+
+def _blocked_by_future(facts: Facts) -> Iterator[Finding]:
+    records = facts.future_records or {}
+    for topic, names in grouped((name.topic, name) for name in sorted(records)).items():
+        first = names[0]
+        offset, timestamp_ms = records[first]
+        options = ("--partition", str(first.partition), "--offset", str(offset))
+        limit = "retention.bytes=BYTES"
+        yield Finding(
+            Level.WARNING,
+            f"a timestamp in the future blocks the retention of {some(names, 'partition')}: "
+            f"offset {offset} of {first} has the time {iso_time(timestamp_ms)}",
+            "Until that time has expired, retention.ms deletes neither its segment nor any later "
+            "one. Correct the producer's clock or unit: timestamps are in milliseconds.",
+            (
+                Fix(
+                    shell_command("raftlog", "consume", *options, "--count", "1", names=[topic]),
+                    "shows the record",
+                ),
+                Fix(
+                    shell_command("raftlog", "topics", "alter", "--config", limit, names=[topic]),
+                    "deletes the oldest records by size, whatever their times",
+                ),
+            ),
+            tuple(map(str, names)),
+        )
+
+
+def _large_segments(facts: Facts) -> Iterator[Finding]:
     """Report topics whose segments exceed their own retention. Only whole segments are deleted."""
     for retention, segment, text in (
         ("retention.bytes", "segment.bytes", size_text),

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from queue import Empty, SimpleQueue
 from typing import Final
 
@@ -26,12 +26,13 @@ from raftlog.pipeline.positions import Loss, Tail
 from raftlog.records.fetching.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
 from raftlog.records.fetching.request_size import BYTES_MAX, RequestSize
 from raftlog.records.fetching.unpacking import Batches
+from raftlog.records.sending.expiry import JOB_INTERVAL_S, ExpiryWatch
 from raftlog.text.display import duration_text, offsets_text
 
 from .losses import Reason, Stop, diverged
 from .options import MirrorOptions
 from .target import Batch, Chunk, LastRecord, Target
-from .topics import LONG_AGO_MS, MirroredPartition, wall_ms
+from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, wall_ms
 
 WAIT_S: Final = 0.1
 # A write collects fetch responses until it has this size. It is below the limit of a response, so
@@ -51,6 +52,7 @@ class Copier:
         warn: Callable[[str], object],
         note_gap: Callable[[TopicName, str], None],
         before_write: Callable[[], None],
+        target_configs: Callable[[TopicName], Mapping[str, str]],
     ) -> None:
         self.copied_count = 0
         self._source = source
@@ -59,6 +61,8 @@ class Copier:
         self._warn = warn
         self._note_gap = note_gap
         self._before_write = before_write
+        self._target_configs = target_configs
+        self._expiry_watch = ExpiryWatch(JOB_INTERVAL_S)
         self._started: SimpleQueue[MirroredPartition] = SimpleQueue()
         self._partitions: dict[TopicPartition, MirroredPartition] = {}
         self._topics: set[TopicName] = set()  # The fetcher looks up their leaders.
@@ -295,8 +299,15 @@ class Copier:
             self.copied_count -= skipped_count
             partition.has_records = True
             partition.note_last_timestamp(last.max_timestamp_ms)
+            self._warn_of_expiry(partition.topic, first.max_timestamp_ms)
         partition.offset = chunk.end_offset
         partition.succeed()
+
+    def _warn_of_expiry(self, topic: MirroredTopic, time_ms: int) -> None:
+        if topic.follows_retention:
+            return  # The records have expired at the source, too. Its oldest ones often have.
+        if text := self._expiry_watch.warning(topic.target_name, time_ms, self._target_configs):
+            self._warn(f"on the target, {text}, or change the mirror's --topic-config")
 
 
 def _raise_outage() -> None:

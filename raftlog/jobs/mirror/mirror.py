@@ -37,6 +37,7 @@ from raftlog.pipeline.links import Link
 from raftlog.protocol.acls import Operation
 from raftlog.records.captured.definitions import places_of
 from raftlog.records.fetching.leaders import DOUBT_S
+from raftlog.records.sending.expiry import expiry_configs
 from raftlog.text.display import offsets_text
 
 from .checks import lacking_rights
@@ -130,6 +131,7 @@ class Mirror:
                 warn=self._say_once,
                 note_gap=self._note_gap,
                 before_write=followers.before_write,
+                target_configs=partial(expiry_configs, brokers.session),
             )
             self._survey()
             self._check_start()

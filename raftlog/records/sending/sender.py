@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
@@ -33,6 +33,7 @@ from raftlog.records.delivery_problems import (
     why_no_answer,
     why_refused,
 )
+from raftlog.records.sending.expiry import ExpiryWatch, expiry_configs
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.clocks import monotonic_s
@@ -83,6 +84,9 @@ class Sender:
         self.interrupts = Interrupts()
         # What is left of it after the last record limits the wait for the acknowledgements.
         self.limit = TimeLimit(math.inf)
+        # A caller with many senders shares one watch, and may show its warnings in another way.
+        self.expiry_watch = ExpiryWatch()
+        self.warn_of_expiry = warn
         self._deadline_s = math.inf
         self._expiry: KafkaError | None = None  # The error of records that miss the deadline.
         # The latest error that `warn_of_refusal` has not shown yet.
@@ -277,6 +281,8 @@ class Sender:
             arguments["partition"] = record.partition
         if record.timestamp_ms != NOW:
             arguments["timestamp"] = record.timestamp_ms
+            if text := self.expiry_watch.warning(self._topic, record.timestamp_ms, self._configs):
+                self.warn_of_expiry(text)
         if self.sent == self.acknowledged + self.failed:
             # No record is in flight, so the wait for an acknowledgement begins here.
             self._answered_s = monotonic_s()
@@ -296,6 +302,9 @@ class Sender:
                     raise ClientError(problem) from None
                 self._rejects.add(record.line, problem)
                 return
+
+    def _configs(self, topic: str) -> Mapping[str, str]:
+        return self.limit.run(partial(expiry_configs, self._session, topic))
 
     @cached_property
     def _why_key_needed(self) -> Refusal | None:

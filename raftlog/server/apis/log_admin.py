@@ -12,6 +12,7 @@ a restart of this broker does not bring the records back. Its steps are:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, Protocol
@@ -33,6 +34,7 @@ from raftlog.storage.manager import LogManager
 
 UNKNOWN_LOW_WATERMARK: Final[Offset] = -1
 UNKNOWN_LAG: Final = -1
+FULL_DISK_WAIT_MS_MIN: Final = 2000  # For the checkpoint of a deletion.
 UNKNOWN_SPACE: Final = Space(-1, -1)
 # After this time, DeleteRecords starts no more flushes. Flushing a thousand logs takes seconds.
 FLUSHES_MS_MAX: Final = 250
@@ -93,8 +95,12 @@ class LogAdminHandlers:
             }
             await self._before_deletion(names, timeout_ms=request.timeout)
 
+        reason = f"of a DeleteRecords request by {context.principal}"
         topics = [
-            (topic.name, [self._delete(topic.name, item, request) for item in topic.partitions])
+            (
+                topic.name,
+                [self._delete(topic.name, item, request, reason) for item in topic.partitions],
+            )
             for topic in request.topics
         ]
         waiting = [
@@ -106,31 +112,49 @@ class LogAdminHandlers:
         if waiting:
             await _ended(waiting)
 
-        await self._replicas.checkpoint_log_starts()
-        # A flush saves a log's leader epochs, which begin at the new start offset. They are the
-        # fallback if the checkpoint is damaged.
         outcomes = (deletion for _, deletions in topics for deletion in deletions)
         deleted = {name for name, outcome in outcomes if not isinstance(outcome, ApiError)}
-        within_ms = min(max(request.timeout, 0) // 2, FLUSHES_MS_MAX)
-        await self._logs.flush(deleted, within_ms=within_ms)
+        is_saved = await self._save_starts(deleted, timeout_ms=request.timeout)
         return {
             "topics": [
-                {"name": name, "partitions": [self._deleted(*deletion) for deletion in deletions]}
+                {
+                    "name": name,
+                    "partitions": [self._deleted(*each, is_saved=is_saved) for each in deletions],
+                }
                 for name, deletions in topics
             ],
         }
 
-    def _delete(self, topic: TopicName, item: Fields, request: Fields) -> _Deletion:
+    async def _save_starts(self, names: set[TopicPartition], *, timeout_ms: int) -> bool:
+        """Bring new start offsets to disk. Return False if a full disk takes too long for that."""
+        is_saved = False
+        is_full = any(directory.is_full for directory in self._logs.online)
+        wait_ms = max(timeout_ms // 2, FULL_DISK_WAIT_MS_MIN)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_ms / 1000 if is_full else None):
+                await self._replicas.checkpoint_log_starts()
+                is_saved = True
+                # A flush saves a log's leader epochs, which begin at the new start offset. They
+                # are the fallback if the checkpoint is damaged.
+                within_ms = min(max(timeout_ms, 0) // 2, FLUSHES_MS_MAX)
+                await self._logs.flush(names, within_ms=within_ms)
+        return is_saved
+
+    def _delete(self, topic: TopicName, item: Fields, request: Fields, reason: str) -> _Deletion:
         partition = TopicPartition(topic, item.partition_index)
         try:
             return partition, self._replicas.delete_records(
-                partition, item.offset, timeout_ms=request.timeout
+                partition, item.offset, timeout_ms=request.timeout, reason=reason
             )
         except ApiError as error:
             return partition, error
 
     def _deleted(
-        self, partition: TopicPartition, outcome: Offset | asyncio.Future[Offset] | ApiError
+        self,
+        partition: TopicPartition,
+        outcome: Offset | asyncio.Future[Offset] | ApiError,
+        *,
+        is_saved: bool,
     ) -> dict[str, Any]:
         """Return the response entry for one partition."""
         result: Offset | BaseException
@@ -139,7 +163,7 @@ class LogAdminHandlers:
         else:
             result = outcome
         # The log may have gone offline meanwhile, for example because the checkpoint failed.
-        if isinstance(result, int) and self._logs.get(partition) is None:
+        if isinstance(result, int) and (not is_saved or self._logs.get(partition) is None):
             result = KafkaStorageError("the new start offset could not be saved")
         if isinstance(result, int):
             return {

@@ -8,12 +8,14 @@ the stop begins, so neither a long recovery nor a long flush ends the node.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.server.service import health
+from raftlog.storage.disk.spare_space import why_no_room
 from raftlog.system import service_manager
 from raftlog.system.garbage import long_lived_objects
 
@@ -23,6 +25,9 @@ if TYPE_CHECKING:
 
 REPORT_INTERVAL_S: Final = 1.0
 REPORTS_PER_TIMEOUT: Final = 4
+ROOM_POLL_S: Final = 1.0
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,6 +78,7 @@ class ManagedNode:
             cluster_id = await volumes.wait_for_cluster_id(
                 self.node.settings, self._environment, new_cluster_at_ms=options.new_cluster_at_ms
             )
+        await self._wait_for_room()
         self._phase = "opening its logs"
         self._notify(STATUS=self.state())
         # A managed node waits for the quorum without a limit. If it exited, it would be restarted
@@ -85,6 +91,20 @@ class ManagedNode:
         if options.notifies:
             self._notify(READY="1")
             self._report()
+
+    async def _wait_for_room(self) -> None:
+        """Wait while the one directory that every start needs is full."""
+        directory = self.node.settings.metadata_directory
+        problem = why_no_room(directory)
+        if problem is None:
+            return
+        self._phase = f"waiting for free space or inodes in {directory}"
+        self._notify(STATUS=self.state())
+        logger.warning("%s (%s); see `raftlog docs full-disk`", self._phase, problem)
+        while why_no_room(directory):  # noqa: ASYNC110 - no event tells of free space
+            await asyncio.sleep(ROOM_POLL_S)
+        # The first line may have had no room.
+        logger.warning("%s has room again (before: %s); starting", directory, problem)
 
     def stopping(self) -> None:
         self._phase = "stopping"

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from raftlog.background import lasting
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
-from raftlog.errors import KafkaStorageError, RecordsDamaged, StorageError
+from raftlog.errors import DiskFull, KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.ids import Offset, TopicPartition
 from raftlog.storage.compaction.compaction_round import (
     INT64_MAX,
@@ -132,7 +132,7 @@ class LogCleaner:
             await self._clean(name, log, plan)
         except RecordsDamaged:
             return False  # The repair comes first.
-        except NoRoom:
+        except (NoRoom, DiskFull):
             now_ms = self._environment.clock.monotonic_ms()
             self._without_room[log] = (now_ms, self._free_bytes(log))
             logger.warning("%s is not compacted until its disk has more room", log.directory)
@@ -241,7 +241,7 @@ class LogCleaner:
     def _free_bytes(self, log: Log) -> int:
         """Return the room for a copy. It has no limit if it is unknown, or the margin is off."""
         with contextlib.suppress(StorageError):  # The next write reports a broken disk.
-            total_bytes, free_bytes = self._environment.files.space(log.directory)
+            total_bytes, free_bytes, _ = self._environment.files.space(log.directory)
             if total_bytes and self._settings.log_dir_min_free_bytes:
                 return free_bytes
         return INT64_MAX

@@ -1,7 +1,7 @@
 """Renames the directories of logs that are out of use.
 
 If another program has locked a file in a directory, the rename is deferred until the file is free.
-See disk/locked_files.py.
+See disk/locked_files.py. It is also deferred while the disk has no room for the longer name.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from raftlog.environment import Files
-from raftlog.errors import StorageError
+from raftlog.errors import DiskFull, StorageError
 from raftlog.ids import TopicPartition
 from raftlog.storage.disk import locked_files
 from raftlog.storage.disk.handles import OpenFiles
@@ -65,12 +65,15 @@ class DeferredRenames:
         return path in self._waiting
 
     def try_rename(self, log: Log, path: str) -> bool:
-        """Rename a log's directory. Return False if it is locked. Raises StorageError."""
-        if not self._files.try_rename(log.directory, path):
-            # This node's own open files also block a rename on Windows.
-            self._handles.close_in(log.directory)
+        """Rename a log's directory. Return False if it must wait. Raises StorageError."""
+        try:
             if not self._files.try_rename(log.directory, path):
-                return False
+                # This node's own open files also block a rename on Windows.
+                self._handles.close_in(log.directory)
+                if not self._files.try_rename(log.directory, path):
+                    return False
+        except DiskFull:
+            return False
         log.moved(path)
         return True
 

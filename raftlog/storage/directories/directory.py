@@ -29,6 +29,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import count, takewhile
+from posixpath import dirname
 from typing import Any, Final, NamedTuple
 
 from raftlog.background import BackgroundTasks, for_each, lasting
@@ -36,6 +37,7 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.environment import Environment, FileSystem
 from raftlog.errors import FilesHeld, KafkaStorageError, StorageError, WrongDirectory
+from raftlog.grouping import grouped
 from raftlog.ids import (
     NO_BROKER_EPOCH,
     NO_UUID,
@@ -62,12 +64,14 @@ from raftlog.storage.directories.new_logs import NewLogs
 from raftlog.storage.directories.removed_logs import RemovedLogs
 from raftlog.storage.disk.file_systems import worth_syncing
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.disk.room import Room
 from raftlog.storage.journal import replay
 from raftlog.storage.journal.writer import Journal
 from raftlog.storage.log.loading import sync_recovered
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.log_identity import LogIdentity, identify
 from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_files import LAST_DELETED
 from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.storage.side_files.checkpoints import MetaProperties
 
@@ -119,7 +123,7 @@ class LogDirectory(DirectoryCheckpoints):
         on_failure: Callable[[LogDirectory], object],
     ) -> None:
         """`on_failure` is called once, while `logs` still has the logs that go offline."""
-        super().__init__(path, environment.files)
+        super().__init__(path, environment.files, Room(environment.clock))
         self.id = NO_UUID  # The directory id in meta.properties. `open` sets it.
         self.meta_properties = ""  # What that file must say. `open` sets it.
         # Future logs, which are being moved here from another directory. The value is a path until
@@ -157,6 +161,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._handles = handles
         self._to_flush: set[TopicPartition] = set()
         self._to_remove: list[_DeletedSegment] = []  # A heap.
+        self._due: list[_DeletedSegment] = []  # These wait only for the checkpoints.
         self._removal_numbers = count()
         self._new_logs = NewLogs(path, environment.files, self.logs)
         self._journal = Journal(
@@ -558,6 +563,7 @@ class LogDirectory(DirectoryCheckpoints):
         log.segments.on_deleted = self._deleted
         log.flusher.write_checkpoints = self._checkpoint_cuts
         log.flusher.journal = self._journal
+        log.flusher.room = self.room
         self.logs[log.topic_partition] = log
 
     # --- creating and deleting logs ---------------------------------------------------------------
@@ -793,11 +799,14 @@ class LogDirectory(DirectoryCheckpoints):
         if not await self.record_removal(path):
             return
         try:
-            for name in self._files.list(path):
-                await self._files.remove_later(f"{path}/{name}")
+            await self._remove_files_in(path)
             self._files.remove_tree(path)
         except StorageError as error:
             logger.warning("a deleted partition stays on disk until the next start: %s", error)
+
+    async def _remove_files_in(self, path: str) -> None:
+        for name in self._files.list(path):
+            await self._files.remove_later(f"{path}/{name}")
 
     # --- background work --------------------------------------------------------------------------
 
@@ -839,7 +848,7 @@ class LogDirectory(DirectoryCheckpoints):
                 await self._flush(self.logs.get(self._to_flush.pop()))
             try:
                 await self._checkpoint_logs()
-                await self._new_logs.sync(self._file_system)
+                await self.room.retry(lambda: self._new_logs.sync(self._file_system))
                 if len(self._new_logs):
                     self._work.set()
             except StorageError as error:
@@ -901,7 +910,7 @@ class LogDirectory(DirectoryCheckpoints):
         """
         postponed = []
         while self._is_removal_due():
-            due = []
+            due = self._due = []
             while self._is_removal_due():
                 due.append(heapq.heappop(self._to_remove))
             try:
@@ -913,8 +922,38 @@ class LogDirectory(DirectoryCheckpoints):
                 self.fail(error)
                 return
             postponed += [entry for entry in due if not await self._try_remove(entry.segment)]
+        self._due = []
         for entry in postponed:
             heapq.heappush(self._to_remove, entry)
+
+    async def free_deleted(self) -> None:
+        """Remove the files of deleted records, although the checkpoints still wait for room.
+
+        The evidence of each deletion stays: the renamed directory of a log, and the marker of
+        segments. See removed_logs.py and segments/chain.py. Raises StorageError.
+        """
+        deleted_logs = list(filter(is_deleted, self._files.list(self.path)))
+        await self.sync_names()
+        for path in map(self._path, deleted_logs):
+            with contextlib.suppress(StorageError):  # `remove_tree` reports it.
+                await self._remove_files_in(path)
+
+        segments = (entry.segment for entry in (*self._due, *self._to_remove))
+        for path, deleted in grouped((dirname(each.path()), each) for each in segments).items():
+            markers = [each for each in deleted if each.stage == LAST_DELETED]
+            if markers and self._files.exists(markers[-1].path()):
+                await self._sync_unless_gone(path)
+                last_offset = max(marker.base_offset for marker in markers)
+                for segment in deleted:
+                    if segment.stage != LAST_DELETED and segment.base_offset <= last_offset:
+                        await self._try_remove(segment)
+
+    async def _sync_unless_gone(self, path: str) -> None:
+        try:
+            await self._files.sync_directory_later(path)
+        except StorageError:
+            if self._files.exists(path):  # Else its log was deleted meanwhile.
+                raise
 
     def _is_removal_due(self) -> bool:
         if not self._to_remove:
@@ -1043,6 +1082,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._release()
 
     def _release(self) -> None:
+        self.room.is_released = True
         self._journal.abandon()
         self.deferred_renames.abandon()
         if self._file_system is not None:

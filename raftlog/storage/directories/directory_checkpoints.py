@@ -8,7 +8,7 @@ value that is too high looks like lost records. A value that is too low only cau
 entries of a vanished log, and a first segment that is lost, stay on purpose, so that the next
 startup finds the loss again.
 
-Nothing is written after the directory has failed.
+Nothing is written after the directory has failed. On a full disk, each write waits for room.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import msgspec
 
 from raftlog.environment import Files
 from raftlog.ids import Offset, TopicPartition
+from raftlog.storage.disk.room import Room
 from raftlog.storage.log.log import Log
 from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.storage.side_files.checkpoints import OffsetCheckpoints, RebuiltFile, pause_if_many
@@ -28,8 +29,9 @@ from raftlog.storage.side_files.checkpoints import OffsetCheckpoints, RebuiltFil
 class DirectoryCheckpoints:
     """The part of a `LogDirectory` that writes its checkpoints, and the state that they need."""
 
-    def __init__(self, path: str, files: Files) -> None:
+    def __init__(self, path: str, files: Files, room: Room) -> None:
         self.path = path
+        self.room = room
         self.logs: dict[TopicPartition, Log] = {}
         self.high_watermarks: dict[TopicPartition, Offset] = {}  # As last checkpointed.
         # The offset below which each log is compacted. It is only a hint, and may be outdated.
@@ -46,11 +48,16 @@ class DirectoryCheckpoints:
         # checkpoint keeps it until the broker has decided what to do.
         self.broken_chains: dict[TopicPartition, Offset | None] = {}
         self._files = files
-        self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
+        self._checkpoints = OffsetCheckpoints(
+            files, path, tags=self._tags, replace=self._replace_file
+        )
         # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
         self._cuts = self._cuts_written = 0
         self._cuts_writing = asyncio.Lock()
         self._checkpointing = asyncio.Lock()
+
+    async def _replace_file(self, path: str, content: bytes) -> None:
+        await self.room.retry(lambda: self._files.replace_later(path, content))
 
     def _tags(self) -> dict[TopicPartition, str]:
         return {name: checkpoints.tag_of(log.topic_id) for name, log in self.logs.items()}
@@ -123,7 +130,7 @@ class DirectoryCheckpoints:
     async def _replace_inventory(self, content: inventory.Inventory) -> None:
         if self.failure is None:
             content = msgspec.structs.replace(content, version=self._inventory_version)
-            await inventory.write(self._files, self.path, content)
+            await self.room.retry(lambda: inventory.write(self._files, self.path, content))
             self.inventory = content
 
     async def _write(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:

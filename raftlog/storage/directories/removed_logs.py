@@ -3,8 +3,8 @@
 The node renames a log first, and the checkpoint drops it later. Between the two steps, only the
 renamed directory explains why the log is missing.
 
-Invariant: that evidence stays until the checkpoint is written. Before then, the files of a deleted
-log are not removed, and a log that was set aside gets no description.
+Invariant: that evidence stays until the checkpoint is written. Before then, the directory of a
+deleted log is not removed, and a log that was set aside gets no description.
 
 A stray log stays until the operator removes it. So it explains only a checkpoint entry that has its
 own topic id.

@@ -9,5 +9,6 @@ disk_waits.py           lists the operations that wait for a disk, so that a hun
 locked_files.py         waits for files that another program has open on Windows
 spare_descriptors.py    a reserve of file descriptors for when the process has run out
 free_space.py           checks that a disk has room for a copy of a file
+room.py                 lets writes wait while the disk is full
 spare_space.py          a reserve for writes to a disk that another program has filled
 """

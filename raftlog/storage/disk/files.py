@@ -28,7 +28,7 @@ from typing import ClassVar, Final, TypeVar
 from aiofiles.ospath import wrap
 
 from raftlog.environment import Buffer, DiskWait, JournalPlan, Records, Space
-from raftlog.errors import StorageError, WrongDirectory
+from raftlog.errors import DiskFull, StorageError, WrongDirectory
 from raftlog.storage.disk.disk_waits import OS_WAITS
 from raftlog.storage.disk.file_ranges import (
     CACHED_FOR_S,
@@ -39,7 +39,7 @@ from raftlog.storage.disk.file_ranges import (
 )
 from raftlog.storage.disk.file_systems import OsFileSystem
 from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
-from raftlog.storage.disk.spare_space import RESERVE
+from raftlog.storage.disk.spare_space import NO_ROOM, RESERVE
 from raftlog.storage.disk.sync_threads import sync_threads
 from raftlog.system import file_systems, page_cache
 from raftlog.system.files import (
@@ -83,11 +83,13 @@ def _open_patiently(path: str, flags: int) -> int:
     return SPARE.call(lambda: RESERVE.call(path, lambda: patiently(open_file, path, flags)))
 
 
-def _failure(verb: str, path: str, error: OSError) -> StorageError:
+def _failure(verb: str, path: str, error: OSError, *, is_sync: bool = False) -> StorageError:
     advice = ""
     if is_shortage(error):
         advice = "; the disk is not at fault: raise the limit of open files"
-    return StorageError(f"can't {verb} {path}: {error.strerror or error}{advice}")
+    # A failed sync has lost data, even if its cause is a full disk.
+    kind = DiskFull if error.errno in NO_ROOM and not is_sync else StorageError
+    return kind(f"can't {verb} {path}: {error.strerror or error}{advice}")
 
 
 class _Syncs:
@@ -328,7 +330,7 @@ class OsFile:
 
     def _require_synced(self) -> None:
         if (error := self._syncs.error) is not None:
-            raise _failure("sync", self._path, error) from error
+            raise _failure("sync", self._path, error, is_sync=True) from error
 
     def close(self) -> None:
         if self._fd >= 0:
@@ -428,7 +430,7 @@ class OsFiles:
         try:
             SPARE.call(patiently, sync_directory, path)
         except OSError as error:
-            raise _failure("sync directory", path, error) from error
+            raise _failure("sync directory", path, error, is_sync=True) from error
 
     async def sync_directory_later(self, path: str) -> None:
         syncing = asyncio.get_running_loop().run_in_executor(
@@ -490,7 +492,7 @@ class OsFiles:
 
     def space(self, path: str) -> Space:
         try:
-            return Space(*file_systems.space_of(path))
+            return Space(*file_systems.space_of(path), file_systems.free_inodes_of(path))
         except OSError as error:
             raise _failure("look at the space of", path, error) from error
 

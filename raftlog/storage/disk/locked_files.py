@@ -41,7 +41,7 @@ async def insist(attempt: Callable[[], bool], path: str) -> None:
     """
     if not await retry(attempt):
         logger.warning(
-            "waiting for another program to close %s; "
+            "waiting for another program to close %s, or for room on its disk; "
             "exclude the log directories from virus scans and backups",
             path,
         )

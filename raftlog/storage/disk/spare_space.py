@@ -4,6 +4,9 @@ The reserve of a directory is a file without a name. So no copy of the directory
 space is free for the next start when the process ends. A write that finds the disk full gets a
 small part of it: the other program may take whatever is left over.
 
+Freed space does not always come back: ext4 first refills the share that it keeps for root. Most
+writes then wait (room.py). The files that readers depend on get their space in advance instead.
+
 It needs a file system that can preallocate space, and so Linux.
 """
 
@@ -24,6 +27,11 @@ RESERVES_PER_DISK: Final = 40  # A small disk has a smaller reserve.
 # A reserve grows only while this many times its size is free. So it never makes a disk full.
 ROOM_FACTOR: Final = 10
 PART_BYTES: Final = 64 * 1024
+SMALL_DISK_BYTES: Final = 1024**3  # Below this size, files get proportionally less in advance.
+# A start replaces several small files.
+PROBE_FILES: Final = 4
+PROBE_BYTES: Final = 8 * 1024
+NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 
 Result = TypeVar("Result")
 
@@ -61,7 +69,7 @@ class SpareSpace:
 
     def makes_room(self, path: str, error: OSError) -> bool:
         """Free a part of the reserve if `error` means a full disk. Return whether to try again."""
-        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+        if error.errno not in NO_ROOM:
             return False
         with self._lock, contextlib.suppress(OSError):
             for directory, file in list(self._files.items()):
@@ -79,6 +87,32 @@ class SpareSpace:
             except OSError as error:
                 if not self.makes_room(path, error):
                     raise
+
+
+def reserve_ahead(path: str, size_bytes: int) -> None:
+    """Preallocate space after the end of a file, if there is room. Raises OSError."""
+    reserve = file_systems.reserver()
+    if reserve is None:
+        return
+    total_bytes, free_bytes = file_systems.space_of(path)
+    ahead_bytes = min(size_bytes, size_bytes * total_bytes // SMALL_DISK_BYTES)
+    is_due = file_systems.preallocated_bytes(path) < ahead_bytes // 2
+    if is_due and free_bytes >= ROOM_FACTOR * ahead_bytes:
+        with open(path, "r+b", buffering=0) as file:
+            reserve(file.fileno(), file.seek(0, os.SEEK_END) + ahead_bytes)
+
+
+def why_no_room(directory: str) -> str | None:
+    """Return the error if a directory has no room for a few small files. This blocks."""
+    try:
+        with contextlib.ExitStack() as files:
+            for _ in range(PROBE_FILES):
+                file = files.enter_context(tempfile.TemporaryFile(dir=directory))
+                file.write(bytes(PROBE_BYTES))
+                file.flush()
+    except OSError as error:
+        return error.strerror if error.errno in NO_ROOM else None
+    return None
 
 
 RESERVE: Final = SpareSpace()

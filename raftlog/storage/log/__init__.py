@@ -18,5 +18,6 @@ recovered_epochs.py     decides the leader epochs of the recovered batches
 log_identity.py         decides which topic id a log has if its files disagree
 flushing.py             syncs the files in a safe order, and moves the recovery point
 producer_snapshots.py   the `.snapshot` files
+retention_reasons.py    words why retention has deleted records
 segment_replacement.py  replaces a damaged segment with batches from other sources
 """

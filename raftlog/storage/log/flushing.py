@@ -26,6 +26,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
 from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.disk.room import Room
 from raftlog.storage.journal.tickets import Ticket
 from raftlog.storage.journal.writer import Journal
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
@@ -65,6 +66,7 @@ class LogFlusher:
         # Writes the log directory's checkpoints after a log was cut at either end.
         self.write_checkpoints: Callable[[], Awaitable[None]] | None = None
         self.journal: Journal | None = None  # That of the log directory.
+        self.room = Room(clock)  # The log directory sets its own.
         self.ticket: Ticket | None = None
         self.announced_ends: list[Offset] = []  # The log is about to be cut at these offsets.
         # The number of truncations, and how many of them are on disk.

@@ -21,7 +21,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
-from raftlog.errors import KafkaStorageError, StorageError
+from raftlog.errors import DiskFull, KafkaStorageError, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.log.appending import LogAppends
@@ -58,15 +58,21 @@ class Log(LogAppends, DerivedFiles, TieredLog):
         again.
         """
         directory.files.make_directory(directory.path)
-        checkpoints.replace_unsynced(
-            directory.files,
-            directory.file(checkpoints.PARTITION_METADATA),
-            checkpoints.format_partition_metadata(topic_id),
-        )
         segment = Segment(
             directory, 0, index_interval_bytes=config.index_interval_bytes, now_ms=clock.wall_ms()
         )
-        segment.create(config.segment_bytes if config.preallocate else 0)
+        try:
+            checkpoints.replace_unsynced(
+                directory.files,
+                directory.file(checkpoints.PARTITION_METADATA),
+                checkpoints.format_partition_metadata(topic_id),
+            )
+            segment.create(config.segment_bytes if config.preallocate else 0)
+        except DiskFull:
+            # The next attempt may be in another log directory, so no half of a log may stay.
+            if all(name.startswith(checkpoints.PARTITION_METADATA) for name in directory.names()):
+                directory.files.remove_tree(directory.path)
+            raise
         loaded = Loaded(
             segments=[segment],
             epochs=EpochCache(),
@@ -245,20 +251,23 @@ class Log(LogAppends, DerivedFiles, TieredLog):
     async def flush(self) -> None:
         """Bring everything appended so far to disk and move the recovery point there.
 
-        Raises KafkaStorageError.
+        On a full disk, this waits for room. Raises KafkaStorageError.
         """
         async with self._flushing:
-            if self.segments.is_abandoned:
-                return
-            # A second fsync would succeed without saving what the first one has lost.
-            if self.failed:
-                raise KafkaStorageError(self._failure)
             try:
-                await self.flusher.flush(self.log_end_offset, on_missing=self._suspect_missing)
+                await self.flusher.room.retry(self._flush_once)
             except StorageError as error:
                 # The files of an abandoned log may be gone, and nothing relies on them.
                 if not self.segments.is_abandoned:
                     raise self._fail(error) from error
+
+    async def _flush_once(self) -> None:
+        if self.segments.is_abandoned:
+            return
+        # A second fsync would succeed without saving what the first one has lost.
+        if self.failed:
+            raise KafkaStorageError(self._failure)
+        await self.flusher.flush(self.log_end_offset, on_missing=self._suspect_missing)
 
     async def flush_completely(self) -> None:
         """Repeat `flush` until no segment is removed or replaced during it."""
@@ -320,6 +329,8 @@ class Log(LogAppends, DerivedFiles, TieredLog):
                 flush_marks.write(self._directory, mark)
                 active.marked_bytes = mark.size_bytes
                 self._snapshots.keep(self.segments.bases, is_marked=True)
+        except DiskFull as error:
+            self.flusher.room.note_refusal(error)  # The mark stays due.
         except StorageError as error:
             raise self._fail(error) from error
 

@@ -20,6 +20,7 @@ from raftlog.storage.log.loading import Loaded
 from raftlog.storage.segments.log_segments import LogSegments
 
 logger = logging.getLogger("raftlog.storage.log_state")  # Operators set its level by this name.
+deletions = logging.getLogger("raftlog.storage.deletions")
 
 
 def _ignore(*_: object) -> None:
@@ -110,7 +111,25 @@ class LogState:
         self.segments.configure(config)
         # Without tiered storage, the log begins at its first local record.
         if not config.remote_storage_enable:
-            self.advance_log_start(self.log_start_offset)
+            self.delete_before(self.log_start_offset, "remote.storage.enable is off")
+
+    def delete_before(self, offset: Offset, reason: str, level: int = logging.INFO) -> bool:
+        """As `advance_log_start`, and log why. Only a copy of a log may move its start silently."""
+        start_offset = self.earliest_offset
+        has_moved = self.advance_log_start(offset)
+        self.log_deletion(range(start_offset, self.earliest_offset), reason, level)
+        return has_moved
+
+    def log_deletion(self, offsets: range, reason: str, level: int = logging.INFO) -> None:
+        if offsets:
+            deletions.log(
+                level,
+                "%s: deleted offsets %d to %d, because %s",
+                self.topic_partition,
+                offsets.start,
+                offsets.stop - 1,
+                reason,
+            )
 
     def advance_log_start(self, offset: Offset) -> bool:
         """Hide the records below `offset`, at most up to the end of the log.

@@ -18,6 +18,7 @@ Compaction replaces segments so that a crash leaves either the old ones or the n
 from __future__ import annotations
 
 import asyncio
+import logging
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -26,6 +27,7 @@ from typing import Final, NamedTuple
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import (
     CorruptMessage,
+    DiskFull,
     FilesHeld,
     KafkaStorageError,
     RecordsDamaged,
@@ -34,6 +36,7 @@ from raftlog.errors import (
 from raftlog.ids import Offset
 from raftlog.slices import at_once, in_slices
 from raftlog.storage.log.log_checks import LogChecks
+from raftlog.storage.log.retention_reasons import retention_reason
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.scanning import Scan, read_warm
 from raftlog.storage.segments.segment import Segment
@@ -41,6 +44,11 @@ from raftlog.storage.segments.stepwise_reads import run_cold
 
 # The producers of a log of this size are read in one turn of the event loop.
 REREAD_AT_ONCE_BYTES_MAX: Final = 256 * 1024
+LATE_MS_MIN: Final = 600_000  # Retries and catching up explain a smaller delay of a write.
+WRITTEN_LATE: Final = (
+    "They were written only recently, so their producer may have given old timestamps, "
+    "or seconds instead of milliseconds; see `raftlog docs troubleshooting`"
+)
 
 
 class _PreparedCut(NamedTuple):
@@ -247,6 +255,8 @@ class LogRemovals(LogChecks):
         try:
             self.segments.start_at(offset)
         except StorageError as error:
+            if isinstance(error, DiskFull) and len(self.segments):  # Nothing was removed yet.
+                raise KafkaStorageError(str(error)) from error
             raise self._fail(error) from error
         self._snapshots.truncate(-1)
         self.epochs.clear()
@@ -297,7 +307,9 @@ class LogRemovals(LogChecks):
             self.on_damage(self.topic_partition)
         return producers
 
-    def delete_old_segments(self, now_ms: int, high_watermark: Offset) -> int:
+    def delete_old_segments(
+        self, now_ms: int, high_watermark: Offset, *, is_leader: bool = False
+    ) -> int:
         """Apply retention, and return the number of segments that were deleted.
 
         A segment below `high_watermark` is deleted if it is below the log start offset, older than
@@ -311,7 +323,10 @@ class LogRemovals(LogChecks):
         `now_ms` is wall time. Raises KafkaStorageError.
         """
         segments = self.segments
-        count = self._count_deletable(now_ms, high_watermark)
+        count, expired_count = self._count_deletable(now_ms, high_watermark)
+        if not count:
+            return 0
+        reason, level = self._why_deleted(count, expired_count, now_ms, is_leader=is_leader)
         if self.config.remote_storage_enable:
             hidden_count = bisect_right(segments.bases, self.log_start_offset) - 1
             if count > hidden_count:
@@ -319,14 +334,14 @@ class LogRemovals(LogChecks):
                 start_offset = segments.bases[count] if is_partial else self.log_end_offset
                 # Only hide the other segments, and delete them after the next checkpoint.
                 # Otherwise, after a crash, the log would look for their records in the archive.
-                if self.advance_log_start(start_offset):
+                if self.delete_before(start_offset, reason, level):
                     count = hidden_count
         if count:
-            self._delete_oldest(count)
+            self._delete_oldest(count, reason, level)
         return count
 
-    def _count_deletable(self, now_ms: int, high_watermark: Offset) -> int:
-        """Return how many of the oldest segments retention may delete."""
+    def _count_deletable(self, now_ms: int, high_watermark: Offset) -> tuple[int, int]:
+        """Return how many of the oldest segments retention may delete, and how many by age."""
         config = self.config
         segments = self.segments
         has_size_limit = config.retention_bytes >= 0
@@ -335,7 +350,7 @@ class LogRemovals(LogChecks):
             config.remote_log_copy_disable and self.earliest_offset == self.log_start_offset
         )
         deletes = config.deletes and is_local
-        count = 0
+        count = expired_count = 0
         is_old = deletes and config.retention_ms >= 0
         for segment, end_offset in segments.with_ends(self.log_end_offset):
             if end_offset > high_watermark or segments.is_empty_active(segment):
@@ -347,7 +362,25 @@ class LogRemovals(LogChecks):
                 break
             surplus_bytes -= segment.size_bytes
             count += 1
-        return count
+            expired_count += is_old
+        return count, expired_count
+
+    def _why_deleted(
+        self, count: int, expired_count: int, now_ms: int, *, is_leader: bool
+    ) -> tuple[str, int]:
+        """Return the reason and the level of the line about a deletion of the oldest segments."""
+        expired = self.segments.from_offset(0)[:expired_count]
+        newest_ms = max((segment.newest_ms() for segment in expired), default=None)
+        reason = retention_reason(
+            self.config, newest_ms=newest_ms, is_by_size=count > expired_count
+        )
+        # A new or repaired follower has young files with old records.
+        if is_leader and newest_ms is not None:
+            written_ms = expired[-1].modified_ms()
+            is_recent = now_ms - written_ms < self.config.retention_ms // 2
+            if is_recent and written_ms - newest_ms > LATE_MS_MIN:
+                return f"{reason}. {WRITTEN_LATE}", logging.WARNING
+        return reason, logging.INFO
 
     def _is_older(self, segment: Segment, end_offset: Offset, time_ms: int) -> bool:
         # Before adoption, a damaged end may cover whole lost segments, which were younger.
@@ -356,11 +389,11 @@ class LogRemovals(LogChecks):
             or self.segments.holding(end_offset).modified_ms() < time_ms
         )
 
-    def _delete_oldest(self, count: int) -> None:
+    def _delete_oldest(self, count: int, reason: str, level: int) -> None:
         # A log always has an active segment.
         if count == len(self.segments):
             self.roll()
-        self.advance_log_start(self.segments.bases[count])
+        self.delete_before(self.segments.bases[count], reason, level)
         self._forget_removed_damage()  # A scrub may have closed a segment below the start, too.
         try:
             self.segments.delete_oldest(count)

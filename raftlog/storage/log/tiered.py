@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
-from raftlog.errors import StorageError
+from raftlog.errors import DiskFull, KafkaStorageError, StorageError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.slices import in_slices
 from raftlog.storage.log.removal import LogRemovals
@@ -171,4 +171,7 @@ class TieredLog(LogRemovals):
             except StorageError as error:
                 if self.segments.is_abandoned:  # Its files may be gone.
                     return False
+                if isinstance(error, DiskFull) and len(self.segments):  # The start has not moved.
+                    self._snapshots.truncate(self.log_end_offset)
+                    raise KafkaStorageError(str(error)) from error
                 raise self._fail(error) from error

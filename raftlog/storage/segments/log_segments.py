@@ -24,7 +24,7 @@ from zlib import crc32
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.environment import Buffer, Clock
-from raftlog.errors import CorruptMessage, StorageError
+from raftlog.errors import CorruptMessage, DiskFull, StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
 from raftlog.storage.disk import locked_files
@@ -415,11 +415,14 @@ class LogSegments:
         for _ in range(count):
             if not self._segments[0].is_free():
                 break
-            segment = self._take_out(0)
             if self.on_deleted is None:
-                segment.remove()
+                self._take_out(0).remove()
                 continue
-            segment.enter(DELETED)
+            try:
+                self._segments[0].enter(DELETED)
+            except DiskFull:
+                break  # The longer names have no room yet.
+            segment = self._take_out(0)
             segment.is_removed = True
             self.on_deleted(segment, self.config.file_delete_delay_ms)
         self.changes += 1

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from raftlog.compiled import mypyc_attr
 from raftlog.environment import Buffer, File
-from raftlog.errors import StorageError
+from raftlog.errors import DiskFull, StorageError
 from raftlog.ids import NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage.disk import locked_files
@@ -238,11 +238,18 @@ class SegmentFiles:
         self.close()
         files = self._directory.files
         before = [self.path(suffix) for suffix in SUFFIXES]
+        former_stage = self.stage
         self.stage = stage
         for path, suffix in zip(before, SUFFIXES, strict=True):
             # Missing files are skipped, except the `.log` file of a segment that stays in use.
             if (suffix == LOG_SUFFIX and not stage.endswith(DELETED)) or files.exists(path):
-                files.rename(path, self.path(suffix))
+                try:
+                    files.rename(path, self.path(suffix))
+                except DiskFull as error:
+                    if stage != DELETED:  # Only a startup can complete or undo half a swap.
+                        raise StorageError(str(error)) from error
+                    self.stage = former_stage  # The next attempt renames the other files.
+                    raise
 
     def remove(self) -> None:
         """Remove the files. The `.log` file goes last."""

@@ -14,7 +14,7 @@ import asyncio
 import json
 import logging
 import uuid
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import lru_cache
 from itertools import repeat
@@ -220,9 +220,14 @@ class OffsetCheckpoints:
         directory: str,
         *,
         tags: Callable[[], Mapping[TopicPartition, str]] = dict,
+        replace: Callable[[str, bytes], Awaitable[None]] | None = None,
     ) -> None:
-        """Read nothing yet. `tags` returns the tags of the logs that are open."""
+        """Read nothing yet. `tags` returns the tags of the logs that are open.
+
+        `replace` takes the place of `Files.replace_later`.
+        """
         self._files = files
+        self._replace_file = replace or (lambda path, content: files.replace_later(path, content))
         self._directory = directory
         self._tags = tags
         # The tags that were read from each checkpoint file. Clear them when the logs are open.
@@ -361,12 +366,12 @@ class OffsetCheckpoints:
         self._mistagged.discard(name)
         # `forget` may run during this pause or during the write. The loop below handles both.
         await pause_if_many(len(written))
-        await self._files.replace_later(path, format_offsets(written, tags))
+        await self._replace_file(path, format_offsets(written, tags))
         while written is not self._written[name]:
             # `forget` has removed a log, and the thread may have put it back.
             self._unfinished[name].update(written.keys() - self._written[name].keys())
             written = self._written[name]
-            await self._files.replace_later(path, format_offsets(written, tags))
+            await self._replace_file(path, format_offsets(written, tags))
         del self._unfinished[name]
 
     def forget(self, topic_partition: TopicPartition, *, known: Container[TopicPartition]) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -38,6 +41,21 @@ class Box:
         with pytest.raises(OSError, match="No space"), (self.disk / "other").open("ab") as file:
             file.write(bytes(40 << 20))
 
+    def fill_like_root(self) -> None:
+        """Also take the reserves. On ext4, their space would go to the share of root."""
+        self.fill()
+        for node in self.nodes():
+            for link in Path(f"/proc/{node.pid}/fd").iterdir():
+                with suppress(FileNotFoundError):
+                    if link.readlink().match("data/#* (deleted)"):
+                        os.truncate(link, 0)
+        self.fill()
+
+    def take_inodes(self) -> None:
+        with suppress(OSError):
+            for number in itertools.count():
+                (self.disk / f"other-{number}").touch()
+
     def write_until_refused(self) -> int:
         """Return the number of acknowledged records."""
         producer = Producer({"bootstrap.servers": self.servers, "retries": 0, "linger.ms": 0})
@@ -55,7 +73,7 @@ class Box:
 def box(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Box]:
     if missing := what_is_missing():
         pytest.skip(missing)
-    mount = 'mount -t tmpfs -o size=40m small "$0"; echo ready; exec cat'
+    mount = 'mount -t tmpfs -o size=40m,nr_inodes=3000 small "$0"; echo ready; exec cat'
     port = free_ports(9)[0]
     command = raftlog_command("up", "--no-console", f"--dir={tmp_path}/shop", f"--base-port={port}")
     command += [f"--nodes={request.param}", *(f"--set={a}={b}" for a, b in PATIENT.items())]
@@ -102,11 +120,33 @@ def test_a_full_cluster_serves_reads_and_deletions_and_then_writes_again(box: Bo
 
 
 @pytest.mark.parametrize("box", [1], indirect=True)
-def test_up_outlasts_a_node_that_cannot_start_and_says_why(box: Box) -> None:
-    # Leave no room in the last block of a log.
-    for path in (box.disk / "up.log", box.disk / "shop/node-1/node.log"):
+@pytest.mark.parametrize("lacks_inodes", [False, True], ids=["blocks", "inodes"])
+def test_a_node_without_any_room_serves_reads(box: Box, lacks_inodes: bool) -> None:
+    nodes = box.nodes()
+    (metadata,) = box.disk.glob("shop/node-1/data/__cluster_metadata-0/*.log")
+    eventually(lambda: metadata.stat().st_blocks > 100, "the metadata log to get its space")
+    (box.take_inodes if lacks_inodes else box.fill_like_root)()
+
+    # This takes more than the last block of the metadata log.
+    box.run("topics", "create", "new", "--partitions", "60")
+    assert box.run("consume", "orders").split()[0] == "first"
+    symptom = "free inode" if lacks_inodes else "producers are refused"
+    assert symptom in box.run("doctor", status=1)
+
+    for path in box.disk.glob("other*"):
+        path.unlink()
+    box.run("produce", "new", stdin="second\n")
+    assert box.run("consume", "new").split()[0] == "second"
+    assert box.nodes() == nodes
+
+
+@pytest.mark.parametrize("box", [1], indirect=True)
+def test_a_start_waits_for_room_and_says_so(box: Box) -> None:
+    # The node's log has room for some lines, and that of `up` has none.
+    node_log = box.disk / "shop/node-1/node.log"
+    for path, more_bytes in ((box.disk / "up.log", 0), (node_log, 1)):
         with path.open("ab") as log:
-            log.write(b"\n" * (-path.stat().st_size % 4096))
+            log.write(b"\n" * (-path.stat().st_size % 4096 + more_bytes))
     up = psutil.Process(box.up.pid)
     (node,) = box.nodes()
     up.suspend()
@@ -116,12 +156,11 @@ def test_up_outlasts_a_node_that_cannot_start_and_says_why(box: Box) -> None:
         box.fill()  # Also the reserve of the dead node.
     finally:
         up.resume()
-    seen = {node}
-    eventually(lambda: seen.update(box.nodes()) or len(seen) > 2, "a start to fail")
+    eventually(lambda: "waiting for free space or inodes" in node_log.read_text())
 
     (box.disk / "other").unlink()
     box.run("produce", "orders", stdin="second\n")
     assert box.run("consume", "orders").split()[:2] == ["first", "second"]
     box.up.terminate()
     assert box.up.wait(WAIT_S) == 0
-    assert "No space left on device" in (box.disk / "up.log").read_text()
+    assert "has room again" in node_log.read_text()

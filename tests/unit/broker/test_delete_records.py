@@ -58,7 +58,8 @@ async def delete(
         for topic, index, offset in offsets
     ]
     answer = await handlers_of(broker).delete_records(
-        types.SimpleNamespace(), Fields(topics=tuple(topics), timeout=timeout_ms)
+        types.SimpleNamespace(principal="User:anna"),
+        Fields(topics=tuple(topics), timeout=timeout_ms),
     )  # type: ignore[arg-type]
     return [
         (item["low_watermark"], item["error_code"])

@@ -360,9 +360,11 @@ def test_a_move_begins_again_if_a_repair_replaces_the_log(
         # These are the steps of a repair that copies a compacted log from another replica.
         repairs = SegmentReplacer(log, broker.environment.files, broker.environment.clock)
         await repairs.replace(
-            log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True)
+            log.segments.holding(0),
+            Replacement(copies=copies, is_copied_whole=True, keeps_original=False),
         )
-        log.purge_count += 1
+        await broker.manager.moves.discard_copy(log)
+        assert not log.damage.kept_names
 
         if restarts:
             await broker.kill()

@@ -159,7 +159,7 @@ def disturb(rng: random.Random, leader: Broker, follower: Follower, index: int) 
         controller.change(index, isr=(1, 5 - follower.node_id))
     elif kind == "delete":
         partition = leader.manager.partitions_of("t")[index]
-        partition.advance_start(min(partition.high_watermark, rng.randrange(20)))
+        partition.advance_start(min(partition.high_watermark, rng.randrange(20)), "of a test")
     elif kind == "reconnect":
         follower.connection.connection_lost(None)
         follower.connect()

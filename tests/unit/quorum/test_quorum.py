@@ -16,7 +16,13 @@ from voter_bench import Values
 
 from raftlog.config.loading import load
 from raftlog.environment import Environment, SystemClock
-from raftlog.errors import NotController, OffsetOutOfRange, RecordListTooLarge, StorageError
+from raftlog.errors import (
+    DiskFull,
+    NotController,
+    OffsetOutOfRange,
+    RecordListTooLarge,
+    StorageError,
+)
 from raftlog.ids import METADATA_TOPIC, NO_NODE
 from raftlog.network.listener import Listener, OsNetwork
 from raftlog.network.peers import PeerConnection
@@ -297,6 +303,23 @@ def test_an_early_snapshot_shortens_the_start_and_keeps_the_log(
         assert node.quorum.log_start_offset == 0
 
     run(1, directory, test, **{"metadata.log.max.record.bytes.between.snapshots": "10000"})
+
+
+def test_a_snapshot_without_room_is_postponed(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse(*_: object) -> None:
+        raise DiskFull("No space left on device")
+
+    async def test(voters: Voters) -> None:
+        with monkeypatch.context() as full:
+            full.setattr("raftlog.quorum.disk.snapshots.SnapshotWriter.write", refuse)
+            await voters.commit(b"x" * 3000)
+            await until(lambda: "snapshot is postponed" in caplog.text)
+        await voters.commit(b"y" * 3000)
+        await until(lambda: voters.nodes[1].quorum.latest_snapshot() is not None)
+
+    run(1, directory, test, **{"metadata.log.max.record.bytes.between.snapshots": "2048"})
 
 
 def test_a_voter_far_behind_gets_a_snapshot(directory: Path) -> None:

@@ -9,7 +9,8 @@ The current log stays in use until its copy has every record. The steps of a mov
    comparison and the switch, so no append is missed.
 5. Sync the new name to disk, and only then delete the old log.
 
-After a restart, a move continues where it stopped, unless the log was recently repaired.
+After a restart, a move continues where it stopped. So a repair that replaces the log empties the
+copy on disk: see `discard_copy`.
 
 The copy also gets the state of producers whose records are already deleted. A crash soon after the
 move loses that state. Kafka loses it in every move.
@@ -46,6 +47,7 @@ from raftlog.ids import METADATA_TOPIC, NO_LEADER_EPOCH, Offset, TopicPartition
 from raftlog.protocol.batches import parse_header
 from raftlog.storage.compaction.cleaner import LogCleaner
 from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.disk.room import is_disk_full
 from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 
@@ -67,9 +69,6 @@ class _Move:
 
     name: TopicPartition
     target: LogDirectory
-    # The log's purge count when it was last compared with the copy. A log is opened with 0.
-    # None if the copy may be from before a repair.
-    purge_count: int | None = 0
 
 
 class DirectoryMoves(OccasionalWork):
@@ -99,6 +98,7 @@ class DirectoryMoves(OccasionalWork):
         self._on_moved = on_moved
         self._moves: dict[TopicPartition, _Move] = {}
         self._running: _Move | None = None
+        self._opening = asyncio.Lock()  # A move and a repair must not both open a copy.
 
     def start(self) -> None:
         """Continue the moves that were interrupted by the last stop."""
@@ -106,10 +106,9 @@ class DirectoryMoves(OccasionalWork):
             for name in list(directory.futures):
                 self._cancel(name)  # A crash has left copies in two directories.
                 self._moves[name] = _Move(name, directory)
-                if (log := self._logs.get(name)) is not None:
+                log = self._logs.get(name)
+                if log is not None:
                     log.is_copied = True
-                    # Damaged files are the trace of a repair, which may have replaced the log.
-                    self._moves[name].purge_count = None if log.damage.kept_names else 0
         self.wake()
 
     def move(self, name: TopicPartition, path: str) -> None:
@@ -144,6 +143,28 @@ class DirectoryMoves(OccasionalWork):
             self._moves[name] = _Move(name, target)
             self.wake()
 
+    async def discard_copy(self, log: Log) -> None:
+        """Empty the copy of a log whose records a repair has replaced, and bring that to disk.
+
+        Replicas compact differently, so a mix of two could bring back a deleted key. The move then
+        begins again. Raises FilesHeld if the repair has to be repeated.
+        """
+        name = log.topic_partition
+        for directory in self._logs.online:
+            try:
+                async with self._opening:
+                    copy = await directory.find_future(name, log.config)
+                if copy is not None:
+                    copy.require_free()
+                    copy.truncate_fully_and_start_at(log.log_start_offset)
+                    await copy.flush_completely()
+            except (StorageError, KafkaStorageError) as error:
+                if is_disk_full(error):
+                    self._cancel(name)
+                elif name in directory.futures:  # Else the move was cancelled meanwhile.
+                    directory.fail(error)
+                raise FilesHeld(f"its copy in {directory.path} can't be emptied: {error}") from None
+
     def _cancel(self, name: TopicPartition) -> None:
         """Cancel the move of a replica, if there is one.
 
@@ -176,12 +197,19 @@ class DirectoryMoves(OccasionalWork):
                 self._drop_copy(move)
                 self._report_unmoved(move.name)
             except (StorageError, KafkaStorageError) as error:
-                move.target.fail(error)
+                self._copy_failed(move, error)
                 self._report_unmoved(move.name)
             finally:
                 self._running = None
             if self._moves.get(move.name) is move:
                 del self._moves[move.name]
+
+    def _copy_failed(self, move: _Move, error: Exception) -> None:
+        if is_disk_full(error):
+            logger.error("%s: the move to %s has ended: %s", move.name, move.target.path, error)
+            self._drop_copy(move)
+        else:
+            move.target.fail(error)
 
     def _report_unmoved(self, name: TopicPartition) -> None:
         """Tell the controller the replica's directory again: it may have been told the target."""
@@ -209,7 +237,8 @@ class DirectoryMoves(OccasionalWork):
             while self._cleaner.current is log:
                 await self._clock.sleep_ms(PAUSE_MS)
             self._require_active(move, partition, log)
-            copy = await target.open_future(name, partition.topic_id, log.config)
+            async with self._opening:
+                copy = await target.open_future(name, partition.topic_id, log.config)
             # Wait until an earlier log of this name, whose files another program has open, is gone.
             # Until then, the metadata must name the source directory: after a restart, nothing else
             # would show that the earlier log is stale.
@@ -270,16 +299,16 @@ class DirectoryMoves(OccasionalWork):
                 if _must_skip_tiered(log, copy):
                     await self._begin_after_tiered(log, copy)
                     continue
-                _forget_replaced(move, log, copy)
                 _align(log, copy)
             except FilesHeld:
                 await self._clock.sleep_ms(HELD_PAUSE_MS)
                 continue
             if copy.log_end_offset == log.log_end_offset:
                 return
+            changes = copy.segments.changes
             records = await self._read(log, max(copy.log_end_offset, log.log_start_offset))
             self._require_active(move, partition, log)
-            if records is None:
+            if records is None or changes != copy.segments.changes:  # See `discard_copy`.
                 continue
             # The log may start within a batch. If it starts in a gap that compaction has left, the
             # copy starts there as well.
@@ -388,17 +417,6 @@ def _must_skip_tiered(log: Log, copy: Log) -> bool:
     return log.earliest_offset < log.log_start_offset and (
         copy.earliest_offset > log.earliest_offset or copy.log_start_offset != log.log_start_offset
     )
-
-
-def _forget_replaced(move: _Move, log: Log, copy: Log) -> None:
-    """Empty the copy if a repair has replaced the log with another replica's. Raises FilesHeld.
-
-    Replicas compact differently, so a mix of the two could bring back a deleted key.
-    """
-    if move.purge_count != log.purge_count and copy.log_start_offset < copy.log_end_offset:
-        copy.require_free()
-        copy.truncate_fully_and_start_at(log.log_start_offset)
-    move.purge_count = log.purge_count
 
 
 def _align(log: Log, copy: Log) -> None:

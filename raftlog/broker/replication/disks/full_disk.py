@@ -2,7 +2,8 @@
 
 A log directory counts as full when less than its margin is free. The margin is left to all that
 must continue: the metadata log, checkpoints, the offsets of groups, and the ends of transactions.
-If another program takes it, `storage/disk/spare_space.py` helps. While a directory is full:
+If another program takes it, `storage/disk/spare_space.py` helps. A directory also counts as full
+while its disk refuses writes: see `storage/disk/room.py`. While a directory is full:
 
 - Its leaders answer producers with a retriable error, and offer the lead to another machine.
 - Its followers take the records that were under way, and then pause. They still delete records.
@@ -29,6 +30,7 @@ from raftlog.config.node import Settings
 from raftlog.errors import KafkaStorageError, RaftlogError, StorageError
 from raftlog.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX, NodeId, TopicPartition
 from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.disk.room import RETRY_PAUSE_MS
 from raftlog.storage.manager import LogManager
 from raftlog.text.addresses import is_one_machine
 from raftlog.text.display import size_text
@@ -79,6 +81,27 @@ class FullDisks:
         # When the next offer of the lead is due, and the pause after it.
         self._offers: dict[TopicPartition, tuple[int, int]] = {}
         self._is_freeing = False
+        self._refused_ms: dict[TopicPartition, int] = {}  # When the disk last refused a write.
+        self.free_inodes: dict[str, int] = {}  # By absolute path, where they are limited.
+        for directory in logs.directories:
+            directory.room.may_wait = True
+            directory.room.on_lack = self.look
+
+    def stop_waiting(self) -> None:
+        """Let writes without room fail from now on, so that the broker can stop."""
+        for directory in self._logs.directories:
+            directory.room.may_wait = False
+
+    def note_refusal(self, partition: Partition) -> None:
+        """Note that the disk had no room for a write to this partition."""
+        partition.has_lacked_room = True
+        self._refused_ms[partition.name] = self._clock.monotonic_ms()
+
+    def require_retry_due(self, partition: Partition, now_ms: int) -> None:
+        """Raise KafkaStorageError shortly after `note_refusal`. Each attempt costs an fsync."""
+        refused_ms = self._refused_ms.get(partition.name)
+        if refused_ms is not None and now_ms < refused_ms + RETRY_PAUSE_MS:
+            raise self._refusal()
 
     def require_room(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
         """Raise KafkaStorageError if a leader has no room for a producer's records."""
@@ -92,7 +115,10 @@ class FullDisks:
                 min(2 * pause_ms, OFFER_PAUSE_MS_MAX),
             )
             self._background.spawn(self._offer_lead(partition))
-        raise KafkaStorageError(
+        raise self._refusal()
+
+    def _refusal(self) -> KafkaStorageError:
+        return KafkaStorageError(
             f"the disk of broker {self._hosted.node_id} is nearly full, "
             "so it takes no records until there is room; run `raftlog doctor`"
         )
@@ -137,7 +163,9 @@ class FullDisks:
         return full
 
     def _measure(self, directory: LogDirectory) -> None:
-        total_bytes, free_bytes = self._logs.environment.files.space(directory.path)
+        total_bytes, free_bytes, free_inodes = self._logs.environment.files.space(directory.path)
+        if free_inodes is not None:
+            self.free_inodes[os.path.abspath(directory.path)] = free_inodes
         margin_bytes = min(self._settings().log_dir_min_free_bytes, total_bytes // MARGINS_PER_DISK)
         resume_bytes = int(RESUME_FACTOR * margin_bytes)
         if margin_bytes:
@@ -146,7 +174,7 @@ class FullDisks:
         else:
             self._free_bytes.pop(directory, None)
 
-        if directory.is_full and free_bytes >= resume_bytes:
+        if directory.is_full and free_bytes >= resume_bytes and not directory.room.is_lacking:
             directory.is_full = False
             logger.info("log directory %s has room, and takes records again", directory.path)
         elif not directory.is_full and free_bytes < margin_bytes:
@@ -158,6 +186,15 @@ class FullDisks:
                 directory.path,
                 size_text(free_bytes),
                 size_text(resume_bytes),
+            )
+        elif not directory.is_full and directory.room.is_lacking:
+            directory.is_full = True
+            self._allowed_bytes[directory] = 0
+            logger.warning(
+                "log directory %s is out of space, inodes or quota (%s): producers are refused "
+                "until it has room; see `raftlog docs full-disk`",
+                directory.path,
+                directory.room.refusal,
             )
 
     def _roll_if_large(self, partition: Partition) -> None:
@@ -173,8 +210,10 @@ class FullDisks:
         while self.look():
             await self._clock.sleep_ms(RETENTION_INTERVAL_MS)
             await self._run_retention()
+            await self._logs.free_deleted()
         self._is_freeing = False
         self._offers.clear()
+        self._refused_ms.clear()
 
     async def _offer_lead(self, partition: Partition) -> None:
         """Pass the lead to the next in-sync replica on another machine, if there is one."""

@@ -112,7 +112,9 @@ class FollowedPartition:
                 partition.committed_bytes.committed(following.high_watermark),
             )
         if log.earliest_offset < leader_start_offset <= following.high_watermark:
-            log.advance_log_start(leader_start_offset)
+            log.delete_before(
+                leader_start_offset, f"the leader, node {following.leader}, has deleted them"
+            )
 
     def _start_in_batch(self, records: Buffer) -> None:
         """Start the log again at the leader's first batch, if the log ends inside that batch.
@@ -160,8 +162,15 @@ class FollowedPartition:
         """Delete the whole log, and start it again at `offset`: the leader has nothing below it."""
         following = self.partition.following
         assert following is not None
-        self.partition.log.require_free()
-        self.partition.log.truncate_fully_and_start_at(offset)
+        log = self.partition.log
+        log.require_free()
+        offsets = range(log.earliest_offset, log.log_end_offset)
+        log.truncate_fully_and_start_at(offset)
+        log.log_deletion(
+            offsets,
+            f"this replica starts again at offset {offset}, "
+            f"where the log of the leader, node {following.leader}, begins",
+        )
         self.partition.rewound()
         following.high_watermark = offset
 

@@ -53,6 +53,7 @@ from raftlog.ids import LeaderEpoch, NodeId, Offset
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.fetch import FetchedPartition
+from raftlog.storage.disk.room import is_disk_full
 from raftlog.storage.log.appending import UnverifiedBatch
 from raftlog.storage.segments.log_segments import OFFSET_MAX
 
@@ -150,7 +151,7 @@ class LeaderResponses:
         except StartsInBatch as start:
             self._begin_repair(followed, partial(self._start_at, followed, start.offset))
         except (KafkaStorageError, StorageError) as error:
-            self._on_storage_error(partition, error)
+            self._storage_failed(followed, error)
         except RecordsDamaged:
             # This replica's own records are damaged. Try again after their repair.
             self._fetcher.back_off(followed)
@@ -169,6 +170,12 @@ class LeaderResponses:
             # After a change of the leader epoch, an error is expected, and is not logged.
             if followed.is_current():
                 logger.info("%s: %s", partition.name, error)
+            self._fetcher.back_off(followed)
+
+    def _storage_failed(self, followed: FollowedPartition, error: Exception) -> None:
+        self._on_storage_error(followed.partition, error)
+        if is_disk_full(error):
+            self._fetcher.changed(followed)  # The log may have taken some of the batches.
             self._fetcher.back_off(followed)
 
     async def _verify(self, followed: FollowedPartition, *, is_damaged: bool = False) -> None:
@@ -296,7 +303,7 @@ class LeaderResponses:
         try:
             await work()
         except (KafkaStorageError, StorageError) as error:
-            self._on_storage_error(partition, error)
+            self._storage_failed(followed, error)
         except RaftlogError as error:
             logger.info(
                 "%s: could not align the log with that of node %d: %s",

@@ -619,7 +619,7 @@ class Partition:
             self.on_change()
 
     def delete_records(
-        self, offset: Offset, *, timeout_ms: int, brokers: Brokers
+        self, offset: Offset, *, timeout_ms: int, brokers: Brokers, reason: str
     ) -> Offset | asyncio.Future[Offset]:
         """Delete all records below `offset` (-1: the high watermark).
 
@@ -640,7 +640,7 @@ class Partition:
                 f"offset {offset} of {self.name} is not between 0 and the high watermark "
                 f"{leading.high_watermark}"
             )
-        self.advance_start(offset)
+        self.advance_start(offset, reason)
         low_watermark = leading.low_watermark(
             log_start_offset=self.log.earliest_offset, brokers=brokers
         )
@@ -650,9 +650,9 @@ class Partition:
         self.delete_waits.add(offset, timeout_ms, on_end)
         return future
 
-    def advance_start(self, offset: Offset) -> None:
+    def advance_start(self, offset: Offset, reason: str) -> None:
         """Move the log start up to `offset`, and let the fetches report the new start."""
-        if self.log.advance_log_start(offset):
+        if self.log.delete_before(offset, reason):
             self._mark_consumers_stale()
             self.purgatory.wake_all(self._follower_waits)
 
@@ -833,7 +833,9 @@ class Partition:
         Return True if the log start moved.
         """
         start_offset = self.log.earliest_offset
-        self.log.delete_old_segments(now_wall_ms, self.high_watermark)
+        self.log.delete_old_segments(
+            now_wall_ms, self.high_watermark, is_leader=self.leading is not None
+        )
         if self.log.earliest_offset == start_offset:
             return False
         self._mark_consumers_stale()

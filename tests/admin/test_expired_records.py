@@ -1,0 +1,142 @@
+"""Writers warn of expired records, nodes say why they delete, and `doctor` why they do not."""
+
+from __future__ import annotations
+
+import logging
+import time
+import warnings
+from collections.abc import Iterator
+from unittest import mock
+
+import pytest
+
+import raftlog
+from raftlog import Admin
+from raftlog.records.record import Record
+from raftlog.records.sending import expiry
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.waiting import WAIT_S, eventually
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[str]:
+    with Cluster(2, settings={"log.retention.check.interval.ms": "100"}) as cluster:
+        yield cluster.bootstrap_servers
+
+
+@pytest.fixture
+def admin(servers: str, caplog: pytest.LogCaptureFixture) -> Iterator[Admin]:
+    caplog.set_level(logging.INFO, "raftlog.storage.deletions")
+    with Admin(servers, timeout_s=WAIT_S) as opened:
+        yield opened
+
+
+def aged(days: int) -> Record:
+    return Record(b"1", key=b"k", timestamp_ms=int(time.time() * 1000) - days * DAY_MS)
+
+
+def test_seconds_for_milliseconds_leave_a_trace(
+    admin: Admin, caplog: pytest.LogCaptureFixture
+) -> None:
+    admin.create_topic("readings", partitions=1)
+    with pytest.warns(RuntimeWarning, match="already expired.*seconds instead of milliseconds"):
+        admin.produce("readings", [Record(b"1", timestamp_ms=1_700_000_000)])
+    eventually(lambda: "They were written only recently" in caplog.text)
+    assert (
+        "readings-0: deleted offsets 0 to 0, because they are older than retention.ms"
+        in caplog.text
+    )
+    assert "with timestamps up to 1970-01-20" in caplog.text
+
+
+def test_other_deletions_say_why(
+    admin: Admin, servers: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    admin.create_topic("cut", partitions=1, replication_factor=2)
+    admin.produce("cut", ["a", "b", "c"])
+    run_here("-b", servers, "topics", "delete-records", "cut", "--offset", "2", "--yes")
+    assert (
+        "cut-0: deleted offsets 0 to 1, because of a DeleteRecords request by User:" in caplog.text
+    )
+    assert "cut-0: deleted offsets 0 to 1, because the leader" in caplog.text
+    run_here("-b", servers, "topics", "alter", "cut", "-c", "retention.bytes=0")
+    eventually(lambda: "2 to 2, because the partition is larger than retention.b" in caplog.text)
+
+
+@pytest.mark.parametrize(
+    ("name", "configs", "days", "request_count", "warning_count"),
+    [
+        ("expired", {}, 30, 1, 1),
+        ("young", {}, 6, 1, 0),
+        ("unstamped", {}, None, 0, 0),
+        ("compacted", {"cleanup.policy": "compact"}, 30, 1, 0),
+        ("restamped", {"message.timestamp.type": "LogAppendTime"}, 30, 1, 0),
+    ],
+)
+def test_many_calls_share_a_request_and_a_warning(
+    admin: Admin,
+    name: str,
+    configs: dict[str, str],
+    days: int | None,
+    request_count: int,
+    warning_count: int,
+) -> None:
+    admin.create_topic(name, partitions=1, configs=configs)
+    with (
+        mock.patch.object(expiry, "config_values", wraps=expiry.config_values) as asked,
+        warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught,
+    ):
+        for _ in range(3):
+            admin.produce(name, ["a" if days is None else aged(days)])
+    assert asked.call_count == request_count
+    assert sum("expired" in str(each.message) for each in caught) == warning_count
+
+
+def test_an_import_warns_until_its_advice_is_followed(admin: Admin, servers: str) -> None:
+    admin.create_topic("history", partitions=1, configs={"retention.ms": -1})
+    admin.create_topic("imported", partitions=1)
+    admin.produce("history", [aged(30)])
+    with pytest.warns(RuntimeWarning, match="already expired"):
+        raftlog.write(
+            "imported",
+            raftlog.read("history", bootstrap_servers=servers),
+            bootstrap_servers=servers,
+        )
+
+    exported, _ = run_here("-b", servers, "consume", "history", "--json")
+
+    def produce() -> str:
+        return "".join(
+            run_here("-b", servers, "produce", "imported", "--json-lines", stdin=exported)
+        )
+
+    _, *advice = produce().split("`")[1].split()
+    run_here("-b", servers, *advice)
+    eventually(lambda: "expired" not in produce())
+
+
+def test_doctor_names_a_timestamp_that_blocks_retention(admin: Admin, servers: str) -> None:
+    limit = {"message.timestamp.after.max.ms": 2**62}
+    admin.create_topic("ahead", partitions=1, configs=limit)
+    admin.create_topic("kept", partitions=1, configs=limit | {"retention.ms": -1})
+    for topic in ("ahead", "kept"):
+        admin.produce(topic, ["now", aged(-3650)])
+    (finding,) = (each for each in admin.diagnose() if "future" in each.text)
+    assert "offset 1 of ahead-0" in finding.text
+    shown, _ = run_here("-b", servers, *finding.fixes[0].command.split()[1:])
+    assert shown.split() == ["1"]
+
+
+def test_jobs_warn_of_expired_records(admin: Admin, servers: str) -> None:
+    admin.create_topic("events", partitions=1, configs={"retention.ms": -1})
+    admin.create_topic("results", partitions=1)
+    admin.produce("events", [Record({"id": 1}, timestamp_ms=aged(30).timestamp_ms)])
+    query = ("sql", "select id from events", "--into", "results", "--until-end")
+    assert "results have already expired" in "".join(run_here("-b", servers, *query))
+    with Cluster(1) as target:
+        mirror = ("mirror", "events", "--from", servers, "--to", target.bootstrap_servers)
+        said = run_here(*mirror, "--topic-config", f"retention.ms={DAY_MS}", "--until-end")
+    assert "events have already expired" in "".join(said)
