@@ -10,8 +10,10 @@ from typing import Final
 from raftlog.errors import StorageError
 from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC
 from raftlog.quorum.disk.journal import log_names
+from raftlog.quorum.disk.state_file import STATE_FILE
 from raftlog.server.node import Node
 from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.spare_files import SPARE_FILES
 from raftlog.storage.disk.spare_space import RESERVE, reserve_ahead
 
 RESERVE_INTERVAL_S: Final = 10.0  # How often the reserves are refilled.
@@ -29,6 +31,8 @@ async def hold_reserves(node: Node, ready: asyncio.Future[None]) -> None:
         was_ready = ready.done()
         await asyncio.to_thread(RESERVE.hold, {*node.online_directories(), *of_metadata})
         sizes = {f"{each}/{METADATA_TOPIC}-0": METADATA_AHEAD_BYTES for each in of_metadata}
+        for directory in sizes:
+            await asyncio.to_thread(SPARE_FILES.hold, f"{directory}/{STATE_FILE}")
         if node.broker is not None:
             for partition in node.broker.replicas.partitions_of(GROUP_METADATA_TOPIC).values():
                 sizes[partition.log.directory] = OFFSETS_AHEAD_BYTES

@@ -6,6 +6,7 @@ imported on first use.
 
 from __future__ import annotations
 
+import errno
 import functools
 import os
 import re
@@ -74,6 +75,18 @@ def preallocated_bytes(path: str) -> int:
         return 0
     found = os.stat(path)
     return found.st_blocks * _STAT_BLOCK_BYTES - found.st_size
+
+
+def open_unnamed(directory: str) -> int:
+    """Return the descriptor of a new file that has no name until `name_unnamed`. Raises OSError."""
+    if sys.platform != "linux":
+        raise OSError(errno.ENOSYS, "this system has no files without a name")
+    return os.open(directory, os.O_TMPFILE | os.O_WRONLY, 0o600)
+
+
+def name_unnamed(fd: int, path: str) -> None:
+    # Python follows the link only if it gets a descriptor, which an absolute path ignores.
+    os.link(f"/proc/self/fd/{fd}", path, src_dir_fd=fd, follow_symlinks=True)
 
 
 def open_file_system(directory: str) -> int:

@@ -10,5 +10,6 @@ locked_files.py         waits for files that another program has open on Windows
 spare_descriptors.py    a reserve of file descriptors for when the process has run out
 free_space.py           checks that a disk has room for a copy of a file
 room.py                 lets writes wait while the disk is full
+spare_files.py          lets a controller store its vote on a disk without any room
 spare_space.py          a reserve for writes to a disk that another program has filled
 """

@@ -39,6 +39,7 @@ from raftlog.storage.disk.file_ranges import (
 )
 from raftlog.storage.disk.file_systems import OsFileSystem
 from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
+from raftlog.storage.disk.spare_files import SPARE_FILES
 from raftlog.storage.disk.spare_space import NO_ROOM, RESERVE
 from raftlog.storage.disk.sync_threads import sync_threads
 from raftlog.system import file_systems, page_cache
@@ -478,7 +479,8 @@ class OsFiles:
         except OSError as error:
             with contextlib.suppress(OSError):
                 os.unlink(native_path(temporary))
-            raise _failure("write", path, error) from error
+            if error.errno not in NO_ROOM or not _replace_with_spare(path, content):
+                raise _failure("write", path, error) from error
         self.sync_directory(os.path.dirname(path) or ".")
 
     async def replace_later(self, path: str, content: bytes) -> None:
@@ -520,6 +522,13 @@ class OsFiles:
         if not _lock_or_close(path, fd):
             raise WrongDirectory(f"{path} is locked: another node uses this directory")
         return lambda: os.close(fd)
+
+
+def _replace_with_spare(path: str, content: bytes) -> bool:
+    try:
+        return SPARE_FILES.replace(path, content)
+    except OSError as error:
+        raise _failure("write", path, error) from error
 
 
 def _lock_or_close(path: str, fd: int) -> bool:

@@ -27,6 +27,7 @@ RESERVES_PER_DISK: Final = 40  # A small disk has a smaller reserve.
 # A reserve grows only while this many times its size is free. So it never makes a disk full.
 ROOM_FACTOR: Final = 10
 PART_BYTES: Final = 64 * 1024
+PART_GROWTH: Final = 4
 SMALL_DISK_BYTES: Final = 1024**3  # Below this size, files get proportionally less in advance.
 # A start replaces several small files.
 PROBE_FILES: Final = 4
@@ -67,7 +68,7 @@ class SpareSpace:
         if file.seek(0, os.SEEK_END) < size_bytes and reserve(file.fileno(), size_bytes) == 0:
             file.truncate(size_bytes)
 
-    def makes_room(self, path: str, error: OSError) -> bool:
+    def makes_room(self, path: str, error: OSError, part_bytes: int = PART_BYTES) -> bool:
         """Free a part of the reserve if `error` means a full disk. Return whether to try again."""
         if error.errno not in NO_ROOM:
             return False
@@ -75,18 +76,21 @@ class SpareSpace:
             for directory, file in list(self._files.items()):
                 size_bytes = file.seek(0, os.SEEK_END)
                 if size_bytes and path.startswith(os.path.join(directory, "")):
-                    file.truncate(max(size_bytes - PART_BYTES, 0))
+                    file.truncate(max(size_bytes - part_bytes, 0))
                     return True
         return False
 
     def call(self, path: str, action: Callable[..., Result], *arguments: object) -> Result:
         """Call something that needs space at `path`, and that may be repeated. Raises OSError."""
+        part_bytes = PART_BYTES
         while True:
             try:
                 return action(*arguments)
             except OSError as error:
-                if not self.makes_room(path, error):
+                if not self.makes_room(path, error, part_bytes):
                     raise
+            # On ext4, each attempt waits for the disk. Equal parts took seconds if none came back.
+            part_bytes *= PART_GROWTH
 
 
 def reserve_ahead(path: str, size_bytes: int) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import errno
 import math
 import os
+import sys
 import uuid
 from collections.abc import Callable
 from pathlib import Path
@@ -22,6 +23,7 @@ from raftlog.datadir.disks import losses
 from raftlog.errors import KafkaStorageError
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.storage.disk import files, room
+from raftlog.storage.disk.spare_files import SPARE_FILES
 from tests.waiting import until
 
 KEPT = {"log.retention.ms": "-1", "log.flush.interval.messages": "1"}
@@ -197,3 +199,19 @@ def test_a_sync_without_room_still_fails_the_directory(
             assert "can't sync" in broker.disk_failures[0]
 
     asyncio.run(main())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs a file without a name")
+def test_a_vote_is_stored_again_and_again_without_room(tmp_path: Path, disk: Disk) -> None:
+    path = tmp_path / "quorum-state"
+    path.write_bytes(b"first")
+    SPARE_FILES.hold(str(path))
+    assert list(tmp_path.iterdir()) == [path]
+    disk.is_affected = lambda name: name[-5].isdecimal()  # The usual temporary file.
+    disk.calls_left = 0
+    inodes = set()
+    for content in (b"a longer one", b"short", b"the last one"):
+        files.OsFiles().replace(str(path), content)
+        assert path.read_bytes() == content
+        inodes.add(path.stat().st_ino)
+    assert (len(inodes), disk.refusal_count) == (2, 3)

@@ -1,5 +1,6 @@
 """A start compares each log with its seals, and with its stored first segment."""
 
+import logging
 from asyncio import ensure_future, run, sleep
 from itertools import combinations
 from pathlib import Path
@@ -240,7 +241,7 @@ def test_only_a_start_that_no_deletion_explains_is_a_hole(tmp_path, monkeypatch,
         await directory._background.wait()
         log.segments.on_deleted = lambda segment, _: directory._deleted(segment, 0)
         if cause.startswith("deleted"):
-            log._delete_oldest(1)
+            log._delete_oldest(1, "of a test", logging.INFO)
         if cause == "deleted and removed":
             await directory._remove_due()
         if cause == "started again":
