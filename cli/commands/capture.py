@@ -42,6 +42,10 @@ FOLLOW_HELP: Final = (
     "Let a capture of an earlier release do what new ones do: describe its tables, copy them "
     "again after migrations, and keep large values. It stays on."
 )
+ERASE_HELP: Final = (
+    "Also empty the topics and copies of dropped tables, and send rows again to remove old "
+    "values. It is off for a new capture, and later starts keep your choice."
+)
 
 
 def register(app: typer.Typer) -> None:
@@ -96,6 +100,7 @@ def capture(
         bool, option("--accept-loss", None, "After a loss, copy the affected tables again.")
     ] = False,
     follow_migrations: Annotated[bool, option("--follow-migrations", None, FOLLOW_HELP)] = False,
+    erase: Annotated[bool | None, option("--erase/--no-erase", None, ERASE_HELP)] = None,
 ) -> Task:
     """Copy all rows of PostgreSQL tables into topics, and then every change, exactly once.
 
@@ -130,6 +135,7 @@ def capture(
         until_end=until_end,
         accepts_loss=accept_loss,
         follows_migrations=follow_migrations,
+        erases=erase,
     )
     for table in options.tables:
         if not is_pattern(table) and not options.wants(table):

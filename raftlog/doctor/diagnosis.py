@@ -17,7 +17,8 @@ from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
 from .checks.clients import backlog_notes, loss_notes
 from .checks.damage import repair_notes, scrub_notes
-from .checks.jobs import erasure_notes, job_notes
+from .checks.erasure import erasure_notes
+from .checks.jobs import job_notes
 from .checks.power import power_notes
 from .checks.queues import dead_letter_notes
 from .checks.settings import replication_notes

@@ -23,6 +23,7 @@ from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.scrub_report import ScrubReport
+from raftlog.records.captured.erasure import CapturedTopic
 
 from .findings import Fix
 
@@ -150,6 +151,8 @@ class Reading(NamedTuple):
     advised_bytes: int | None = None  # A larger `retention.bytes`, if the present one is near.
     # For a sink or a query that passes deletes on: the time since it last had all records.
     behind_ms: int = 0
+    cut_ms: int | None = None  # When a capture deletes unread records, if that is near.
+    is_compaction_near: bool = False  # True if unread changes of a captured table may soon go.
 
     @property
     def loss(self) -> Reason | None:
@@ -261,6 +264,7 @@ class Facts:
     transactions: Sequence[OpenTransaction] | None = None
     jobs: Sequence[JobStatus] | None = None
     gaps: Sequence[Gap] = ()
+    captured: Mapping[str, CapturedTopic] = field(default_factory=dict)
     groups: Mapping[str, Role] = field(default_factory=dict)
     queues: Sequence[Queue] | None = None
     damages: Sequence[Damage] | None = None

@@ -499,6 +499,9 @@ def jobs_of(look: Look) -> list[JobStatus]:
     """Return the jobs that have a readable report. Any other job makes the check incomplete."""
     pipeline = look.pipeline
     look.facts.gaps = pipeline.gaps
+    look.facts.captured = pipeline.captured(sorted(pipeline.metadata))
+    if pipeline.definitions_problem:
+        look.facts.unknown.setdefault("jobs", pipeline.definitions_problem)
     for topic, problem in pipeline.unreadable_gaps.items():
         look.facts.unknown.setdefault("jobs", f"topic {topic}: {problem}")
     try:

@@ -75,7 +75,10 @@ def problems_of(pipeline: Pipeline, job: JobStatus) -> list[Finding]:
     if not job.reported_ms:  # It may be well. Perhaps the user only lacks the right.
         return []
     subject = f"job {job.name}"
-    facts = Facts(jobs=[job], gaps=pipeline.gaps, groups=pipeline.groups)
+    # A dropped table has no link.
+    topics = pipeline.metadata if job.kind == "capture" else [link.source for link in job.links]
+    captured = pipeline.captured(topics)
+    facts = Facts(jobs=[job], gaps=pipeline.gaps, groups=pipeline.groups, captured=captured)
     found = [each for each in check_jobs(facts) if subject in each.subjects]
     if job.state in TROUBLES and job.state != "dead" and job.last_error:
         cause = f"{job.last_error.rstrip('.')}.\n{TROUBLES[job.state].meaning}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -25,7 +25,7 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.pipeline.owners import GroupKind, Pipeline
-from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_bytes
+from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_bytes, is_near
 from raftlog.pipeline.sources import size_limits
 from raftlog.protocol.batches import iterate_batches
 
@@ -85,6 +85,7 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
     ]
 
     ends = {one.partition: one.end for one in readings if one.lag > 0}
+    readings = list(_with_captures(pipeline.brokers, readings, ends, facts, now_ms=now_ms))
     limits = size_limits(pipeline.brokers, ends, facts.topic_setting)
     fresh = first_since(pipeline.brokers, dict.fromkeys(limits, now_ms - KEEPS_UP_MS), ends)
     return [
@@ -95,6 +96,35 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
         )
         for one in readings
     ]
+
+
+def _with_captures(
+    brokers: Brokers,
+    readings: Sequence[Reading],
+    ends: Mapping[TopicPartition, int],
+    facts: Facts,
+    *,
+    now_ms: int,
+) -> Iterator[Reading]:
+    """Add the deletions that are near in the topics of captured tables. Raises ClientError."""
+    near_ms = {
+        key: max(now_ms - int(NEAR_SHARE * kept_ms), 0)
+        for key in ends
+        if key.topic in facts.captured and (kept_ms := facts.captured[key.topic].changes_ms)
+    }
+    safe = first_since(brokers, near_ms, ends)
+    for one in readings:
+        topic = facts.captured.get(one.partition.topic)
+        if topic is None or one.loss or not one.lag:
+            yield one
+            continue
+        cut = topic.next_cut(one.partition.partition, one.committed)
+        cut_ms = None
+        if cut and topic.period_ms and is_near(behind=now_ms - cut.time_ms, kept=topic.period_ms):
+            cut_ms = cut.time_ms + topic.period_ms
+        # A capture writes in transactions, so a single old offset is a marker.
+        has_old_changes = one.committed + 1 < safe.get(one.partition, 0)
+        yield one._replace(cut_ms=cut_ms, is_compaction_near=has_old_changes and not one.behind_ms)
 
 
 def offsets_beyond_end(pipeline: Pipeline) -> list[Reading]:

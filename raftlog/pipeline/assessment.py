@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Final
@@ -16,6 +16,7 @@ from typing import Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
+from raftlog.records.captured.erasure import CapturedTopic
 
 from .links import NOT_CAPTURED, Difference, Link
 from .owners import Pipeline
@@ -25,6 +26,7 @@ from .positions import (
     Position,
     Reason,
     Source,
+    Timer,
     advised_bytes,
     check,
     is_near,
@@ -43,6 +45,7 @@ SIZE_IS_NEAR: Final = " may soon delete unread records; raise its retention.byte
 DELETES_ARE_NEAR: Final = (
     " may drop unread deletes; let the job catch up, or raise delete.retention.ms"
 )
+CHANGES_ARE_NEAR: Final = " may drop unread deletes and updates by compaction; let the job catch up"
 NIGHTLY_PAUSE_MS_MAX: Final = 26 * 3600_000
 
 
@@ -66,13 +69,15 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
         return pipeline.reports
     now_ms = int(time.time() * 1000)
     positions = [dict(_positions_of(pipeline, job)) for job in pipeline.reports]
-    sources = _sources_of_all(pipeline.brokers, positions)
+    late = (own for job, own in zip(pipeline.reports, positions, strict=True) if not _keeps_up(job))
+    captured = pipeline.captured({key.topic for own in late for key in own})
+    sources = _sources_of_all(pipeline.brokers, positions, timed=captured)
     jobs = []
     for report, own in zip(pipeline.reports, positions, strict=True):
         if report.kind == "mirror":
             job = _with_pause(pipeline, report, now_ms)
         else:
-            job = _with_positions(pipeline, report, own, sources, now_ms)
+            job = _with_positions(pipeline, report, own, sources, captured, now_ms)
             others = sorted(pipeline.jobs_sharing_position(report))
             if others and not all(link.offsets for link in report.links):
                 warning = (
@@ -120,13 +125,17 @@ def _positions_of(pipeline: Pipeline, job: JobStatus) -> Iterator[tuple[TopicPar
 
 
 def _sources_of_all(
-    brokers: Brokers, positions: Iterable[Mapping[TopicPartition, Position]]
+    brokers: Brokers,
+    positions: Iterable[Mapping[TopicPartition, Position]],
+    *,
+    timed: Collection[str],
 ) -> dict[tuple[TopicPartition, Position], Source]:
     """Ask for all jobs together. Each round has one position of each partition."""
     pending = {pair for each in positions for pair in each.items()}
     sources: dict[tuple[TopicPartition, Position], Source] = {}
     while asked := dict(pending):
-        sources |= {(key, asked[key]): each for key, each in sources_of(brokers, asked).items()}
+        found = sources_of(brokers, asked, timed=timed)
+        sources |= {(key, asked[key]): each for key, each in found.items()}
         pending -= asked.items()
     return sources
 
@@ -136,6 +145,7 @@ def _with_positions(
     job: JobStatus,
     positions: Mapping[TopicPartition, Position],
     sources: Mapping[tuple[TopicPartition, Position], Source],
+    captured: Mapping[str, CapturedTopic],
     now_ms: int,
 ) -> JobStatus:
     known = [
@@ -148,7 +158,10 @@ def _with_positions(
         if unread_ms is not None and job.lag_s is not None:
             # A record with an old timestamp does not put a job that keeps up in danger.
             unread_ms = max(unread_ms, now_ms - int(job.lag_s * 1000))
-        verdict = check(position, source._replace(unread_ms=unread_ms), now_ms=now_ms)
+        timers = tuple(_timers_of(captured.get(source.key.topic), job, position, source))
+        verdict = check(
+            position, source._replace(unread_ms=unread_ms, timers=timers), now_ms=now_ms
+        )
         if not isinstance(verdict, Loss):
             margins_s.append(verdict.retention_left_s)
         elif job.state not in (*WORKING_STATES, "stopped"):
@@ -157,14 +170,50 @@ def _with_positions(
 
     left_s = min((each for each in margins_s if each is not None), default=None)
     job = replace(job, retention_left_s=left_s) if known else job
-    if job.state not in WORKING_STATES or job.lag_s is None or job.lag_s * 1000 >= KEEPS_UP_MS:
+    if not _keeps_up(job):
         job = _with_retention_warnings(pipeline, job, known, now_ms)
+        job = _with_compaction_warnings(pipeline, job, known, captured, now_ms)
     if known and len(known) == len(positions) and job.state not in LIVE_STATES:
         job = _with_lag(job, known, now_ms)
     lost = (
         Difference(each.target, losses[each.source]) for each in job.links if each.source in losses
     )
     return _with_differences(job, lost)
+
+
+def _keeps_up(job: JobStatus) -> bool:
+    return job.state in WORKING_STATES and job.lag_s is not None and job.lag_s * 1000 < KEEPS_UP_MS
+
+
+def _timers_of(
+    topic: CapturedTopic | None, job: JobStatus, position: Position, source: Source
+) -> Iterator[Timer]:
+    if topic is None or _keeps_up(job):
+        return
+    if cut := topic.next_cut(source.key.partition, position.offset):
+        yield Timer(topic.period_ms, cut.time_ms)
+    if job.state not in WORKING_STATES:  # A first copy reads old rows, and needs no old tombstone.
+        yield Timer(topic.tombstones_ms, source.unread_ms)
+
+
+def _with_compaction_warnings(
+    pipeline: Pipeline,
+    job: JobStatus,
+    known: Sequence[tuple[Position, Source]],
+    captured: Mapping[str, CapturedTopic],
+    now_ms: int,
+) -> JobStatus:
+    """Warn a job that needs each event of a captured table, and not only its newest rows."""
+    links = {link.source: link for link in job.links}
+    topics = {
+        topic
+        for position, source in known
+        if (topic := source.key.topic) in captured and (kept_ms := captured[topic].changes_ms)
+        if source.unread_ms and is_near(behind=now_ms - source.unread_ms, kept=kept_ms)
+        if not _caught_up_ms(pipeline, links[topic], source.key, position.offset)
+    }
+    added = tuple(topic + CHANGES_ARE_NEAR for topic in sorted(topics))
+    return replace(job, warnings=job.warnings + added, alerts=job.alerts + added)
 
 
 def _with_retention_warnings(

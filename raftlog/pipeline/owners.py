@@ -21,7 +21,7 @@ from raftlog.admin.queries.groups import SHARE, Commit, commits_by_group, is_cop
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.errors import RaftlogError
 from raftlog.grouping import grouped
 from raftlog.ids import (
@@ -44,6 +44,7 @@ from raftlog.ids import (
 )
 from raftlog.records.captured.definition_reader import DefinitionReader
 from raftlog.records.captured.definitions import is_definitions_topic, places_of
+from raftlog.records.captured.erasure import CONFIGS, CapturedTopic
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.identity import Origin
 
@@ -120,6 +121,24 @@ class Pipeline:
         self.brokers = brokers
         self.metadata = {each.name: each for each in metadata.topics}
         self.unreadable_gaps: dict[str, str] = {}  # The error of each topic that `gaps` lacks.
+        self.definitions_problem: str | None = None  # Why `captured` has left out a topic.
+        self._definitions = DefinitionReader(brokers)
+
+    def captured(self, topics: Iterable[str]) -> dict[str, CapturedTopic]:
+        """Return those of these topics that have a definition which the user can read."""
+        definitions = {}
+        for topic in topics:
+            if not any(place in self.metadata for place, _ in places_of(topic)):
+                continue
+            try:
+                if definition := self._definitions.of(topic, age_s_max=math.inf):
+                    definitions[topic] = definition
+            except ClientError as error:
+                self.definitions_problem = str(error)
+                if isinstance(error, Unreachable):  # Each further topic would wait as long.
+                    break
+        configs = visible_configs(self.brokers, TOPIC, definitions, CONFIGS)
+        return {topic: CapturedTopic(each, configs[topic]) for topic, each in definitions.items()}
 
     @cached_property
     def topics(self) -> dict[str, Role]:
@@ -292,13 +311,9 @@ class Pipeline:
 
     def _captured_by(self, capture: str) -> Iterator[Link]:
         """Yield the links of a capture that has stopped before it could report them."""
-        reader = DefinitionReader(self.brokers)
-        for topic in self.metadata:
-            if any(name in self.metadata for name, _ in places_of(topic)):
-                with suppress(ClientError):
-                    found = reader.of(topic, age_s_max=math.inf)
-                    if found and found.capture == capture and found.status == "followed":
-                        yield Link(found.name, topic)
+        for topic, (found, _) in self.captured(self.metadata).items():
+            if found.capture == capture and found.status == "followed":
+                yield Link(found.name, topic)
 
 
 def _topics_of(partitions: Iterable[TopicPartition]) -> tuple[str, ...]:

@@ -48,6 +48,13 @@ class Retention(NamedTuple):
         )
 
 
+class Timer(NamedTuple):
+    """Unread records may be deleted `kept_ms` after `since_ms`, if both are known."""
+
+    kept_ms: int | None
+    since_ms: int | None
+
+
 class SizeLimit(NamedTuple):
     """The `retention.bytes` of a partition, and its average bytes per offset."""
 
@@ -76,6 +83,7 @@ class Source(NamedTuple):
     unread_ms: int | None = None  # The timestamp of the first unread record.
     is_unread_compacted: bool = False  # True if compaction has removed unread records.
     size_limit: SizeLimit | None = None
+    timers: tuple[Timer, ...] = ()  # Further deletions, in the topic of a captured table.
 
 
 class Reason(Enum):
@@ -222,8 +230,9 @@ def _margin(position: Position, source: Source, now_ms: int) -> Continue:
     margins_ms = [
         (max(kept_ms - max(now_ms - since_ms, 0), 0), kept_ms)
         for kept_ms, since_ms in (
-            (source.retention.records_ms, source.unread_ms),
-            (source.retention.deletes_ms, position.caught_up_ms),
+            Timer(source.retention.records_ms, source.unread_ms),
+            Timer(source.retention.deletes_ms, position.caught_up_ms),
+            *source.timers,
         )
         if kept_ms is not None and since_ms is not None and position.offset < source.offsets.stop
     ]

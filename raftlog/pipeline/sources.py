@@ -6,7 +6,7 @@ partition has no leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -35,11 +35,12 @@ LIMITS: Final = FetchLimits(32 * 1024, 4 * 1024 * 1024, wait_ms=200)
 
 
 def sources_of(
-    brokers: Brokers, positions: Mapping[TopicPartition, Position]
+    brokers: Brokers, positions: Mapping[TopicPartition, Position], *, timed: Collection[str] = ()
 ) -> dict[TopicPartition, Source]:
     """Return the source of each position whose partition answers.
 
     The sources lack `tail` and `is_unread_compacted`, which only the reader itself can find.
+    They have `unread_ms` if their topic has a retention, or is one of `timed`.
     """
     leaders = brokers.leaders({key.topic for key in positions}) if positions else {}
     ends = known_offsets(brokers, list(positions), LATEST, leaders=leaders)
@@ -65,7 +66,7 @@ def sources_of(
     expiring = {
         key: range(max(start, positions[key].offset), ends[key])
         for key, start in starts.items()
-        if Retention.of(configs[key.topic]).records_ms is not None
+        if key.topic in timed or Retention.of(configs[key.topic]).records_ms is not None
     }
     times_ms = _first_times_ms(brokers, expiring, leaders)
     limits = size_limits(brokers, ends, lambda topic, name: configs.get(topic, {}).get(name))

@@ -9,6 +9,7 @@ from mirror_helpers import Pair, Running, create, offsets, send
 
 from raftlog import Admin
 from raftlog.jobs.mirror import targets
+from raftlog.records.captured.erasure import event_configs
 from tests.in_process import run_here
 from tests.waiting import eventually
 
@@ -174,3 +175,11 @@ def test_a_retention_on_a_captured_table_says_how_to_undo_it(pair: Pair, topic, 
     _, warning = run_here("-b", pair.source, "topics", "alter", topic, change)
     _, warning = run_here("-b", pair.source, *warning.partition("run: raftlog")[2].split())
     assert (limits(pair.source, topic), warning) == (("-1", "-1"), "")
+
+
+def test_the_margin_of_a_captured_table_allows_for_a_truncation(pair: Pair, topic) -> None:
+    table = f"shop.public.{topic}"
+    create(pair.source, table, **event_configs({}, has_key=False))
+    send(pair.source, table, 1)
+    with pair.running(table) as mirror:
+        eventually(lambda: mirror.report.retention_left_s == 9 * 86_400)

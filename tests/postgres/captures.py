@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 
+from raftlog import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.jobs.capture.capture import Capture
@@ -127,6 +129,15 @@ class Pipeline(NamedTuple):
     def command(self, *arguments: str, status: int = 0) -> str:
         """Run any command against the cluster, and return all its output."""
         return "".join(run_here("-b", self.servers, *arguments, status=status))
+
+    def follow_advice(self, advice: str, *more: str) -> str:
+        """Run a command of `doctor`, or the one with which a note ends."""
+        return self.command(*shlex.split(advice.rpartition("run: ")[2])[1:], *more)
+
+    def configs(self, table: str) -> dict[str, str | None]:
+        with Admin(self.servers) as admin:
+            found = admin.describe_configs("topic", self.topic(table))
+        return {name: each.value for name, each in found.items()}
 
     def capture(self, *arguments: str, status: int = 0, user: str = "postgres") -> str:
         """Run `raftlog capture --until-end`."""

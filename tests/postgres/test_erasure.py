@@ -1,11 +1,9 @@
-"""What the database has deleted leaves all files of the cluster and the lakes within 30 days."""
+"""With --erase, what the database has deleted leaves the cluster and the lakes within 30 days."""
 
 from __future__ import annotations
 
 import re
 import shlex
-import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,13 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 from raftlog import Admin
-from raftlog.jobs.capture.topics import event_configs
-from raftlog.jobs.sink.stores import delta
+from raftlog.records.captured.erasure import event_configs
 from raftlog.testing import Cluster
 from tests.file_contents import contents_of
 from tests.tables.lakes import FORMATS, Lake
 
 from .captures import Pipeline
+from .days import pass_days as pass_days
 
 # Each has its own table. `gone` stands for a value that names the table.
 PLAIN = "CREATE TABLE t (id text PRIMARY KEY, mail text, credit numeric(4,2)); "
@@ -51,28 +49,6 @@ DELETIONS = {
 }
 
 
-@pytest.fixture
-def pass_days(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    real_ns = time.time_ns
-    clock = cluster.clock.of_nodes
-    jobs_time = SimpleNamespace(**vars(time))
-    jobs_time.time_ns = lambda: real_ns() + clock.ahead_ms * 10**6
-    jobs_time.time = lambda: jobs_time.time_ns() / 1e9
-    for name, module in list(sys.modules.items()):
-        if name.startswith(("raftlog.jobs.", "pyiceberg.")) and vars(module).get("time") is time:
-            monkeypatch.setattr(module, "time", jobs_time)
-    # Delta's library has its own clock.
-    monkeypatch.setattr(delta, "wall_ms", lambda: real_ns() // 10**6)
-    for properties in (delta.PROPERTIES, delta.UPSERT_PROPERTIES):
-        monkeypatch.setitem(properties, delta.RETENTION_PROPERTY, "interval 0 seconds")
-
-    def advance(days: float) -> None:
-        cluster.clock.advance(days=days)
-        cluster.clock.advance(minutes=10)  # For the files of deleted segments.
-
-    return advance
-
-
 @pytest.mark.long
 def test_deleted_values_leave_all_files(
     pipeline: Pipeline, cluster: Cluster, pass_days: Callable[[float], None], tmp_path: Path
@@ -83,7 +59,7 @@ def test_deleted_values_leave_all_files(
             pipeline.database.run(statement.replace("gone", f"gone-{name}"))
 
     def run_jobs(status: int = 0) -> None:
-        pipeline.capture("public.*")
+        pipeline.capture("public.*", "--erase")
         for form in FORMATS:
             options = (f"--{form}", str(tmp_path / form), "--upsert", "--until-end")
             pipeline.command("sink", pipeline.topic("*"), *options, status=status)
@@ -108,7 +84,7 @@ def test_deleted_values_leave_all_files(
 
     for name in DELETIONS:
         table = f"t_{name}"
-        assert name in ("dropped", "keyless") or "kept" in str(pipeline.events(table))
+        assert name == "dropped" or "kept" in str(pipeline.events(table))
         ids = [] if name == "dropped" else pipeline.database.run(f"SELECT id FROM {table}")
         for form in FORMATS:
             assert set(zip(Lake(form, tmp_path / form / table).column("id"))) == set(ids)
@@ -147,22 +123,26 @@ def test_doctor_has_the_command_for_a_topic_of_an_earlier_release(
     (note,) = notes()
     pipeline.command(*shlex.split(note.partition("run: raftlog")[2]))
     pass_days(1)
-    pass_days(2)
+    pass_days(15)  # For the tombstone.
     assert (pipeline.ops("t"), notes()) == ("r", [])
 
 
-def test_a_table_that_began_empty_is_erased_but_not_one_that_was_left_out(
+def test_a_renamed_table_is_erased_after_its_drop_but_not_one_that_was_left_out(
     pipeline: Pipeline, pass_days: Callable[[float], None]
 ) -> None:
     database = pipeline.database
     database.run(PLAIN, "CREATE TABLE old (id int PRIMARY KEY); INSERT INTO old VALUES (1)")
-    pipeline.capture("*")
+    pipeline.capture("*", "--erase")
     database.run(KEPT + "('b', 'b', 1)", "ALTER TABLE t RENAME TO renamed; DROP TABLE old")
     pipeline.capture("*")
-    assert pipeline.ops("t") == "cc"
     pass_days(10)
     pipeline.capture("*", "--exclude=old")
-    assert [pipeline.ops(each) for each in ("t", "renamed", "old")] == ["", "rr", "r"]
+    assert pipeline.ops("t") == "cc"  # The table still exists.
+    database.run("DROP TABLE renamed; CREATE TABLE other (id int PRIMARY KEY)")
+    pipeline.capture("*", "--exclude=old")
+    pass_days(10)
+    pipeline.capture("*", "--exclude=old")
+    assert [pipeline.ops(each) for each in ("t", "renamed", "old")] == ["", "", "r"]
 
 
 def test_a_dropped_table_is_erased_if_a_view_has_its_name_or_it_is_no_longer_named(
@@ -174,7 +154,7 @@ def test_a_dropped_table_is_erased_if_a_view_has_its_name_or_it_is_no_longer_nam
     sink = ("sink", pipeline.topic("t_view"), *lake.option, "--upsert", "--until-end")
     for name in names:
         database.run(f"CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (1)")
-    pipeline.capture(*names)
+    pipeline.capture(*names, "--erase")
     pipeline.capture("t*", "named", "--accept-loss")
     database.run("DROP TABLE left_out, named, t_view; CREATE VIEW t_view AS TABLE t")
     assert "no changes of views" in pipeline.capture("t", "t_view", status=1)
@@ -192,7 +172,7 @@ def test_a_clock_that_was_behind_does_not_empty_a_dropped_table_early(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pipeline.database.run(PLAIN + KEPT + "('a', 'a', 1); CREATE TABLE u (id int PRIMARY KEY)")
-    pipeline.capture("public.*")
+    pipeline.capture("public.*", "--erase")
     pipeline.database.run("DROP TABLE t")
     with monkeypatch.context() as patch:
         patch.setattr("raftlog.jobs.capture.erasure.time", SimpleNamespace(time_ns=lambda: 10**9))
@@ -244,7 +224,7 @@ def test_a_consumer_keeps_its_offset_in_an_emptied_topic(
 ) -> None:
     pipeline.database.run(PLAIN + KEPT + "('a', 'a', 1)")
     pipeline.database.run("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1)")
-    pipeline.capture("public.*")
+    pipeline.capture("public.*", "--erase")
     next_offset = pipeline.events("t")[-1].offset + 1
     pipeline.database.run("DROP TABLE t, u; CREATE TABLE v (id int PRIMARY KEY)")
     pipeline.capture("public.*")

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.jobs.capture.state import Cut, HiddenColumns, KeyShape, Remains, Shape, decode_state
+from raftlog.jobs.capture.state import HiddenColumns, KeyShape, Remains, Shape, decode_state
+from raftlog.records.captured.definitions import Cut
 from raftlog.records.captured.placeholders import LITERALS_HEADER
 
 

@@ -16,6 +16,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     power.py          what a power cut would cost, and groups beyond the end of a log
     queues.py         dead letters, and jobs of share groups that are late
     jobs.py           jobs that do not work, or that retention will soon overtake
+    erasure.py        what captures will delete from their topics, and what remains there
     schemas.py        the permissions of the schema registry
     clocks.py         clocks that differ
     versions.py       notes on the versions that the brokers run

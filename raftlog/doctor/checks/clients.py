@@ -10,11 +10,12 @@ from raftlog.grouping import grouped
 from raftlog.ids import MIRROR_SOURCE_CONFIG, TRANSACTION_STATE_TOPIC
 from raftlog.pipeline.assessment import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipeline.positions import DELETE_RETENTION_MS_DEFAULT, Reason, is_near
-from raftlog.text.display import counted, duration_text, printable
+from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Reading
 from ..findings import Finding, Fix, Level, listed, some, verb
+from .erasure import postpone
 
 FAR_BEHIND_MS: Final = 3600_000
 REBALANCES_MIN: Final = 5
@@ -35,6 +36,7 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
             for one in readings
             if one.loss is None and one.lag
             if one.advised_bytes
+            or one.cut_ms
             or (one.committed < (one.safe or 0) and not _may_be_marker(facts, one))
         ]
         # The check of queues reports what a queue without workers has lost.
@@ -48,7 +50,16 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
         if endangered:
             text = f"group {group} will soon lose records"
             meaning = "They are deleted before the group reads them."
+            if cuts_ms := [one.cut_ms for one in endangered if one.cut_ms]:
+                meaning += (
+                    f" The capture deletes them at {iso_time(min(cuts_ms))}, "
+                    "because their table was truncated, copied again or dropped."
+                )
             yield _loss_finding(facts, Level.WARNING, endangered, text=text, meaning=meaning)
+        if late := [one for one in readings if one.is_compaction_near and one not in endangered]:
+            text = f"group {group} may miss deletes and updates"
+            meaning = "Compaction drops old changes, and later their tombstones, even if unread."
+            yield _loss_finding(facts, Level.WARNING, late, text=text, meaning=meaning)
         if names := [one.partition for one in readings if _risk_to_deletes(facts, one) == "high"]:
             yield Finding(
                 Level.WARNING,
@@ -163,6 +174,8 @@ def _loss_finding(
         options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
         alter = shell_command("raftlog", "topics", "alter", *options)
         fixes.append(Fix(alter, "keeps records for twice as long"))
+    captured = {one.partition.topic for one in readings if one.cut_ms or one.is_compaction_near}
+    fixes += postpone(facts, captured)
     if readings[0].has_members:
         fixes.append(_look(group))
     elif of_job := job_fixes(facts, group):

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.jobs.mirror.losses import Stop
-from raftlog.pipeline.assessment import AT_NEXT_START, FOLLOWS, SIZE_IS_NEAR
+from raftlog.pipeline.assessment import AT_NEXT_START, CHANGES_ARE_NEAR, FOLLOWS, SIZE_IS_NEAR
 from raftlog.pipeline.gaps import Gap, gaps_topic
 from raftlog.pipeline.links import Difference
 from raftlog.pipeline.positions import is_near
@@ -20,25 +20,24 @@ from raftlog.pipeline.status import (
     JobStatus,
     with_variable_names,
 )
-from raftlog.records.captured.erasure import (
-    HISTORY,
-    NO_RETENTION,
-    PERIOD,
-    alter_command,
-    erasure_configs,
-    period_ms_of,
-)
+from raftlog.records.captured.erasure import NO_RETENTION, alter_command, has_retention
 from raftlog.text.display import duration_text, iso_time, printable, size_text
 from raftlog.text.shell import shell_command
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level, some
 from .clients import raise_size, retire
+from .erasure import erasure_findings, postpone
 
 # A job that can't tell its lag is warned a day ahead. The alert JobLosesRecordsSoon does the same.
 UNKNOWN_LAG_S: Final = 3 * 86_400
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
 CHECK: Final = Fix("raftlog jobs check FILE", "on its machine: tests its addresses and rights")
+RAISE_RETENTION: Final = Fix(
+    "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
+    "only if it has a retention; for a compacted one, raise delete.retention.ms, "
+    "and for a captured table also max.compaction.lag.ms",
+)
 
 
 class Trouble(NamedTuple):
@@ -104,6 +103,7 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
             yield from _capture_findings(facts, job, subject)
         else:
             yield from _alert_findings(facts, job, subject)
+    yield from erasure_findings(facts)
     yield from _gaps_without_job(facts)
     yield from _stopped_mirror_topics(facts)
 
@@ -188,7 +188,8 @@ def _alert_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Find
         text = printable(f"{subject}: {alert}")
         topic, _, size = alert.partition(SIZE_IS_NEAR)
         larger = (raise_size(topic, int(size)),) if size.isdecimal() else ()
-        fixes = larger + start_or_retire(facts, job) or (CHECK,)
+        later = postpone(facts, [alert.removesuffix(CHANGES_ARE_NEAR)])
+        fixes = larger + later + start_or_retire(facts, job) or (CHECK,)
         yield Finding(Level.WARNING, text, _last_report(job), fixes, (subject,))
 
 
@@ -200,30 +201,6 @@ def job_notes(facts: Facts) -> list[str]:
         for warning in job.warnings
         if job.kind != "capture" and warning not in job.alerts
     ]
-
-
-def erasure_notes(facts: Facts) -> Iterator[str]:
-    """Yield notes on the captured topics without an erasure period, one for each command."""
-    alike: dict[tuple[bool, str], list[str]] = {}
-    linked = {one.target for job in facts.jobs or () if job.kind == "capture" for one in job.links}
-    schemas = {topic.rpartition(".")[0] for topic in linked}
-    for topic in sorted(facts.topic_settings or ()):
-        own = {name: facts.topic_setting(topic, name) or "" for name in (PERIOD, HISTORY)}
-        policy = facts.topic_setting(topic, "cleanup.policy") or ""
-        # A dropped table has no link. The command expires no record of a compacted topic.
-        is_table = topic in linked or (policy == "compact" and topic.rpartition(".")[0] in schemas)
-        if is_table and own[PERIOD] and (period_ms_of(own) is None or "delete" not in policy):
-            alike.setdefault(("compact" in policy, own[HISTORY]), []).append(topic)
-    for (is_compacted, history), topics in alike.items():
-        configs = erasure_configs({HISTORY: history}, has_key=is_compacted)
-        cost = "also empty the topics and copies of dropped or renamed tables"
-        if not is_compacted:
-            cost += ", and let retention delete all events, even those of current rows"
-        yield (
-            f"what the database has deleted may stay in {some(topics, 'topic')} and in copies "
-            f"(`raftlog docs capture`, under Erasure). Erasure would {cost}. "
-            f"To turn it on, run: {alter_command(topics, configs)}"
-        )
 
 
 def _capture_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[Finding]:
@@ -293,16 +270,20 @@ def _retention_findings(facts: Facts, job: JobStatus, subject: str) -> Iterator[
     if is_overtaken and any(each.reason.endswith(AT_NEXT_START) for each in job.differences):
         return
     when = "now" if is_overtaken else f"in {duration_text(left_s)}"
+    # The source of a mirror is in another cluster.
+    captured = {
+        link.source
+        for link in job.links
+        if link.group is not None and link.source in facts.captured
+        if not has_retention(facts.captured[link.source].configs)
+    }
+    fixes = postpone(facts, captured)
+    if not fixes or any(link.source not in captured for link in job.links):
+        fixes += (RAISE_RETENTION,)
     yield Finding(
         Level.PROBLEM if is_overtaken else Level.WARNING,
         f"retention may overtake {subject} {when}",
         "The source then deletes records that the job has not delivered, and the job stops.",
-        (
-            Fix(
-                "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
-                "only if it has a retention; for a compacted one, raise delete.retention.ms",
-            ),
-            *start_or_retire(facts, job),
-        ),
+        (*fixes, *start_or_retire(facts, job)),
         (subject,),
     )

@@ -12,6 +12,7 @@ Running:
     snapshot.py        copies the existing rows, in steps
     tables.py          keeps the state of each table in step with its definition
     descriptions.py    keeps the columns and the snapshot in the definition of each table
+    index_keys.py      chooses a unique index as the key of a table without a primary key
     rereads.py         when a table is read again after a migration
     large_values.py    reads the large values that an UPDATE has not sent
     erasure.py         removes the deleted values that compaction would keep
@@ -47,6 +48,7 @@ The topics:
     state.py           PURE: what a capture stores in its own topic
     writer.py          commits events and state in one transaction
     topics.py          creates topics, and checks that they end with the committed records
+    topic_configs.py   changes the configs that the capture chose, when a key comes or goes
 
 Terms:
     attempt            One run, from a start to the next error.

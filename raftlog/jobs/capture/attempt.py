@@ -19,6 +19,7 @@ from .continuity import check_publication
 from .database import Database, Survey
 from .encodings import Encodings
 from .erasure import Eraser
+from .index_keys import with_index_keys
 from .options import CaptureOptions
 from .pgoutput import Lsn
 from .progress import Progress
@@ -99,7 +100,7 @@ class Attempt:
 
     def _survey(self) -> list[Table]:
         """Stream up to a new survey, and return the tables that need a snapshot."""
-        survey = self._database.survey()
+        survey = with_index_keys(self._database.survey(), self._options, self._state)
         self._tables.note_survey(survey)
         self._follow_to(survey.start_lsn)
         self._tables.note_survey_start()
@@ -207,7 +208,8 @@ class Attempt:
             self._tables.note_survey_start()
             if not self._state.position.lsn:
                 self._state.position = Position(lsn, first_lsn=lsn)
-            pending = self._review(self._database.survey_of_snapshot(session, lsn))
+            survey = self._database.survey_of_snapshot(session, lsn)
+            pending = self._review(with_index_keys(survey, self._options, self._state))
             # An open stream that nobody reads would keep the database from shutting down.
             self._finish_stream()
             step = Step(

@@ -6,10 +6,11 @@ All functions raise psycopg.Error.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from psycopg import sql
 from psycopg.rows import namedtuple_row
 
@@ -108,14 +109,29 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
         WHERE inhparent = c.oid AND child.relpersistence <> 't' ORDER BY child.oid
     ) END AS children,
     CASE WHEN relkind = 'r' AND indexrelid IS NULL THEN (
-        SELECT quote_ident(x.relname) FROM pg_index u JOIN pg_class x ON x.oid = u.indexrelid
+        SELECT json_agg(json_build_object(
+            'quoted', quote_ident(x.relname), 'file', x.relfilenode::int8,
+            'oid', coalesce((
+                SELECT oid FROM pg_constraint
+                WHERE conrelid = c.oid AND conindid = x.oid AND contype = 'u'
+            ), x.oid)::int8,
+            'columns', (
+                SELECT json_agg(json_build_object(
+                    'name', attname, 'operator_schema', opcnamespace::regnamespace::text,
+                    'is_plain', opcdefault AND attcollation = u.indcollation[place]
+                ) ORDER BY place)
+                FROM generate_series(0, u.indnkeyatts - 1) AS place
+                JOIN pg_attribute ON attrelid = c.oid AND attnum = u.indkey[place]
+                JOIN pg_opclass o ON o.oid = u.indclass[place]
+            )
+        ) ORDER BY u.indnkeyatts, x.oid)
+        FROM pg_index u JOIN pg_class x ON x.oid = u.indexrelid
         WHERE u.indrelid = c.oid AND u.indisunique AND u.indisvalid AND u.indimmediate
             AND u.indpred IS NULL AND u.indexprs IS NULL AND NOT EXISTS (
                 SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attnotnull
                     AND attnum = ANY((u.indkey::int2[])[0:u.indnkeyatts - 1])
             )
-        ORDER BY u.indnkeyatts, x.oid LIMIT 1
-    ) END AS usable_index
+    ) END AS usable_indexes
 FROM tree JOIN pg_class c ON c.oid = tree.oid JOIN pg_namespace n ON n.oid = relnamespace
 LEFT JOIN pg_index ON indrelid = c.oid AND indisvalid AND indimmediate
     AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
@@ -180,6 +196,14 @@ class Part(NamedTuple):
     was_attached: bool  # True if this partition, or one above it, was a table of its own before.
 
 
+class IndexKey(NamedTuple):
+    """A unique NOT NULL index whose old values are in the WAL. See index_keys.py."""
+
+    columns: tuple[str, ...]
+    operator_schemas: tuple[str, ...]
+    shape: KeyShape
+
+
 class Declaration(NamedTuple):
     """A column as its table declares it."""
 
@@ -219,6 +243,7 @@ class Table:
     published_ancestor: str | None  # The stream sends the changes of a partition as this table's.
     children: tuple[str, ...]  # The tables that inherit from it, and are no partitions.
     usable_index: str | None  # A unique index that could be its key, quoted.
+    index_keys: tuple[IndexKey, ...]  # The narrowest first. Empty if it has a primary key.
     is_filtered: bool  # True if the publication has only some of its rows or columns.
 
     @property
@@ -233,6 +258,18 @@ class Table:
     def search_path(self) -> str:
         """Keys need the operators of their index, which may belong to an extension."""
         return ", ".join(("pg_catalog", *self.operator_schemas))
+
+    def with_index_key(self, columns: tuple[str, ...]) -> Table:
+        """Return the table with this key, if one of its `index_keys` has these columns."""
+        for index in self.index_keys:
+            if set(index.columns) == set(columns):
+                return replace(
+                    self,
+                    root=self.root._replace(key=columns),
+                    operator_schemas=index.operator_schemas,
+                    shape=msgspec.structs.replace(self.shape, keys={self.root.oid: index.shape}),
+                )
+        return self
 
     def select(self, columns: Iterable[sql.Composable]) -> sql.Composed:
         # The children of an ordinary table are tables of their own, also in the stream.
@@ -335,9 +372,25 @@ def _table_of(
         is_listed=root.is_listed,
         published_ancestor=root.published_ancestor,
         children=tuple(root.children or ()),
-        usable_index=root.usable_index,
+        usable_index=root.usable_indexes[0]["quoted"] if root.usable_indexes else None,
+        index_keys=tuple(_index_keys(root, columns, streamed)),
         is_filtered=root.is_filtered,
     )
+
+
+def _index_keys(root: Any, columns: list[Any], streamed: tuple[str, ...]) -> Iterator[IndexKey]:
+    if root.relreplident != "f":
+        return
+    sent = {each.attname for each in columns if each.attgenerated in streamed}
+    for index in root.usable_indexes or ():
+        parts = index["columns"]
+        # A snapshot compares keys with the usual operators and collation of each column.
+        if all(each["is_plain"] and each["name"] in sent for each in parts):
+            yield IndexKey(
+                tuple(dict.fromkeys(each["name"] for each in parts)),
+                tuple(each["operator_schema"] for each in parts),
+                KeyShape(index["oid"], index["file"]),
+            )
 
 
 def _part_of(row: Any) -> Part:

@@ -73,6 +73,10 @@ def check_options(options: CaptureOptions, state: State) -> None:
             f"the capture {options.name} has the prefix {identity.prefix}; "
             f"give --prefix {identity.prefix}, or another --name for a second capture"
         )
+    if options.erases and not will_follow_migrations(options, state):
+        raise InvalidArgument(
+            f"the capture {options.name} is from before 0.4.0, so --erase needs --follow-migrations"
+        )
     if identity.format != options.format:
         raise InvalidArgument(
             f"the topics of the capture {options.name} have {identity.format}; "

@@ -1,10 +1,7 @@
 """Removes the deleted values that compaction would leave in a topic for ever.
 
-- The records before a `t` or a snapshot have no tombstones. They are deleted after one period.
-- A table that was dropped or renamed gets an empty snapshot after one period, which empties its
-  copies, too.
-- The newest event of a row may have stale values: in `before`, in the header with its old key, or
-  in a dropped column. After two periods, the rows are sent again, so that compaction removes it.
+By default, time removes only what the source has deleted, overwritten or truncated, and creates no
+event. All else needs --erase. Even then, a table that exists under any name is never emptied.
 
 A wrong clock of the capture must not empty a table early. If it is behind, the period begins by the
 database's clock. If it is ahead, the brokers refuse the commit that precedes the deletion, because
@@ -16,7 +13,7 @@ See records/captured/erasure.py for the period.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -26,20 +23,81 @@ from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
-from raftlog.records.captured.definitions import Snapshot
-from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT, period_ms_of
+from raftlog.records.captured.definitions import Cut, Erasure, Snapshot
+from raftlog.records.captured.erasure import (
+    CONFIGS,
+    PERIOD_MS_DEFAULT,
+    SEGMENT_MS,
+    cut_period_ms_of,
+    keep_command,
+    resend_wait_ms,
+)
+from raftlog.text.display import iso_time
 
 from .database import Survey
 from .options import CaptureOptions, matches
 from .rereads import Rereads
-from .state import Cut, Remains, TableState
+from .state import Remains, State, TableState
 from .topics import topic_problem
-from .verdicts import snapshot_command
+from .verdicts import judge_unfollowed, snapshot_command
 from .writer import Writer
 
 
+def has_erased(state: State, brokers: Brokers) -> bool:
+    """True if the capture had --erase at its last run. Raises ClientError."""
+    if state.identity is None or state.identity.erases is not None:
+        return state.erases
+    # 0.5.0 had no option, and erased each topic with a period. Earlier releases have no remains.
+    configs = visible_configs(brokers, TOPIC, state.remains, CONFIGS)
+    return any(
+        cut_period_ms_of(own) if own else partition_count_of(brokers, topic)
+        for topic, own in configs.items()
+    )
+
+
+def note_new_snapshot(state: State, old: TableState) -> None:
+    """Forget the stale values that a snapshot replaces. `old` is the table before it began.
+
+    Without a key, no compaction rewrites the segment with the `t`. If that file may also have
+    deleted values, --erase needs a second snapshot, which begins in a later segment.
+    """
+    now_ms = time.time_ns() // 1_000_000
+    deleted_ms = state.remains.get(old.topic, Remains()).deleted_ms
+    is_migrated = bool(old.warnings) or not old.is_followed
+    shares_segment = is_migrated or deleted_ms > now_ms - SEGMENT_MS
+    stays_stale = state.erases and shares_segment and not state.tables[old.name].key
+    state.change_remains(old.topic, stale_ms=now_ms if stays_stale else 0, deleted_ms=0)
+
+
 class Eraser:
-    """Erases for one attempt. Methods raise ClientError and psycopg.Error."""
+    """Erases for one attempt. Methods raise ClientError and psycopg.Error.
+
+    The `Remains` of a topic have its states. Several can hold at once.
+
+    | state   | it begins with                | by default         | with --erase                |
+    |---------|-------------------------------|--------------------|-----------------------------|
+    | cut     | a `t`, or a later snapshot    | 1 period: delete   | the same                    |
+    |         |                               | all before it      |                             |
+    | stale   | an event with `before` or an  | stays until the    | 2 periods: send the rows    |
+    |         | old key; a dropped column     | next snapshot      | again, for compaction       |
+    | stale,  | an UPDATE, DELETE or TRUNCATE | stays until the    | 1 period: a `t` and a       |
+    | no key  |                               | next snapshot      | snapshot, which is a cut    |
+    | gone    | DROP TABLE                    | stays              | 1 period: empty the topic   |
+    |         |                               |                    | and its copies              |
+    | renamed | RENAME, SET SCHEMA            | stays              | stays, until it is dropped  |
+
+    Each wait is published in the table's definition, so that `doctor` can warn before it ends.
+
+    An example with a period of 9 days:
+
+        day 0   TRUNCATE writes a `t` at offset 50: `cuts` has (day 0, 50).
+        day 1   An UPDATE has `before`: `stale_ms` is day 1.
+        day 7   `doctor` warns the readers that are before offset 50.
+        day 9   The offsets up to 49 are deleted. By default, nothing more ever happens.
+        day 19  With --erase, all rows come again. Compaction removes the UPDATE by day 28.
+        day 30  DROP TABLE: with --erase, `gone_ms` is day 30, and `doctor` warns of day 39.
+        day 39  An empty snapshot empties the copies, and all records are deleted.
+    """
 
     def __init__(
         self,
@@ -55,6 +113,7 @@ class Eraser:
         self._state = writer.state
         self._rereads = rereads
         self._say = say
+        self._announced: set[tuple[str, int]] = set()  # Each dropped table, and when it is due.
 
     def review(self, survey: Survey, followed: set[str], *, database_ms: int) -> Iterator[str]:
         """Do what is due, and yield a warning for each table where that is not possible.
@@ -66,22 +125,55 @@ class Eraser:
         for known in described:
             remains = self._observed(known, survey, followed, max(now_ms, database_ms))
             self._state.remains[known.topic] = remains
-        topics = [each.topic for each in described if self._state.remains[each.topic].oldest_ms]
-        configs = visible_configs(self._brokers, TOPIC, topics, [PERIOD, "cleanup.policy"])
-        for known in (each for each in described if each.topic in configs):
-            own = configs[known.topic]
-            problem = None
-            if (period_ms := period_ms_of(own)) and "delete" in own["cleanup.policy"]:
-                problem = self._delete(known, now_ms - period_ms)
-                problem = self._send_again(known, survey, now_ms - 2 * period_ms) or problem
-            elif (
-                not own
-                and self._state.remains[known.topic].oldest_ms < now_ms - PERIOD_MS_DEFAULT
-                and partition_count_of(self._brokers, known.topic)
-            ):
-                problem = "the capture needs DESCRIBE_CONFIGS and DELETE on that topic"
-            if problem:
+        topics = [each.topic for each in described if self._waits_since_ms(each)]
+        configs = visible_configs(self._brokers, TOPIC, topics, CONFIGS)
+        for known in described:
+            own = configs.get(known.topic)
+            if own is not None and (problem := self._erase(known, own, survey, now_ms)):
                 yield f"{known.topic} keeps values that {known.name} no longer has: {problem}"
+            self._publish(known)
+
+    def _waits_since_ms(self, known: TableState) -> int:
+        """Return when the oldest wait of a table began, or 0 if it has none."""
+        remains = self._state.remains[known.topic]
+        stale_ms = remains.stale_ms if self._state.erases else 0
+        times_ms = (stale_ms, remains.gone_ms, *(cut.time_ms for cut in remains.cuts))
+        return min(filter(None, times_ms), default=0)
+
+    def _erase(
+        self, known: TableState, configs: Mapping[str, str], survey: Survey, now_ms: int
+    ) -> str | None:
+        """Do what is due for one table. Return why that is not possible."""
+        period_ms = cut_period_ms_of(configs)
+        if period_ms is None:
+            is_overdue = self._waits_since_ms(known) < now_ms - PERIOD_MS_DEFAULT
+            if not configs and is_overdue and partition_count_of(self._brokers, known.topic):
+                return "the capture needs DESCRIBE_CONFIGS and DELETE on that topic"
+            if configs:  # If the topic gets a period later, the user has all of it to object.
+                self._state.change_remains(known.topic, gone_ms=0)
+            return None
+        gone_ms = self._state.remains[known.topic].gone_ms
+        if gone_ms and now_ms < gone_ms + period_ms:
+            self._announce(known, gone_ms + period_ms)
+        problem = self._delete(known, now_ms - period_ms)
+        if self._state.erases and (wait_ms := resend_wait_ms(configs, has_key=bool(known.key))):
+            problem = self._send_again(known, survey, now_ms - wait_ms) or problem
+        return problem
+
+    def _announce(self, known: TableState, due_ms: int) -> None:
+        if (known.name, due_ms) not in self._announced:
+            self._announced.add((known.name, due_ms))
+            self._say(
+                f"{known.name}: it was dropped, so {known.topic} and its copies will be emptied "
+                f"at {iso_time(due_ms)}; to keep them, run `{keep_command(known.topic)}`"
+            )
+
+    def _publish(self, known: TableState) -> None:
+        state = self._state
+        remains = state.remains[known.topic]
+        emptying = Cut(remains.gone_ms, state.end_offsets(known.topic)) if remains.gone_ms else None
+        erasure = Erasure(state.erases, remains.cuts, emptying, remains.stale_ms)
+        state.describe(known.name, erasure=erasure)
 
     def _observed(
         self, known: TableState, survey: Survey, followed: set[str], now_ms: int
@@ -96,18 +188,33 @@ class Eraser:
             count = len(table.dropped_numbers) + len(known.hidden)
             # The columns that a first snapshot lacks have never been in the topic.
             if count > remains.absent_count and remains.snapshot:
-                remains = replace(remains, stale_ms=remains.stale_ms or now_ms)
+                remains = remains.with_stale_values(now_ms, has_key=bool(known.key))
             remains = replace(remains, absent_count=count)
-        ends = self._state.end_offsets(known.topic)
-        has_rows = any(end > snapshot.start_offsets.get(n, 0) for n, end in ends.items())
         # The topic of a table that was left out before its drop stays. It may be the last copy.
-        was_captured = known.name in followed or self._options.wants(known.name) or remains.gone_ms
-        is_excluded = any(matches(known.name, each) for each in self._options.excluded_tables)
-        is_gone = (
-            has_rows and was_captured and not is_excluded and known.name not in survey.all_names
+        was_captured = known.name not in survey.all_names and (
+            remains.was_captured
+            or remains.gone_ms > 0
+            or known.name in followed
+            or self._options.wants(known.name)
         )
+        # Without --erase no wait begins, so a later --erase still leaves a whole period to object.
+        is_gone = self._state.erases and was_captured and self._may_empty(known, survey)
         gone_ms = (remains.gone_ms or now_ms) if is_gone else 0
-        return replace(remains, snapshot=snapshot.number, gone_ms=gone_ms)
+        return replace(
+            remains, snapshot=snapshot.number, gone_ms=gone_ms, was_captured=was_captured
+        )
+
+    def _may_empty(self, known: TableState, survey: Survey) -> bool:
+        """True if the topic has rows of a table that is surely dropped, and is not excluded."""
+        assert known.description is not None
+        if not known.oid:  # This is another server, where it may exist under another name.
+            return False
+        if any(matches(known.name, each) for each in self._options.excluded_tables):
+            return False
+        starts = known.description.snapshot.start_offsets
+        ends = self._state.end_offsets(known.topic)
+        has_rows = any(end > starts.get(n, 0) for n, end in ends.items())
+        return has_rows and judge_unfollowed(known, survey, problem=None).status == "dropped"
 
     def _delete(self, known: TableState, due_ms: int) -> str | None:
         """Delete the records that have been needless since this time. Return why that failed."""
@@ -140,22 +247,25 @@ class Eraser:
         results = delete_records(self._brokers, {TopicPartition(topic, n): cut[n] for n in cut})
         if errors := [each for each in results.values() if isinstance(each, ClientError)]:
             return f"the capture can't delete its old records, which needs DELETE: {errors[0]}"
-        self._state.change_remains(topic, cuts=remains.cuts[len(due) :])
+        if is_gone:
+            self._state.change_remains(topic, cuts=(), gone_ms=0, stale_ms=0)
+        else:
+            self._state.change_remains(topic, cuts=remains.cuts[len(due) :])
         return None
 
     def _send_again(self, known: TableState, survey: Survey, due_ms: int) -> str | None:
         """Send the rows again if values have been stale since this time. Return what to do if not.
 
-        The last snapshot continues at its first row. So copies need not be built again.
+        With a key, the last snapshot continues at its first row. So copies need not be built again.
         """
         is_due = 0 < self._state.remains[known.topic].stale_ms <= due_ms
-        if not (is_due and known.key and known.is_followed and known.snapshot == "done"):
+        if not (is_due and known.is_followed and known.snapshot == "done"):
             return None
         if not self._rereads.is_small(survey.tables[known.name]):
             return (
                 f"it is too large to read unasked; run `{snapshot_command(self._options, known)}`"
             )
-        self._say(f"{known.name}: sending its rows again, so that compaction erases old values")
-        self._state.change_table(known.name, snapshot="running", last_key=())
+        self._say(f"{known.name}: sending its rows again, to erase old values")
+        self._state.change_table(known.name, snapshot="running", last_key=() if known.key else None)
         self._state.change_remains(known.topic, stale_ms=0)
         return None

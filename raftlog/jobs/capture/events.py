@@ -53,9 +53,9 @@ class Batch:
         self.size_bytes = 0
         self.gaps: list[Gap] = []
         # For erasure.py: the index of the last `t` in each partition of a topic, and the topics
-        # that get an event with values which its row no longer has.
+        # that get an event with values which its row no longer has, each with True if it has a key.
         self.truncations: dict[str, list[int]] = {}
-        self.stale_topics: set[str] = set()
+        self.stale_topics: dict[str, bool] = {}
         # The time of capture that new events get, in the three units of an envelope.
         self.now_ms = self.now_us = self.now_ns = 0
 
@@ -170,9 +170,9 @@ class TableEvents:
             headers = self._with_literals(headers, after, lacking)
         key = self._key_of(after)
         old_key = key
-        if before is not None and key is not None:
-            old_key = self._key_of(before)
-            self._batch.stale_topics.add(self.table.topic)
+        if before is not None:
+            old_key = None if key is None else self._key_of(before)
+            self._note_stale_values()
         if old_key == key:
             old_row = before if change.is_old_whole else None
             op = "c" if change.is_insert else "u"
@@ -240,6 +240,8 @@ class TableEvents:
         headers = self._headers
         if snapshot_number is not None:
             headers = [*headers, (SNAPSHOT_HEADER, b"%d" % snapshot_number)]
+        elif not self.table.key:
+            self._note_stale_values()
         self._batch.truncations[self.table.topic] = [
             len(self._batch.records[each]) for each in self._places
         ]
@@ -289,6 +291,11 @@ class TableEvents:
             # This tombstone lets compaction remove the key.
             records.append((key, None, headers or None))
             self._batch.size_bytes += RECORD_OVERHEAD_BYTES
+        else:
+            self._note_stale_values()
+
+    def _note_stale_values(self) -> None:
+        self._batch.stale_topics[self.table.topic] = bool(self.table.key)
 
     def _add(
         self,

@@ -38,6 +38,7 @@ class CaptureOptions:
     until_end: bool = False
     accepts_loss: bool = False
     follows_migrations: bool = False  # Only a capture from before that feature needs this.
+    erases: bool | None = None  # See erasure.py. None keeps the last choice, which begins as False.
 
     @property
     def slot(self) -> str:

@@ -16,7 +16,7 @@ from psycopg import errors, sql
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Unreachable
 from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.records.captured.erasure import alter_command
+from raftlog.records.captured.erasure import alter_command, event_configs
 from raftlog.records.captured.values import Values, parse_copy_line
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
@@ -26,6 +26,7 @@ from .connections import Connection, reason_of
 from .copy_stream import WAIT_S, CopyStream
 from .database import USUAL_LOCK_TIMEOUT, Database, short_lock_timeout
 from .events import Moment, TableEvents
+from .index_keys import unknown_table
 from .large_values import GAPS_MAX
 from .losses import Loss
 from .options import CaptureOptions
@@ -33,7 +34,8 @@ from .pgoutput import Lsn
 from .progress import Progress
 from .state import TableState
 from .tables import FollowedTables
-from .topics import ensure_event_topic, event_configs, topic_problem
+from .topic_configs import follow_key
+from .topics import ensure_event_topic, topic_problem
 from .writer import Writer
 
 # The changes of all tables wait during a step, and the database keeps old rows for it.
@@ -145,9 +147,9 @@ class Step:
         # After a loss, the state has only the table's names.
         was_keyless = known is not None and bool(known.columns) and not known.key
         if has_key and was_keyless and not why_key_needed(self._brokers.session, topic):
-            self._progress.say(_advise_compaction(table.name, topic))
+            self._compact(table, topic)
         if not is_repeated and (problem := topic_problem(self._brokers, topic, {})):
-            raise Loss(problem, {table.name: TableState(table.schema, table.table, topic)})
+            raise Loss(problem, {table.name: unknown_table(self._brokers.session, table, topic)})
 
         events, truncates, number = self._tables.begin_snapshot(table, partition_count=count)
         if truncates:
@@ -156,6 +158,16 @@ class Step:
         again = " again" if is_repeated else ""
         self._progress.say(f"{table.name}: copying its rows into {topic}{again}")
         return events
+
+    def _compact(self, table: Table, topic: str) -> None:
+        if follow_key(self._brokers, self._options, topic, has_key=True):
+            self._progress.say(f"{table.name} now has a key, so {topic} is compacted from now on")
+            return
+        alter = alter_command([topic], event_configs({}, has_key=True))
+        self._progress.say(
+            f"{table.name} now has a key, but its topic is not compacted; "
+            f"to keep the newest row of each key, and no deleted ones, run: {alter}"
+        )
 
     def _try_lock(self, table: Table) -> bool:
         try:
@@ -233,12 +245,3 @@ def _after_last_key(table: Table, known: TableState) -> sql.Composable:
         return order
     last = table.typed_key(map(sql.Literal, known.last_key))
     return sql.SQL(" WHERE ({}) > ({})").format(table.typed_key(columns), last) + order
-
-
-def _advise_compaction(table: str, topic: str) -> str:
-    """The user decides, because compaction removes the earlier events, which have no key."""
-    alter = alter_command([topic], event_configs({}, has_key=True))
-    return (
-        f"{table} now has a key, but its topic is not compacted, so retention will delete rows "
-        f"that queries and new copies need; to keep the newest row of each key, run: {alter}"
-    )

@@ -26,11 +26,14 @@ from .checks import (
 from .connections import address_of
 from .continuity import check_history, check_publication, check_slot, unknown_slot
 from .database import Database, Server
+from .erasure import has_erased
+from .index_keys import unknown_table
 from .losses import Loss
 from .options import CaptureOptions, distinct_topic, usual_topic
 from .progress import Progress
 from .requirements import SET_UP
 from .state import VERSION, Identity, State, TableState
+from .topic_configs import end_earlier_retention
 from .topics import (
     ensure_definitions_topic,
     ensure_state_topic,
@@ -44,6 +47,11 @@ from .writer import Writer
 # A broker with stale metadata can make a topic look short or missing for a moment.
 SECOND_LOOK_AFTER_S: Final = 2.0
 REFUSAL_CHARS_MAX: Final = 800
+KEEPS_ERASING: Final = (
+    "--erase is still on, from an earlier start or from raftlog 0.5.0: this capture empties the "
+    "topics and copies of dropped tables, and sends rows again. To turn it off, start it with "
+    "--no-erase, or with `erase = false` in its job"
+)
 
 
 class Starter:
@@ -93,7 +101,8 @@ class Starter:
         follows_migrations = will_follow_migrations(self._options, state)
         if follows_migrations:
             ensure_definitions_topic(brokers, self._options.prefix)
-        self._claim(writer, database, follows_migrations=follows_migrations)
+        erases = self._choose_erasure(state, brokers)
+        self._claim(writer, database, follows_migrations=follows_migrations, erases=erases)
         self._progress.has_begun = True
         if database.slot() is None:
             self._create_slot(state, database)
@@ -200,7 +209,7 @@ class Starter:
                 topic = usual_topic(self._options.prefix, name)
             if topic not in used_topics:
                 used_topics.add(topic)
-                tables[name] = TableState(table.schema, table.table, topic)
+                tables[name] = unknown_table(brokers.session, table, topic)
         return tables
 
     def _left_by_removed_capture(
@@ -224,7 +233,23 @@ class Starter:
             and not has_records_after(brokers, table.topic, left.final_offsets)
         ]
 
-    def _claim(self, writer: Writer, database: Database, *, follows_migrations: bool) -> None:
+    def _choose_erasure(self, state: State, brokers: Brokers) -> bool:
+        """Return True if this run erases. Say so, unless its own command asks for that."""
+        chosen = self._options.erases
+        was_on = has_erased(state, brokers)
+        if was_on and chosen is None and self._claimed is None:
+            self._progress.say(KEEPS_ERASING)
+        is_upgraded = state.identity is not None and state.identity.erases is None
+        if was_on and (is_upgraded or chosen is False):
+            # Retention is how 0.5.0 erases a table without a key, so there it ends with erasure.
+            tables = [each for each in state.tables.values() if each.key or chosen is False]
+            for line in end_earlier_retention(brokers, self._options, tables):
+                self._progress.say(line)
+        return was_on if chosen is None else chosen
+
+    def _claim(
+        self, writer: Writer, database: Database, *, follows_migrations: bool, erases: bool
+    ) -> None:
         """Commit this process as the owner of the capture.
 
         The slot is created only afterwards, so a crash never leaves a slot without a state.
@@ -256,6 +281,7 @@ class Starter:
             excluded_tables=options.excluded_tables,
             excluded_columns=options.excluded,
             follows_migrations=follows_migrations,
+            erases=erases,
         )
         writer.commit()
         self._claimed = state.identity

@@ -20,7 +20,9 @@ from raftlog.ids import CAPTURE_TOPIC_PREFIX, Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.captured.definitions import (
     ColumnDefinition,
+    Cut,
     Definition,
+    Erasure,
     Snapshot,
     Status,
     version_for,
@@ -58,6 +60,7 @@ class Identity(Struct, frozen=True):
     # False for a capture of an earlier release that has not opted in. It writes no definitions,
     # reads no large values, and copies a table again only with a `t`.
     follows_migrations: bool = False
+    erases: bool | None = None  # The last choice of --erase. None if an earlier release ran last.
 
 
 class Position(Struct, frozen=True):
@@ -127,6 +130,7 @@ class Description(Struct, frozen=True):
     difference: str = ""
     is_repairing: bool = False
     has_right_values: bool = False
+    erasure: Erasure = Erasure()
 
 
 class TableState(Struct, frozen=True):
@@ -162,6 +166,7 @@ class TableState(Struct, frozen=True):
     # The keys of the rows whose large values could not be read. See large_values.py.
     unfilled_keys: tuple[tuple[str, ...], ...] = ()
     must_unpublish: bool = False  # True until a table that is not wanted has left the publication.
+    may_use_index: bool = False  # True if any unique index may become its key. See index_keys.py.
 
     @property
     def name(self) -> str:
@@ -183,26 +188,21 @@ class LastRecord(Struct, frozen=True):
     is_tombstone: bool = False
 
 
-class Cut(Struct, frozen=True):
-    """The offsets of a `t` or a snapshot, by partition. The table needs no earlier record."""
-
-    time_ms: int
-    offsets: dict[int, Offset]
-
-
 class Remains(Struct, frozen=True):
     """What a topic still has of deleted data. A time of 0 means never. See erasure.py."""
 
     cuts: tuple[Cut, ...] = ()  # The last one of each day, in order.
     stale_ms: int = 0  # Since when the newest events of rows may have stale values.
-    gone_ms: int = 0  # When the table was dropped or renamed.
+    gone_ms: int = 0  # Since when the dropped table waits to be emptied.
     snapshot: int = 0  # The number of the snapshot at the last review.
     absent_count: int = 0  # The number of dropped and hidden columns at the last review.
+    was_captured: bool = False  # True if the table was captured until it lost its name.
+    deleted_ms: int = 0  # Only without a key: when the table last lost a value.
 
-    @property
-    def oldest_ms(self) -> int:
-        times_ms = (self.stale_ms, self.gone_ms, *(cut.time_ms for cut in self.cuts))
-        return min(filter(None, times_ms), default=0)
+    def with_stale_values(self, now_ms: int, *, has_key: bool) -> Remains:
+        return msgspec.structs.replace(
+            self, stale_ms=self.stale_ms or now_ms, deleted_ms=0 if has_key else now_ms
+        )
 
     def with_cut(self, new: Cut) -> Remains:
         # An earlier cut with a higher offset is from before the topic has lost records.
@@ -266,6 +266,10 @@ class State:
     @property
     def follows_migrations(self) -> bool:
         return self.identity is not None and self.identity.follows_migrations
+
+    @property
+    def erases(self) -> bool:
+        return self.identity is not None and bool(self.identity.erases)
 
     def describe(self, name: str, **changes: Any) -> None:
         """Change the description of a table, if it has one."""

@@ -25,6 +25,7 @@ from .column_names import UNKNOWN, ambiguous_names, awaits_survey, former_names,
 from .database import Database, Survey
 from .descriptions import Descriptions
 from .encodings import Encodings
+from .erasure import note_new_snapshot
 from .events import Batch, TableEvents
 from .hidden_columns import (
     hidden_among,
@@ -34,12 +35,14 @@ from .hidden_columns import (
     remembered,
     with_doubted,
 )
+from .index_keys import may_use_index
 from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
 from .requirements import Requirements, refuses_updates
 from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
 from .state import ColumnShape, SentColumns, State, TableState
+from .topic_configs import follow_key
 from .verdicts import (
     AMBIGUOUS,
     LACKS_VALUES,
@@ -80,7 +83,7 @@ class FollowedTables:
         self.differing: dict[str, Verdict] = {}  # The wanted tables whose topics differ from them.
         self._options = options
         self._state = state
-        self._session = brokers.session
+        self._brokers = brokers
         self._database = database
         self._requirements = requirements
         self._types = Types(database.connection)
@@ -182,12 +185,17 @@ class FollowedTables:
                 self.problems.setdefault(name, f"{name}: {owner} has the same topic")
 
     def _refuse_compacted_topics(self, survey: Survey) -> None:
-        """The user decides, because without compaction, retention deletes the topic's rows."""
+        """Events without a key need another policy. If the user chose the key, the user decides."""
         for name, table in survey.tables.items():
             if table.root.key or name in self.problems or not self._needs_snapshot(table):
                 continue
             topic = self._state.topic_of(name, prefix=self._options.prefix)
-            if why_key_needed(self._session, topic):
+            if not why_key_needed(self._brokers.session, topic):
+                continue
+            had_index = name in self._state.tables and self._state.tables[name].may_use_index
+            if had_index and follow_key(self._brokers, self._options, topic, has_key=False):
+                self._say(f"{name} has lost its unique index, so {topic} is no longer compacted")
+            else:
                 alter = alter_command([topic], erasure_configs({}, has_key=False))
                 self.problems[name] = (
                     f"{name}: it has no key, but its topic is compacted; give it a primary key, "
@@ -400,6 +408,7 @@ class FollowedTables:
             oid=table.root.oid,
             membership_oid=table.membership_oid,
             key=table.root.key,
+            may_use_index=may_use_index(table, known),
             partition_count=partition_count,
             shape=table.shape,
             request_id="" if known is None else known.request_id,
@@ -417,7 +426,8 @@ class FollowedTables:
             names = remembered(self._state, begun.oid, table.shape)
             begun = with_doubted(self._options, begun, names)
         self._state.tables[table.name] = begun
-        self._state.change_remains(begun.topic, stale_ms=0)
+        if known is not None:
+            note_new_snapshot(self._state, known)
         events = self._events(table.name, table.columns)
         self._state.change_table(table.name, key_form=events.key_form)
         self._rereads.forget(table.name)

@@ -11,7 +11,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.records.captured.definitions import definitions_topic
-from raftlog.records.captured.erasure import DAY_MS, HISTORY, erasure_configs
+from raftlog.records.captured.erasure import event_configs
 from raftlog.records.fetching.ranges import offsets_of, records_in
 
 from .options import CaptureOptions
@@ -27,17 +27,6 @@ STATE_CONFIGS: Final = {
     "delete.retention.ms": "60000",
 }
 EVENT_CONFIGS: Final = {"max.message.bytes": str(RECORD_BYTES_MAX)}
-
-
-def event_configs(own: Mapping[str, str], *, has_key: bool) -> dict[str, str]:
-    """Return how long the topic of a table keeps its events. `own` has the user's configs."""
-    # With a key, the topic has every change for a week, and the newest row of each key for ever.
-    history = {HISTORY: str(7 * DAY_MS)} if has_key else {}
-    if "cleanup.policy" in own:
-        return {**history, **own}
-    # Without a policy, the user's retention is meant for the tables without a key.
-    chosen = {name: own[name] for name in own if not (has_key and name.startswith("retention."))}
-    return history | erasure_configs(own, has_key=has_key) | chosen
 
 
 def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = False) -> None:

@@ -99,6 +99,9 @@ def judge_unfollowed(known: TableState, survey: Survey, *, problem: str | None) 
         for name, oid in survey.all_names.items():
             if oid == known.oid:
                 return Verdict("renamed", renamed_to=name)
+        # A restore from a dump gives a renamed table another OID.
+        if known.description and known.description.renamed_to in survey.all_names:
+            return Verdict("renamed", renamed_to=known.description.renamed_to)
         return Verdict("dropped")
     if known.name not in survey.tables:
         return Verdict("stopped", "the capture no longer follows it")

@@ -19,6 +19,7 @@ from raftlog.client.errors import NotFound, Unreachable
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.records.captured.definitions import (
+    Cut,
     Definition,
     definitions_topic,
     encode_definition,
@@ -27,7 +28,7 @@ from raftlog.records.captured.definitions import (
 from raftlog.records.sending.producers import QUEUE_KIB_MAX
 
 from .events import BATCH_BYTES_MAX, Batch, Record
-from .state import Cut, LastRecord, Remains, TableState, state_partition
+from .state import LastRecord, Remains, TableState, state_partition
 from .topics import checksum_of, partition_problem, read_state
 
 if TYPE_CHECKING:
@@ -194,9 +195,9 @@ class Writer:
     def _note_remains(self, last_offsets: dict[TopicPartition, Offset]) -> None:
         batch = self.batch
         remains = self.state.remains
-        for topic in batch.stale_topics:
-            stale_ms = remains.get(topic, Remains()).stale_ms or batch.now_ms
-            self.state.change_remains(topic, stale_ms=stale_ms)
+        for topic, has_key in batch.stale_topics.items():
+            old = remains.get(topic, Remains())
+            remains[topic] = old.with_stale_values(batch.now_ms, has_key=has_key)
         for topic, indexes in batch.truncations.items():
             offsets = {
                 n: last_offsets[TopicPartition(topic, n)] + 1 - len(batch.records[topic, n]) + index

@@ -60,7 +60,10 @@ def summarize(
     is_whole = not (losses or problems)  # The lag of a stopped or refused topic is unknown.
     if is_whole and set(ages_s) == {0}:  # This margin counts down if the mirror ends now.
         margins_s = [
-            limit_ms / 1000 for each in active for limit_ms in each.source.retention if limit_ms
+            limit_ms / 1000
+            for each in active
+            for limit_ms in (*each.source.retention, each.source.cut_period_ms)
+            if limit_ms
         ]
     return WorkReport(
         copied_count=copied_count,
@@ -105,6 +108,8 @@ def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
         yield topic.warning
     if topic.is_active and any(_is_in_danger(partition, now_ms) for partition in topic.partitions):
         limit = "delete.retention.ms" if keeps_every_key(topic.source.configs.get) else "retention"
+        if topic.source.cut_period_ms:
+            limit += " and max.compaction.lag.ms"
         yield Alert(
             f"{topic.source.name}: the source may soon delete records that are not copied; "
             f"raise its {limit}, or let the mirror catch up"

@@ -32,7 +32,8 @@ from raftlog.ids import (
 )
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
-from raftlog.records.captured.definitions import is_definitions_topic
+from raftlog.records.captured.definitions import is_definitions_topic, places_of
+from raftlog.records.captured.erasure import cut_period_ms_of
 from raftlog.records.identity import Move, Origin, moves_in
 
 from .losses import Stop
@@ -113,6 +114,11 @@ class SourceTopic:
         retention = Retention.of(self.configs)
         is_of_job = self.name.startswith(STATE_PREFIXES) or is_definitions_topic(self.name)
         return retention._replace(deletes_ms=None) if is_of_job else retention
+
+    @property
+    def cut_period_ms(self) -> int | None:
+        """How long records stay after a TRUNCATE, if it has the name and configs of a table."""
+        return cut_period_ms_of(self.configs) if places_of(self.name) else None
 
     @property
     def is_purged(self) -> bool:

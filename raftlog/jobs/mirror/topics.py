@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 from raftlog.client.errors import ClientError, Transient
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.pipeline.positions import Continue, Loss, Position, Source, check
+from raftlog.pipeline.positions import Continue, Loss, Position, Source, Timer, check
 
 from .losses import Reason, Stop
 from .source import Bounds, SourceTopic
@@ -119,7 +119,9 @@ class MirroredPartition:
         caught_up_ms = max(self.topic.caught_up_ms, self.complete_ms or 0)
         position = Position(offset, last=self.unconfirmed, caught_up_ms=caught_up_ms)
         source = Source(self.key, range(offset + 1), retention=self.topic.source.retention, **facts)
-        return check(position, source, now_ms=now_ms)
+        # A TRUNCATE that the mirror has not seen is later than the time when it had all records.
+        cut = Timer(self.topic.source.cut_period_ms, caught_up_ms)
+        return check(position, source._replace(timers=(cut,)), now_ms=now_ms)
 
     def fail(self, error: ClientError, cluster: str | None) -> None:
         """Give the partition back to the surveyor, which reads its position after a backoff.

@@ -150,7 +150,8 @@ class Source:
     def _catalog_table(self, known: TableState) -> Table | None:
         name = f"{known.schema}.{known.table}"
         oid, _ = table_names(self.connection).get(name, (0, False))
-        return read_tables(self.connection, [oid], slot_of(self.name)).get(name)
+        table = read_tables(self.connection, [oid], slot_of(self.name)).get(name)
+        return None if table is None else table.with_index_key(known.key)
 
     def estimated_rows(self, topic: str) -> int:
         known = self.tables[topic]

@@ -59,11 +59,35 @@ class Snapshot(Struct, frozen=True):
     def is_complete(self) -> bool:
         return self.end_offsets is not None
 
+    @property
+    def is_emptied(self) -> bool:
+        """True for the snapshot without events that replaces the rows of a dropped table."""
+        return self.start_offsets == self.end_offsets
+
     def is_read_at(self, offsets: Mapping[int, Offset]) -> bool:
         """True if a reader whose next offsets are these has got all of the snapshot."""
         if self.end_offsets is None:
             return False
         return all(offsets.get(number, 0) >= end for number, end in self.end_offsets.items())
+
+
+class Cut(Struct, frozen=True):
+    """The offsets of a `t` or a snapshot, by partition. The table needs no earlier record."""
+
+    time_ms: int
+    offsets: dict[int, Offset]
+
+
+class Erasure(Struct, frozen=True):
+    """What the capture will remove from a topic. A time of 0 means never.
+
+    The times say when each wait began. Its length follows from the topic's present configs.
+    """
+
+    is_on: bool = False  # True with --erase.
+    cuts: tuple[Cut, ...] = ()  # The records before each are deleted, also without --erase.
+    emptying: Cut | None = None  # The end of a dropped table's topic, if it will be emptied.
+    stale_ms: int = 0  # Since when the topic has old values that only a snapshot removes.
 
 
 class Definition(Struct, frozen=True, kw_only=True):
@@ -103,6 +127,7 @@ class Definition(Struct, frozen=True, kw_only=True):
     has_right_values: bool = False
     # Where the capture has left the topic, if the status is "removed". Exclusive, by partition.
     final_offsets: dict[int, Offset] = {}
+    erasure: Erasure = Erasure()
 
     @property
     def name(self) -> str:

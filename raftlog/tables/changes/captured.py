@@ -64,9 +64,11 @@ def _problems(definition: Definition, topic: Topic) -> Iterator[str]:
 def gone_warning(definition: Definition, *, holder: str) -> str | None:
     """Return why no further change of the table will come, or None."""
     name = definition.name
-    is_emptied = definition.snapshot.start_offsets == definition.snapshot.end_offsets
-    has = "has its last rows, but erasure may delete them (`raftlog docs capture`)"
-    rows = f"{holder} no longer has its rows" if is_emptied else f"{holder} {has}"
+    rows = f"{holder} has its last rows"
+    if definition.snapshot.is_emptied:
+        rows = f"{holder} no longer has its rows"
+    elif definition.erasure.emptying:
+        rows += ", but the capture's --erase may delete them; `raftlog doctor` has the date"
     return {
         "dropped": f"the table {name} was dropped; {rows}",
         "renamed": f"the table {name} is now {definition.renamed_to}; {rows}",

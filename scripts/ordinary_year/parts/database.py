@@ -256,16 +256,21 @@ def backfill_with_random_keys(world: DatabaseWorld) -> None:
 
 
 def erasure(world: DatabaseWorld) -> None:
-    """A member asks to be erased, and the table gets no more changes. Days take seconds."""
+    """A member asks to be erased, and the table gets no more changes. Days take seconds.
+
+    Another table is dropped by mistake. The capture has no --erase, so that one keeps its row.
+    """
     table = "quiet_members"
-    topic = f"{SOURCE}.public.{table}"
+    dropped = "quiet_mistake"
+    topics = [f"{SOURCE}.public.{each}" for each in (table, dropped)]
     world.health.set_causes(DIFFERS)
     world.sql(
         f"CREATE TABLE {table} (mail text PRIMARY KEY)",
         f"INSERT INTO {table} VALUES ('erase-me'), ('keep-me')",
+        f"CREATE TABLE {dropped} (id int PRIMARY KEY); INSERT INTO {dropped} VALUES (1)",
     )
     world.settle()
-    world.sql(f"DELETE FROM {table} WHERE mail = 'erase-me'")
+    world.sql(f"DELETE FROM {table} WHERE mail = 'erase-me'", f"DROP TABLE {dropped}")
     world.settle()
 
     def traces() -> list[Path]:
@@ -278,7 +283,7 @@ def erasure(world: DatabaseWorld) -> None:
     world.cluster.run(
         "raftlog topics alter --config min.compaction.lag.ms=0 --config max.compaction.lag.ms=1 "
         "--config delete.retention.ms=1000",
-        topic,
+        *topics,
     )
     DeltaTable(world.directory / "delta" / table).alter.set_table_properties(
         {"delta.deletedFileRetentionDuration": "interval 0 seconds"}
@@ -290,7 +295,12 @@ def erasure(world: DatabaseWorld) -> None:
         transaction.set_properties({"history.expire.max-snapshot-age-ms": "1"})
     world.start_jobs()  # A sink erases at its start, and then once an hour.
     eventually(lambda: not traces(), "the erasure", ignoring=FileNotFoundError)
-    world.cluster.run("raftlog topics alter --config delete.retention.ms=86400000", topic)
+    world.cluster.run(
+        "raftlog topics alter --config min.compaction.lag.ms=7d --config max.compaction.lag.ms=9d "
+        "--config delete.retention.ms=14d",
+        *topics,
+    )
+    assert len(list(world.admin.consume(topics[1]))) == 1
 
 
 def planted_difference(world: DatabaseWorld) -> None:

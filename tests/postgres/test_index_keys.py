@@ -1,0 +1,66 @@
+"""A unique index serves as a key, and the configs that the capture chose follow the key."""
+
+from __future__ import annotations
+
+from raftlog.records.captured.erasure import event_configs
+
+from .captures import Pipeline
+from .test_keyless import follow
+from .test_verify import Copies
+from .test_verify import copies as copies
+
+TABLE = (
+    "CREATE TABLE {0} (a int NOT NULL, b text NOT NULL, c int); "
+    "ALTER TABLE {0} REPLICA IDENTITY FULL; INSERT INTO {0} VALUES (1, 'a'), (2, 'b')"
+)
+# The unique indexes of each table, and its key.
+INDEXES = {
+    "pair": (["(b, a) INCLUDE (c)"], ("b", "a")),
+    "narrow": (["(a, b)", "(b)"], ("b",)),
+    "secret": (["(b)", "(a)"], ("a",)),
+    "unusable": (["(c)", "(a) WHERE a > 0", "(lower(b))", '(b COLLATE "POSIX")'], ()),
+}
+
+
+def test_a_new_topic_gets_the_best_index_and_keeps_its_key(pipeline: Pipeline) -> None:
+    for name, (indexes, _) in INDEXES.items():
+        statements = (f"CREATE UNIQUE INDEX ON {name} {each}" for each in indexes)
+        pipeline.database.run(TABLE.format(name), *statements)
+    pipeline.capture("*", "--exclude-column=secret.b")
+    pipeline.database.run(*(f"CREATE UNIQUE INDEX ON {name} (a)" for name in INDEXES))
+    assert "copied 0 records" in pipeline.capture("*", "--exclude-column=secret.b")
+    for name, (_, key) in INDEXES.items():
+        assert pipeline.definition(name).key == key
+
+
+def test_a_copy_stays_equal_while_an_index_goes_and_comes(copies: Copies) -> None:
+    index = "CREATE UNIQUE INDEX i ON t (a)"
+    duplicate = "DROP INDEX i; INSERT INTO t VALUES (2, 'twice')"
+    single = f"DELETE FROM t WHERE b = 'twice'; {index}"
+    for statement, policy in (
+        (f"{TABLE.format('t')}; {index}", "compact,delete"),
+        (f"UPDATE t SET a = 3 WHERE a = 1; {duplicate}; {single}", "compact,delete"),
+        (duplicate, "delete"),
+        (single, "compact,delete"),
+    ):
+        follow(copies, "postgres", statement)
+        copies.verify(status=0)
+        assert copies.pipeline.configs("t")["cleanup.policy"] == policy
+
+
+def test_only_the_configs_of_the_capture_follow_a_later_key(pipeline: Pipeline) -> None:
+    names = ("usual", "tuned", "own")
+    pipeline.database.run(*map(TABLE.format, names))
+    pipeline.command("topics", "create", pipeline.topic("own"), "-c", "cleanup.policy=delete")
+    pipeline.capture("*", "--topic-config=retention.ms=1h")
+    pipeline.command("topics", "alter", pipeline.topic("tuned"), "-c", "delete.retention.ms=5")
+    pipeline.database.run(*(f"ALTER TABLE {name} ADD PRIMARY KEY (a)" for name in names))
+    said = pipeline.capture("*", "--topic-config=retention.ms=1h")
+
+    keyed = event_configs({}, has_key=True)
+    assert keyed.items() <= pipeline.configs("usual").items()
+    assert (keyed | {"delete.retention.ms": "5"}).items() <= pipeline.configs("tuned").items()
+    assert pipeline.configs("own")["cleanup.policy"] == "delete"
+    (advice,) = (line for line in said.splitlines() if "is not compacted" in line)
+    pipeline.follow_advice(advice)
+    assert keyed.items() <= pipeline.configs("own").items()
