@@ -373,6 +373,5 @@ def test_a_table_that_loses_its_key_needs_a_topic_without_compaction(pipeline: P
     assert pipeline.ops("orders") == "rrtrr"
 
     pipeline.database.run("ALTER TABLE orders ADD PRIMARY KEY (id)")
-    advice = pipeline.capture("orders").partition("each key, run: raftlog ")[2].splitlines()[0]
-    pipeline.command(*advice.split())
-    assert "compact" in pipeline.command("topics", "describe", pipeline.topic("orders"))
+    pipeline.capture("orders")
+    assert pipeline.configs("orders")["cleanup.policy"] == "compact,delete"

@@ -233,3 +233,18 @@ def test_a_consumer_keeps_its_offset_in_an_emptied_topic(
     assert f"emptying {pipeline.topic('t')}" in pipeline.capture("public.*")
     assert (pipeline.ops("t"), pipeline.ops("u")) == ("", "r")
     assert pipeline.definition("t").snapshot.start_offsets == {0: next_offset}
+
+
+def test_a_table_without_a_key_gets_a_second_snapshot_only_after_a_late_delete(
+    pipeline: Pipeline, pass_days: Callable[[float], None]
+) -> None:
+    pipeline.database.run(DELETIONS["keyless"][0] + ", ('late')")
+    pipeline.capture("t", "--erase")
+    for value in ("gone", "late"):
+        pipeline.database.run(f"DELETE FROM t WHERE id = '{value}'")
+        pipeline.capture("t")
+        pass_days(9.5)
+    assert "sending its rows again" in pipeline.capture("t")
+    pass_days(9.5)
+    assert "copied 0 records" in pipeline.capture("t")
+    assert pipeline.ops("t") == "tr"

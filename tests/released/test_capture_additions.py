@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog.jobs.capture.state import HiddenColumns, KeyShape, Remains, Shape, decode_state
-from raftlog.records.captured.definitions import Cut
+from raftlog.records.captured.definitions import Cut, Erasure
 from raftlog.records.captured.placeholders import LITERALS_HEADER
 
 
@@ -56,3 +56,13 @@ def test_what_a_topic_has_left_to_erase():
     assert state.remains == {
         "shop.public.orders": Remains((Cut(1000, {0: 7}),), 2000, 3000, 900, 1)
     }
+
+
+def test_the_choice_of_erasure_and_its_published_waits():
+    state = decode_state("_capture.shop", values_in("capture-erasure-2/state.tsv"))
+    orders = state.tables["public.orders"]
+    remains = state.remains[orders.topic]
+    assert (state.erases, orders.may_use_index) == (True, True)
+    assert (remains.was_captured, remains.deleted_ms) == (True, 2500)
+    erasure = state.definition_of(orders, capture="shop").erasure
+    assert erasure == Erasure(True, (Cut(1000, {0: 7}),), Cut(3000, {0: 9}), 2000)

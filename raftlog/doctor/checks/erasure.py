@@ -32,6 +32,9 @@ def erasure_findings(facts: Facts) -> Iterator[Finding]:
     for name, topic in _own_topics(facts).items():
         if due_ms := _emptied_at_ms(topic):
             subject = f"job {topic.definition.capture}"
+            fixes = [Fix(keep_command(name), "keeps them")]
+            if has_retention(topic.configs):
+                fixes.append(Fix(alter_command([name], NO_RETENTION), "also ends its retention"))
             yield Finding(
                 Level.WARNING,
                 printable(
@@ -41,7 +44,7 @@ def erasure_findings(facts: Facts) -> Iterator[Finding]:
                     f"The table {topic.definition.name} was dropped, and the capture has --erase. "
                     "These may be the last copies of its rows."
                 ),
-                (Fix(keep_command(name), "keeps them"),),
+                tuple(fixes),
                 (subject, f"topic {name}"),
             )
 
