@@ -183,15 +183,22 @@ class Recovery:
         changes = [
             record for record in decision.records if isinstance(record, r.PartitionChangeRecord)
         ]
-        restored_count = sum(
-            is_restored(
-                image.topics[image.topic_names[each.topic_id]].partitions[each.partition_id]
-            )
-            for each in changes
-        )
+        restored_count = lossless_count = 0
+        for change in changes:
+            topic = image.topics[image.topic_names[change.topic_id]]
+            if is_restored(topic.partitions[change.partition_id]):
+                restored_count += 1
+            elif change.is_lossless:
+                lossless_count += 1
         if restored_count:
             logger.info("elected the first leaders of %d restored partitions", restored_count)
-        count = len(changes) - restored_count
+        if lossless_count:
+            logger.info(
+                "elected the most complete logs of %d durable partitions after a crash; "
+                "the logs show that no committed record was lost",
+                lossless_count,
+            )
+        count = len(changes) - restored_count - lossless_count
         if count:
             logger.warning(
                 "no in-sync or eligible replica could lead %d partitions: "

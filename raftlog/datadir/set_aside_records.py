@@ -271,11 +271,12 @@ class Restoration:
         offset show that it is newer, whatever its timestamp. This does not hold for records that
         were restored from other directories. `set_aside_too` has their fingerprints.
         """
+        is_same_log = self.history != History()  # Sequence numbers count only within one log.
         ongoing: dict[ProducerId, list[_Seen]] = defaultdict(list)
         for header, batch in batches:
             if stands_for_damage(header):
                 self._given_up.append(range(header.base_offset, header.end_offset))
-            if self.history != History() and _batch_id(header) in self._is_resent:
+            if is_same_log and _batch_id(header) in self._is_resent:
                 # With LogAppendTime, the producer's retry has other fingerprints.
                 self._is_resent[_batch_id(header)] = True
             if header.is_control:

@@ -52,14 +52,49 @@ def test_an_uncommitted_tail_is_set_aside_only_without_proof(settings: dict[str,
         await cluster.run(1)
         await cluster.write("orders", b"later")
         await asyncio.gather(cluster.kill(1), cluster.kill(2))
-        await cluster.run(1, 2, 3)
-        await asyncio.sleep(5)
+        with mock.patch("raftlog.controller.recovery.logger") as logger:
+            await cluster.run(1, 2, 3)
+            await asyncio.sleep(5)
+        assert ("no committed record was lost" in str(logger.mock_calls)) == bool(settings)
         assert len(cluster.newest.partition(ORDERS).isr) == 3
         assert len(findings(cluster)) == (0 if settings else 1)
 
         await delete(cluster)
         await asyncio.sleep(1)
         assert "restore" not in str(findings(cluster))
+
+    virtual_time.run(main())
+
+
+def test_one_disk_alone_does_not_prove_that_a_tail_was_uncommitted() -> None:
+    async def main() -> None:
+        cluster = await with_orders(DURABLE | {"min.insync.replicas": "2"})
+        await move(cluster, (3, 1))
+        await cluster.write("orders", b"acknowledged")
+        path = cluster.nodes[1].logs.get(ORDERS).segments.active.path()
+        await asyncio.gather(cluster.kill(1), cluster.kill(3))
+        flip(cluster.disks[1], path, -3)  # This looks like a torn write.
+        await cluster.run(1)
+        await cluster.until(lambda: cluster.newest.partition(ORDERS).leader == 1)
+        await cluster.run(3)
+        await asyncio.sleep(5)
+        assert await cluster.read("orders") == [b"order"]
+        assert "log restore" in str(findings(cluster))
+
+    with mock.patch("raftlog.storage.journal.writer.Journal.save", return_value=False):
+        virtual_time.run(main())
+
+
+def test_a_moved_log_stays_if_its_topic_is_deleted_before_the_comparison() -> None:
+    async def main() -> None:
+        cluster = await with_orders({})
+        await cluster.stop(3)
+        await move(cluster)
+        await cluster.stop(2)
+        await cluster.run(3)
+        await delete(cluster)
+        await asyncio.sleep(5)
+        assert len(left(cluster)) == len(findings(cluster)) == 1
 
     virtual_time.run(main())
 

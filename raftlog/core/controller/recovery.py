@@ -28,8 +28,9 @@ After the operator has recovered the controller quorum, it is unknown which repl
 `last_known_elr` then lists all replicas that still have their disks, and all of them must report.
 
 The new leader is always RECOVERING, so the other replicas set aside the records that they truncate.
-They need not if the election is *lossless*: it is proven, and each committed record was on a disk.
-Then a record that the leader lacks was never committed, as after a clean election.
+They need not if the election is *lossless*: it is proven, each committed record was on a disk, and
+at least two trusted logs were compared. Then a record that the leader lacks was never committed, as
+after a clean election.
 
 Source: KIP-966.
 """
@@ -257,7 +258,12 @@ class Candidates:
 
     def is_lossless(self, winner: NodeId) -> bool:
         """True if `winner` is proven, and the crash can't have taken a record from all replicas."""
-        trusted = [report for report in self.reports.values() if not report.is_doubtful]
+        compared = [self.reports[node_id] for node_id in self.able if node_id in self.reports]
+        trusted = [report for report in compared if not report.is_doubtful]
+        # Damage to the end of a log looks like a torn write, and the log stays trusted. So one disk
+        # alone must not allow the other replicas to delete their records.
+        if len(trusted) < 2:
+            return False
         has_flushed_copy = self._shares_flushes and len(trusted) == len(self.partition.replicas)
         return self.is_proven(winner) and (has_flushed_copy or self._has_durable_proof(winner))
 

@@ -61,7 +61,8 @@ class MovedLogs(OccasionalWork):
         state = image.partition(info.name)
         if state is None or format_uuid(image.topics[info.topic].topic_id) != info.topic_id:
             if info.is_of_topic_in(image.deletions):
-                return True
+                # This may be the last copy, which the operator wants to restore into a new topic.
+                return False
             raise RaftlogError("the metadata does not have the partition")
         if len(state.isr) < len(state.replicas) or not self._reads.can_ask(state.leader):
             raise RaftlogError("a replica is not in sync, or the leader can't be asked")
