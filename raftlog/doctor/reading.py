@@ -108,7 +108,9 @@ def _with_captures(
 ) -> Iterator[Reading]:
     """Add the deletions that are near in the topics of captured tables. Raises ClientError."""
     near_ms = {
-        key: max(now_ms - int(NEAR_SHARE * kept_ms), 0)
+        key: facts.captured[key.topic].compacted_before_ms(
+            max(now_ms - int(NEAR_SHARE * kept_ms), 0)
+        )
         for key in ends
         if key.topic in facts.captured and (kept_ms := facts.captured[key.topic].changes_ms)
     }

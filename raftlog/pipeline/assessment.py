@@ -192,7 +192,8 @@ def _timers_of(
         return
     if cut := topic.next_cut(source.key.partition, position.offset):
         yield Timer(topic.period_ms, cut.time_ms)
-    if job.state not in WORKING_STATES:  # A first copy reads old rows, and needs no old tombstone.
+    # A first copy reads old rows, and needs no old tombstone.
+    if job.state not in WORKING_STATES and topic.may_compact(source.unread_ms or 0):
         yield Timer(topic.tombstones_ms, source.unread_ms)
 
 
@@ -210,6 +211,7 @@ def _with_compaction_warnings(
         for position, source in known
         if (topic := source.key.topic) in captured and (kept_ms := captured[topic].changes_ms)
         if source.unread_ms and is_near(behind=now_ms - source.unread_ms, kept=kept_ms)
+        if captured[topic].may_compact(source.unread_ms)
         if not _caught_up_ms(pipeline, links[topic], source.key, position.offset)
     }
     added = tuple(topic + CHANGES_ARE_NEAR for topic in sorted(topics))

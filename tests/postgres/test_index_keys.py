@@ -48,6 +48,26 @@ def test_a_copy_stays_equal_while_an_index_goes_and_comes(copies: Copies) -> Non
         assert copies.pipeline.configs("t")["cleanup.policy"] == policy
 
 
+def test_an_excluded_column_leaves_the_key(pipeline: Pipeline) -> None:
+    pipeline.database.run(TABLE.format("t"), "CREATE UNIQUE INDEX ON t (b)")
+    pipeline.capture("t")
+    pipeline.database.run("INSERT INTO t VALUES (3, 'secret')")
+    pipeline.capture("t", "--exclude-column=t.b")
+    assert pipeline.ops("t") == "rrtrrr"
+    assert "secret" not in str(pipeline.events("t"))
+
+
+def test_avro_deletes_a_key_that_becomes_null_for_a_time(copies: Copies) -> None:
+    copies.source.run(TABLE.format("t"), "CREATE UNIQUE INDEX ON t (a)")
+    copies.pipeline.capture("public.*", "--format=avro")
+    copies.source.run(
+        "ALTER TABLE t ALTER a DROP NOT NULL; UPDATE t SET a = NULL; "
+        "UPDATE t SET a = ascii(b); ALTER TABLE t ALTER a SET NOT NULL"
+    )
+    copies.fill("postgres", "--format=avro")
+    copies.verify(status=0)
+
+
 def test_only_the_configs_of_the_capture_follow_a_later_key(pipeline: Pipeline) -> None:
     names = ("usual", "tuned", "own")
     pipeline.database.run(*map(TABLE.format, names))

@@ -127,6 +127,35 @@ def test_a_later_erase_leaves_a_whole_period_to_follow_the_warning(
     assert diagnose(pipeline)[0] == []
 
 
+def test_a_topic_keeps_the_last_table_that_was_replaced(
+    pipeline: Pipeline, pass_days: Days
+) -> None:
+    def ops_after(days: float) -> list[str]:
+        pass_days(days)
+        pipeline.capture("*")
+        return [pipeline.ops(each) for each in ("dropped", "swapped", "nightly")]
+
+    empty = "; CREATE TABLE @ (id int PRIMARY KEY)"
+    run(pipeline, dropped=KEYED, swapped=KEYED, nightly=KEYLESS)
+    pipeline.capture("*")
+    run(pipeline, dropped="DROP TABLE @" + empty, swapped=HISTORIES["moved"][1] + empty)
+    for _ in range(2):
+        run(pipeline, nightly=f"DROP TABLE @; {KEYLESS}")
+        pipeline.capture("*")
+    kept, due = (each for each in diagnose(pipeline)[1] if "replaced tables" in each)
+    assert kept.endswith("public.dropped public.swapped")
+    assert due.endswith(f"{pipeline.topic('nightly')} {PERIOD}")
+    assert ops_after(30) == ["rrrt", "rrrt", "trrrtrrr"]
+
+    pipeline.follow_advice(kept.removesuffix(" public.swapped"))
+    pipeline.capture("*")
+    pass_days(5)
+    pipeline.capture("*", "--erase")
+    assert ops_after(5) == ["", "rrrt", "trrrtrrr"]
+    assert ops_after(5)[1] == "t"
+    assert "replaced tables" not in str(diagnose(pipeline)[1])
+
+
 def test_only_the_state_of_0_5_0_erases_without_the_option(
     cluster: Cluster, brokers: Brokers
 ) -> None:
@@ -149,8 +178,14 @@ def test_a_capture_of_0_5_0_erases_until_its_job_turns_that_off(
     pipeline: Pipeline, brokers: Brokers, pass_days: Days, tmp_path: Path
 ) -> None:
     name = pipeline.database.name
-    run(pipeline, first=KEYED, second=KEYED, log=KEYLESS, loaded=KEYED)
+    run(pipeline, first=KEYED, second=KEYED)
+    pipeline.capture("*", "--erase")
+    run(pipeline, first="DROP TABLE @")
     pipeline.capture("*")
+    pass_days(8)
+    run(pipeline, log=KEYLESS, loaded=KEYED)
+    pipeline.capture("*")
+    pass_days(2)
     identity = msgspec.to_builtins(read_state(brokers, name).identity)
     del identity["erases"]
     earlier = {"cleanup.policy": "delete", "retention.ms": str(14 * DAY_MS)}
@@ -163,8 +198,8 @@ def test_a_capture_of_0_5_0_erases_until_its_job_turns_that_off(
             "topic", [pipeline.topic("log"), pipeline.topic("loaded")], configs=earlier
         )
 
-    run(pipeline, first="DROP TABLE @")
     assert "`erase = false`" in pipeline.capture("*")
+    assert pipeline.ops("first") == "rrr"  # It is overdue, but 0.5.0 gave no warning.
     assert pipeline.configs("loaded")["cleanup.policy"] == "compact,delete"
     assert f"current rows from topic {pipeline.topic('log')}" in str(diagnose(pipeline)[1])
     pass_days(10)
@@ -198,6 +233,18 @@ def start_readers(pipeline: Pipeline, brokers: Brokers, lake: Path) -> list[str]
     pipeline.command("sink", f"{topic}*", "--delta", str(lake), "--name", job, "--until-end")
     pipeline.command("sql", f'select op from "{topic}"', "--into", target, "--until-end")
     return names
+
+
+def test_a_late_reader_of_inserts_is_not_warned(
+    pipeline: Pipeline, brokers: Brokers, pass_days: Days, tmp_path: Path
+) -> None:
+    run(pipeline, t=KEYED)
+    pipeline.capture("t")
+    start_readers(pipeline, brokers, tmp_path)
+    run(pipeline, t="INSERT INTO @ VALUES (4), (5)")
+    pipeline.capture("t")
+    pass_days(30)
+    assert diagnose(pipeline)[0] == []
 
 
 @pytest.mark.parametrize(

@@ -64,5 +64,11 @@ def test_the_choice_of_erasure_and_its_published_waits():
     remains = state.remains[orders.topic]
     assert (state.erases, orders.may_use_index) == (True, True)
     assert (remains.was_captured, remains.deleted_ms) == (True, 2500)
+    replaced = Cut(800, {0: 4})
+    assert (orders.is_successor, remains.replaced, remains.only_inserts_ms) == (
+        True,
+        replaced,
+        4000,
+    )
     erasure = state.definition_of(orders, capture="shop").erasure
-    assert erasure == Erasure(True, (Cut(1000, {0: 7}),), Cut(3000, {0: 9}), 2000)
+    assert erasure == Erasure(True, (Cut(1000, {0: 7}),), Cut(3000, {0: 9}), 2000, replaced, 4000)

@@ -69,8 +69,8 @@ def postpone(facts: Facts, topics: Iterable[str]) -> tuple[Fix, ...]:
 def erasure_notes(facts: Facts) -> Iterator[str]:
     """Name what remains in captured topics or expires there, each with its command."""
     topics = _own_topics(facts)
-    notes = (*_gone_notes(topics), *_stale_notes(topics), *_retention_notes(topics))
-    yield from map(printable, notes)
+    for notes_of in (_gone_notes, _replaced_notes, _stale_notes, _retention_notes):
+        yield from map(printable, notes_of(topics))
     yield from _period_notes(facts)
 
 
@@ -104,6 +104,40 @@ def _gone_notes(topics: Mapping[str, CapturedTopic]) -> Iterator[str]:
             )
 
 
+def _replaced_notes(topics: Mapping[str, CapturedTopic]) -> Iterator[str]:
+    """These are no findings, because some tables are built again each night."""
+    kept: dict[str, list[str]] = {}  # By capture.
+    due_ms: dict[str, int] = {}  # By topic.
+    for name, topic in topics.items():
+        erasure = topic.definition.erasure
+        if not erasure.replaced or not topic.period_ms:
+            continue
+        if erasure.cuts:
+            due_ms[name] = erasure.cuts[0].time_ms + topic.period_ms
+        elif topic.definition.status == "followed":
+            kept.setdefault(topic.definition.capture, []).append(name)
+    for capture, names in kept.items():
+        yield (
+            f"the last rows of replaced tables remain in {some(names, 'topic')}, before a `t`, "
+            "except where compaction finds a newer row with their key. To remove them, "
+            f"start the capture with --erase, or run: {_snapshot_command(capture, names, topics)}"
+        )
+    if due_ms:
+        keep = keep_command(min(due_ms) if len(due_ms) == 1 else "TOPIC")
+        yield (
+            f"old records of {some(list(due_ms), 'topic')} will be deleted from "
+            f"{iso_time(min(due_ms.values()))} on, and may have the last rows of replaced tables. "
+            f"To keep them, run: {keep}"
+        )
+
+
+def _snapshot_command(
+    capture: str, names: Iterable[str], topics: Mapping[str, CapturedTopic]
+) -> str:
+    tables = [topics[name].definition.name for name in names]
+    return shell_command("raftlog", "jobs", "snapshot", names=[capture, *tables])
+
+
 def _stale_notes(topics: Mapping[str, CapturedTopic]) -> Iterator[str]:
     kept: dict[str, list[str]] = {}  # By capture.
     due_ms: dict[str, dict[str, int]] = {}  # By capture and topic.
@@ -117,8 +151,7 @@ def _stale_notes(topics: Mapping[str, CapturedTopic]) -> Iterator[str]:
         elif wait_ms:
             kept.setdefault(definition.capture, []).append(name)
     for capture, names in kept.items():
-        tables = [topics[name].definition.name for name in names]
-        snapshot = shell_command("raftlog", "jobs", "snapshot", names=[capture, *tables])
+        snapshot = _snapshot_command(capture, names, topics)
         yield (
             f"values that the database no longer has may remain in {some(names, 'topic')}: in "
             "`before`, old keys, dropped columns, or events without a key. Removing them sends "

@@ -55,6 +55,13 @@ def has_erased(state: State, brokers: Brokers) -> bool:
     )
 
 
+def note_upgrade(state: State) -> None:
+    """Let the waits of dropped tables begin again, because 0.5.0 has not warned of them."""
+    for topic, remains in state.remains.items():
+        was_captured = remains.was_captured or remains.gone_ms > 0
+        state.change_remains(topic, gone_ms=0, was_captured=was_captured, only_inserts_ms=None)
+
+
 def note_new_snapshot(state: State, old: TableState) -> None:
     """Forget the stale values that a snapshot replaces. `old` is the table before it began.
 
@@ -67,6 +74,34 @@ def note_new_snapshot(state: State, old: TableState) -> None:
     shares_segment = is_migrated or deleted_ms > now_ms - SEGMENT_MS
     stays_stale = state.erases and shares_segment and not state.tables[old.name].key
     state.change_remains(old.topic, stale_ms=now_ms if stays_stale else 0, deleted_ms=0)
+    state.remains[old.topic] = state.remains[old.topic].with_change(now_ms)
+
+
+def _with_cuts(remains: Remains, known: TableState, now_ms: int, *, erases: bool) -> Remains:
+    """Add the cut of a new snapshot. Without --erase, spare the table that this one has replaced.
+
+    That may have been dropped by mistake. Only the last one is spared, or else the topic of a table
+    that is built again each night would grow for ever.
+    """
+    assert known.description is not None
+    snapshot = known.description.snapshot
+    start = Cut(snapshot.number, snapshot.start_offsets)
+    if remains.replaced and not start.covers(remains.replaced):  # The topic has lost records.
+        remains = replace(remains, replaced=None)
+    earlier = remains.replaced
+    if snapshot.number != remains.snapshot and any(start.offsets.values()):
+        remains = remains.with_cut(start)
+        if known.is_successor:
+            remains = replace(remains, replaced=start)
+
+    spared = None if erases else remains.replaced
+    if spared:
+        others = tuple(cut for cut in remains.cuts if cut.offsets != spared.offsets)
+        remains = replace(remains, cuts=others)
+    # A table that is no longer spared gets a whole period from now.
+    if earlier and earlier != spared and not any(cut.covers(earlier) for cut in remains.cuts):
+        remains = remains.with_cut(Cut(now_ms, earlier.offsets))
+    return remains
 
 
 class Eraser:
@@ -85,6 +120,8 @@ class Eraser:
     | gone    | DROP TABLE                    | stays              | 1 period: empty the topic   |
     |         |                               |                    | and its copies              |
     | renamed | RENAME, SET SCHEMA            | stays              | stays, until it is dropped  |
+    | swapped | another table takes the name  | stays until the    | a cut                       |
+    |         |                               | next cut or swap   |                             |
 
     Each wait is published in the table's definition, so that `doctor` can warn before it ends.
 
@@ -172,7 +209,14 @@ class Eraser:
         state = self._state
         remains = state.remains[known.topic]
         emptying = Cut(remains.gone_ms, state.end_offsets(known.topic)) if remains.gone_ms else None
-        erasure = Erasure(state.erases, remains.cuts, emptying, remains.stale_ms)
+        erasure = Erasure(
+            state.erases,
+            remains.cuts,
+            emptying,
+            remains.stale_ms,
+            remains.replaced,
+            remains.only_inserts_ms,
+        )
         state.describe(known.name, erasure=erasure)
 
     def _observed(
@@ -182,8 +226,9 @@ class Eraser:
         remains = self._state.remains.get(known.topic, Remains())
         assert known.description is not None
         snapshot = known.description.snapshot
-        if snapshot.number != remains.snapshot and any(snapshot.start_offsets.values()):
-            remains = remains.with_cut(Cut(snapshot.number, snapshot.start_offsets))
+        remains = _with_cuts(remains, known, now_ms, erases=self._state.erases)
+        if remains.only_inserts_ms is None:  # After an upgrade, or when rows were sent again.
+            remains = remains.with_change(now_ms)
         if table := survey.tables.get(known.name):
             count = len(table.dropped_numbers) + len(known.hidden)
             # The columns that a first snapshot lacks have never been in the topic.
@@ -192,10 +237,7 @@ class Eraser:
             remains = replace(remains, absent_count=count)
         # The topic of a table that was left out before its drop stays. It may be the last copy.
         was_captured = known.name not in survey.all_names and (
-            remains.was_captured
-            or remains.gone_ms > 0
-            or known.name in followed
-            or self._options.wants(known.name)
+            remains.was_captured or known.name in followed or self._options.wants(known.name)
         )
         # Without --erase no wait begins, so a later --erase still leaves a whole period to object.
         is_gone = self._state.erases and was_captured and self._may_empty(known, survey)
@@ -228,7 +270,7 @@ class Eraser:
             return None
         # The topic of a table that is not followed may have been deleted, or have a new owner.
         if topic_problem(self._brokers, topic, self._state.last_records.get(topic, {})):
-            self._state.change_remains(topic, cuts=(), gone_ms=0)
+            self._state.change_remains(topic, cuts=(), gone_ms=0, replaced=None)
             return None
         if is_gone:
             keys = [TopicPartition(topic, number) for number in range(known.partition_count)]
@@ -247,6 +289,8 @@ class Eraser:
         results = delete_records(self._brokers, {TopicPartition(topic, n): cut[n] for n in cut})
         if errors := [each for each in results.values() if isinstance(each, ClientError)]:
             return f"the capture can't delete its old records, which needs DELETE: {errors[0]}"
+        if remains.replaced and (is_gone or due[-1].covers(remains.replaced)):
+            self._state.change_remains(topic, replaced=None)
         if is_gone:
             self._state.change_remains(topic, cuts=(), gone_ms=0, stale_ms=0)
         else:
@@ -267,5 +311,5 @@ class Eraser:
             )
         self._say(f"{known.name}: sending its rows again, to erase old values")
         self._state.change_table(known.name, snapshot="running", last_key=() if known.key else None)
-        self._state.change_remains(known.topic, stale_ms=0)
+        self._state.change_remains(known.topic, stale_ms=0, only_inserts_ms=None)
         return None

@@ -56,6 +56,7 @@ class Batch:
         # that get an event with values which its row no longer has, each with True if it has a key.
         self.truncations: dict[str, list[int]] = {}
         self.stale_topics: dict[str, bool] = {}
+        self.changed_topics: set[str] = set()  # Those that get an UPDATE or a DELETE.
         # The time of capture that new events get, in the three units of an envelope.
         self.now_ms = self.now_us = self.now_ns = 0
 
@@ -72,6 +73,7 @@ class Batch:
         self.records.clear()
         self.truncations.clear()
         self.stale_topics.clear()
+        self.changed_topics.clear()
         self.size_bytes = 0
 
 
@@ -157,6 +159,8 @@ class TableEvents:
         else:
             self._moment = moment
             source = self._source = self.source(moment, lsn)
+        if not change.is_insert:
+            self._batch.changed_topics.add(self.table.topic)
         before = change.old
         after = change.new
         if after is None:
@@ -171,7 +175,7 @@ class TableEvents:
         key = self._key_of(after)
         old_key = key
         if before is not None:
-            old_key = None if key is None else self._key_of(before)
+            old_key = self._key_of(before)
             self._note_stale_values()
         if old_key == key:
             old_row = before if change.is_old_whole else None
@@ -309,7 +313,7 @@ class TableEvents:
     ) -> list[Record]:
         """Add an event, by default to the partition of its key. Return that partition's records."""
         if key is None and self.table.key:
-            # Avro's keys have no NULL. A migration has dropped the key, so a snapshot follows.
+            # Avro's keys have no NULL. The row comes with its next key, or with a snapshot.
             return []
         batch = self._batch
         value = self._encoding.value(

@@ -30,13 +30,19 @@ def _with_key(table: Table, options: CaptureOptions, state: State) -> Table:
     hidden = set(remembered(state, table.root.oid, table.shape))
     if known is not None:
         kept = table.with_index_key(known.key)
-        if kept.root.key or not known.may_use_index:
+        is_usable = bool(kept.root.key) and not has_excluded_key(known, options)
+        if is_usable or not known.may_use_index:
             return kept
         hidden.update(known.hidden)
     for index in table.index_keys:
         if not any(each in hidden or options.excludes(table.name, each) for each in index.columns):
             return table.with_index_key(index.columns)
     return table
+
+
+def has_excluded_key(known: TableState, options: CaptureOptions) -> bool:
+    """True if the user now leaves out a column of the key that the capture chose."""
+    return known.may_use_index and any(options.excludes(known.name, each) for each in known.key)
 
 
 def may_use_index(table: Table, known: TableState | None) -> bool:

@@ -44,7 +44,8 @@ def silent_changes(
     )
     yield from column_changes
     if _may_have_had_duplicates(old, table) and not column_changes:
-        yield SilentChange("its primary key was dropped and added again")
+        key = "the index of its key" if table.index_keys else "its primary key"
+        yield SilentChange(f"{key} was dropped and added again")
     if known.truncated_lsn:  # That explains a new file, but not a new TOAST table.
         rewritten = {oid for oid in rewritten if _has_new_toast_table(oid, old, new)}
     if old.toast_oid:

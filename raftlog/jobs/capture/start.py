@@ -26,7 +26,7 @@ from .checks import (
 from .connections import address_of
 from .continuity import check_history, check_publication, check_slot, unknown_slot
 from .database import Database, Server
-from .erasure import has_erased
+from .erasure import has_erased, note_upgrade
 from .index_keys import unknown_table
 from .losses import Loss
 from .options import CaptureOptions, distinct_topic, usual_topic
@@ -237,6 +237,8 @@ class Starter:
         if was_on and chosen is None and self._claimed is None:
             self._progress.say(KEEPS_ERASING)
         is_upgraded = state.identity is not None and state.identity.erases is None
+        if is_upgraded:
+            note_upgrade(state)
         if was_on and (is_upgraded or chosen is False):
             # Retention is how 0.5.0 erases a table without a key, so there it ends with erasure.
             tables = [each for each in state.tables.values() if each.key or chosen is False]

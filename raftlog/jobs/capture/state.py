@@ -34,6 +34,7 @@ from .options import distinct_topic, usual_topic
 from .pgoutput import Lsn, Transaction
 
 VERSION: Final = 1
+BATCH_AGE_MS_MAX: Final = 3600_000  # A record's timestamp is a little later than its batch's time.
 CUTS_MAX: Final = 30  # For one topic. They only add up if it has a long erasure period, or none.
 WARNINGS_MAX: Final = 3  # For one table. They all have the same fix.
 
@@ -167,6 +168,7 @@ class TableState(Struct, frozen=True):
     unfilled_keys: tuple[tuple[str, ...], ...] = ()
     must_unpublish: bool = False  # True until a table that is not wanted has left the publication.
     may_use_index: bool = False  # True if any unique index may become its key. See index_keys.py.
+    is_successor: bool = False  # True if the snapshot has replaced another table of this name.
 
     @property
     def name(self) -> str:
@@ -198,6 +200,14 @@ class Remains(Struct, frozen=True):
     absent_count: int = 0  # The number of dropped and hidden columns at the last review.
     was_captured: bool = False  # True if the table was captured until it lost its name.
     deleted_ms: int = 0  # Only without a key: when the table last lost a value.
+    replaced: Cut | None = None  # See `Erasure`, also for the next field.
+    only_inserts_ms: int | None = None
+
+    def with_change(self, now_ms: int) -> Remains:
+        """Note an event that is no insert."""
+        # Rounded up, so that a busy table needs only one new definition a day.
+        day = (now_ms + BATCH_AGE_MS_MAX) // DAY_MS + 1
+        return msgspec.structs.replace(self, only_inserts_ms=day * DAY_MS)
 
     def with_stale_values(self, now_ms: int, *, has_key: bool) -> Remains:
         return msgspec.structs.replace(
@@ -209,8 +219,7 @@ class Remains(Struct, frozen=True):
         earlier = [
             cut
             for cut in self.cuts[:CUTS_MAX]
-            if cut.time_ms // DAY_MS < new.time_ms // DAY_MS
-            and all(offset <= new.offsets.get(n, -1) for n, offset in cut.offsets.items())
+            if cut.time_ms // DAY_MS < new.time_ms // DAY_MS and new.covers(cut)
         ]
         later = [cut for cut in self.cuts if cut.time_ms > new.time_ms]
         return msgspec.structs.replace(self, cuts=(*earlier, new, *later))

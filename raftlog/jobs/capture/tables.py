@@ -35,7 +35,7 @@ from .hidden_columns import (
     remembered,
     with_doubted,
 )
-from .index_keys import may_use_index
+from .index_keys import has_excluded_key, may_use_index
 from .options import CaptureOptions
 from .pgoutput import Column, Lsn, Relation
 from .requirements import Requirements, refuses_updates
@@ -194,7 +194,7 @@ class FollowedTables:
                 continue
             had_index = name in self._state.tables and self._state.tables[name].may_use_index
             if had_index and follow_key(self._brokers, self._options, topic, has_key=False):
-                self._say(f"{name} has lost its unique index, so {topic} is no longer compacted")
+                self._say(f"{name} has lost its key, so {topic} is no longer compacted")
             else:
                 alter = alter_command([topic], erasure_configs({}, has_key=False))
                 self.problems[name] = (
@@ -409,6 +409,7 @@ class FollowedTables:
             membership_oid=table.membership_oid,
             key=table.root.key,
             may_use_index=may_use_index(table, known),
+            is_successor=known is not None and known.oid not in (0, table.root.oid),
             partition_count=partition_count,
             shape=table.shape,
             request_id="" if known is None else known.request_id,
@@ -426,7 +427,9 @@ class FollowedTables:
             names = remembered(self._state, begun.oid, table.shape)
             begun = with_doubted(self._options, begun, names)
         self._state.tables[table.name] = begun
-        if known is not None:
+        if known is None:
+            self._state.change_remains(begun.topic, only_inserts_ms=0)
+        else:
             note_new_snapshot(self._state, known)
         events = self._events(table.name, table.columns)
         self._state.change_table(table.name, key_form=events.key_form)
@@ -463,7 +466,8 @@ class FollowedTables:
             known = with_doubted(self._options, known, excluded)
             self._state.tables[name] = known
         has_key = relation.has_full_identity or bool(known.key)
-        if has_key and relation.identity.issuperset(known.key):
+        is_key_usable = has_key and not has_excluded_key(known, self._options)
+        if is_key_usable and relation.identity.issuperset(known.key):
             events = self._events(name, relation.columns, self._catalog_names(known, xid))
             if events.key_form == known.key_form:
                 self._note_relation(known, relation)

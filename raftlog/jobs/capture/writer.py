@@ -195,6 +195,8 @@ class Writer:
     def _note_remains(self, last_offsets: dict[TopicPartition, Offset]) -> None:
         batch = self.batch
         remains = self.state.remains
+        for topic in batch.changed_topics.union(batch.truncations):
+            remains[topic] = remains.get(topic, Remains()).with_change(batch.now_ms)
         for topic, has_key in batch.stale_topics.items():
             old = remains.get(topic, Remains())
             remains[topic] = old.with_stale_values(batch.now_ms, has_key=has_key)

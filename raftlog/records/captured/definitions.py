@@ -77,6 +77,10 @@ class Cut(Struct, frozen=True):
     time_ms: int
     offsets: dict[int, Offset]
 
+    def covers(self, other: Cut) -> bool:
+        """True if this cut deletes all that the other one does."""
+        return all(offset <= self.offsets.get(n, -1) for n, offset in other.offsets.items())
+
 
 class Erasure(Struct, frozen=True):
     """What the capture will remove from a topic. A time of 0 means never.
@@ -88,6 +92,8 @@ class Erasure(Struct, frozen=True):
     cuts: tuple[Cut, ...] = ()  # The records before each are deleted, also without --erase.
     emptying: Cut | None = None  # The end of a dropped table's topic, if it will be emptied.
     stale_ms: int = 0  # Since when the topic has old values that only a snapshot removes.
+    replaced: Cut | None = None  # The end of the rows of an earlier table that had this name.
+    only_inserts_ms: int | None = None  # All events from this time on are inserts. None: unknown.
 
 
 class Definition(Struct, frozen=True, kw_only=True):

@@ -49,6 +49,16 @@ class CapturedTopic(NamedTuple):
             return None
         return int(self.configs.get(HISTORY, 0)) + int(self.configs.get(TOMBSTONES, DAY_MS))
 
+    def may_compact(self, timestamp_ms: int) -> bool:
+        """False if compaction leaves all events from this time on, because they are inserts."""
+        only_inserts_ms = self.definition.erasure.only_inserts_ms
+        return only_inserts_ms is None or timestamp_ms < only_inserts_ms
+
+    def compacted_before_ms(self, time_ms: int) -> int:
+        """Return this time, or an earlier one if compaction leaves the events in between."""
+        only_inserts_ms = self.definition.erasure.only_inserts_ms
+        return time_ms if only_inserts_ms is None else min(time_ms, only_inserts_ms)
+
     def next_cut(self, partition: int, offset: int) -> Cut | None:
         """Return the first cut that deletes this offset."""
         erasure = self.definition.erasure
