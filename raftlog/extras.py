@@ -45,6 +45,7 @@ VERSIONS_MIN: Final = {
     "deltalake": "1.7",
     "duckdb": "2.0.1",
     "obstore": "0.12.1",
+    "pyarrow": "25",
     "pyiceberg": "0.12",
 }
 

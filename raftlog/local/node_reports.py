@@ -30,6 +30,7 @@ class Reports:
     watched_s: float = math.inf
     checked_s: float = -math.inf  # The last call of `end_if_silent`.
     resumed_s: float = -math.inf  # When this process last continued after a long pause.
+    wait: str = ""  # Why its start waits. The parent clears this when it has told the user.
     _failure: str = ""
     _reader: threading.Thread | None = None
 
@@ -54,6 +55,8 @@ class Reports:
                     fields = json.loads(line)
                     self.state = fields.get("STATUS", self.state)
                     self._failure = fields.get("FAILURE", self._failure)
+                    if "WAIT" in fields:
+                        self.wait = fields["WAIT"]
                     self.has_started |= "READY" in fields
                     self.watched_s = clock() if "WATCHDOG" in fields else math.inf
 

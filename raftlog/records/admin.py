@@ -24,7 +24,7 @@ from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
-from raftlog.records.sending.expiry import ExpiryWatch
+from raftlog.records.sending.expiry import ExpiryWatch, warn_program
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.spelling import as_keyword
 
@@ -110,7 +110,7 @@ class RecordAdmin(Connected):
         exception from `records` ends the call in the same way, and is raised unchanged.
 
         Records that are already older than the topic's retention cause a warning, at most once a
-        minute for each topic. Without `progress`, it is a RuntimeWarning.
+        minute for each topic. Without `progress`, it is a RuntimeWarning. It is never raised.
 
         Args:
             topic: The name of an existing topic.
@@ -198,7 +198,7 @@ class RecordAdmin(Connected):
             )
             sender.limit = limit
             sender.expiry_watch = self._expiry_watch
-            sender.warn_of_expiry = Events().warn if progress is None else warn
+            sender.warn_of_expiry = warn_program if progress is None else warn
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
 
         end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))

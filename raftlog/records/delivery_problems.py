@@ -132,10 +132,10 @@ def ends_sending(error: KafkaError) -> bool:
 
 
 def why_no_answer(session: Session, topic: str) -> str | None:
-    """Like `why_silent`, but also return the reason if no broker can be reached."""
+    """Like `why_silent`, but also name a full disk, or why no broker can be reached."""
     try:
         with Brokers(session) as brokers:
-            return why_silent(brokers, topic)
+            return why_silent(brokers, topic) or _why_no_room(brokers, topic)
     except ClientError as error:
         return str(error)
 

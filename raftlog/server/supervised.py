@@ -1,8 +1,8 @@
 """The process of a node that `raftlog start` or `raftlog up` runs as its child.
 
 The parent process acts as the service manager. The node writes its systemd notifications to
-standard output, as one JSON object per line. If it fails, it also writes the reason there, because
-its log may be on a full disk. The command line of this module is internal.
+standard output, as one JSON object per line. If it fails or waits for room, it also says so there,
+because its log may be on a full disk. The command line of this module is internal.
 """
 
 from __future__ import annotations
@@ -60,6 +60,7 @@ def main(config: str, log_path: str, *pairs: str) -> int:
             notifies=NO_SERVICE not in pairs,
             notify=notify,
             on_failure=lambda reason: notify({"FAILURE": reason}),
+            on_wait=lambda reason: notify({"WAIT": reason}),
         ),
     )
 

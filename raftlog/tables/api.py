@@ -19,7 +19,7 @@ from raftlog.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.admin.checked_calls import plain_integer
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import TIMEOUT_S_DEFAULT
-from raftlog.extras import require
+from raftlog.extras import needed_for, require
 from raftlog.records.admin import Produced, as_client_errors
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry_access import LOCAL
@@ -107,12 +107,14 @@ def read(
         from raftlog.pipeline.results import has_versions
 
         from .changes.captured import checked_definition
-        from .changes.latest import LatestRows
         from .declared import wanted_in_python
         from .frame_table import as_frame
         from .frames import marked_for_pandas
         from .late_values import LateValues
         from .table import Cut, TopicTable, batches_of
+
+        with as_client_errors(), needed_for("raftlog.read", extra="tables"):
+            from .changes.latest import LatestRows  # It needs the registry's packages, too.
 
         found = client.find(one_name(topic, "topic"), partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
@@ -306,8 +308,8 @@ def _records_of(
 
 def _connect(feature: str, servers: Any, config: Any, timeout_s: float) -> TableClient:
     """Check that the extra `tables` is installed, and return a client. Raises ClientError."""
-    with as_client_errors():
+    with as_client_errors(), needed_for(feature, extra="tables"):
         require(feature, extra="tables")
-    from .client import TableClient
+        from .client import TableClient
 
     return TableClient(servers, client_config=config, timeout_s=timeout_s)

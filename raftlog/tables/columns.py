@@ -7,6 +7,11 @@ from typing import Final
 
 import pyarrow as pa
 
+from raftlog.extras import require_version
+
+# Each reader and writer of tables imports this module.
+require_version("reading or writing a table", pa, extra="tables")
+
 PARTITION: Final = "_partition"
 OFFSET: Final = "_offset"
 TIMESTAMP: Final = "_timestamp"

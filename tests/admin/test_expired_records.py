@@ -95,6 +95,13 @@ def test_many_calls_share_a_request_and_a_warning(
     assert sum("expired" in str(each.message) for each in caught) == warning_count
 
 
+def test_the_warning_ends_no_write(admin: Admin, caplog: pytest.LogCaptureFixture) -> None:
+    admin.create_topic("strict", partitions=1)
+    with warnings.catch_warnings(action="error", category=RuntimeWarning):
+        assert admin.produce("strict", ["a", aged(30), "c"]).count == 3
+    assert "strict have already expired" in caplog.text
+
+
 def test_an_import_warns_until_its_advice_is_followed(admin: Admin, servers: str) -> None:
     admin.create_topic("history", partitions=1, configs={"retention.ms": -1})
     admin.create_topic("imported", partitions=1)

@@ -157,6 +157,12 @@ def test_the_triggers_adjust_only_the_named_schemas(pipeline: Pipeline) -> None:
     assert database.value("SELECT relname FROM pg_class WHERE relreplident = 'f'") == "named"
 
 
+def test_the_triggers_leave_out_a_schema_that_no_pattern_matches(pipeline: Pipeline) -> None:
+    pipeline.database.run("CREATE TABLE other (n int)")
+    set_up(pipeline, "tenant_*.*")
+    assert not pipeline.database.run("SELECT FROM pg_class WHERE relreplident = 'f'")
+
+
 def test_the_set_up_asks_for_the_user(pipeline: Pipeline) -> None:
     url = pipeline.database.url.replace("postgres@", "")
     assert "user in the URL" in pipeline.command("capture", url, "t", "--print-set-up", status=2)

@@ -95,7 +95,7 @@ def test_a_version_below_the_bound_is_refused(name: str) -> None:
     bound = re.search(rf"'{name}[^'>]*>=([\d.]+)", str(PROJECT["project"]))[1]
     assert extras.VERSIONS_MIN[name] == bound
     module = ModuleType(name)
-    for version in (bound, "10.0.0.dev3"):
+    for version in (bound, "100.0.0.dev3"):
         module.__version__ = version
         extras.require_version("it", module, extra="tables")
     module.__version__ = "0.9.0"

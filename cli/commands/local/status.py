@@ -8,7 +8,7 @@ import typer
 
 from raftlog.local.files.machine_files import check_not_machine
 from raftlog.local.files.node_files import prepared_nodes
-from raftlog.local.up.running import process_of
+from raftlog.local.up.running import lack_of_room, process_of
 from raftlog.local.up.status import READY, cluster_status
 from raftlog.text.shell import shell_command
 
@@ -43,6 +43,8 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
     rows = [asdict(node) for node in found.nodes]
     view = found.view
     warning = None if view is None else view.archive_warning
+    if found.state != READY:
+        warning = lack_of_room(directory) or warning
     if session.as_json:
         about = {
             "state": found.state,

@@ -85,7 +85,8 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             Level.PROBLEM if is_urgent else Level.WARNING,
             f"{what} has {size_text(free)} of {size_text(total)} free{when}",
             (
-                "Reads, deletions and retention continue. Writes continue when there is room."
+                "Reads, deletions and retention continue. Writes continue when there is room. "
+                "Before you delete records, check whether other files have filled the disk."
                 if refuses
                 else "A broker can't write when its disk is full, "
                 "and other brokers must take over its partitions."

@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from importlib.resources import files
 
-from psycopg import sql
-
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.version import VERSION
 
 from .connections import parse_url
-from .options import SCHEMA_DEFAULT, CaptureOptions
+from .options import SCHEMA_DEFAULT, CaptureOptions, matches
 
 
 def set_up_sql(options: CaptureOptions) -> str:
@@ -26,15 +24,26 @@ def set_up_sql(options: CaptureOptions) -> str:
     return template.format(
         version=VERSION,
         slot=options.slot,
-        user=sql.Identifier(user).as_string(),
+        user=_identifier(user),
         schemas=", ".join(map(_literal, _schemas_of(options.tables))),
     )
 
 
 def _schemas_of(tables: Iterable[str]) -> list[str]:
     # A pattern for schemas could match those of PostgreSQL itself, or of its extensions.
-    schemas = (table.partition(".")[0] for table in tables)
-    return sorted({SCHEMA_DEFAULT if is_pattern(schema) else schema for schema in schemas})
+    schemas: set[str] = set()
+    for table in tables:
+        schema = table.partition(".")[0]
+        if not is_pattern(schema):
+            schemas.add(schema)
+        elif matches(SCHEMA_DEFAULT, schema):
+            schemas.add(SCHEMA_DEFAULT)
+    return sorted(schemas)
+
+
+def _identifier(name: str) -> str:
+    escaped = name.replace('"', '""')
+    return f'"{escaped}"'
 
 
 def _literal(text: str) -> str:

@@ -32,7 +32,7 @@ BEGIN
         SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid IN (c.oid, root.oid)
       ) AS listed) l
     WHERE c.oid = ANY(tables) AND c.relkind IN ('r', 'p') AND pubname = '{slot}'
-      AND (nspname IN ({schemas}) OR cardinality(listed) > 0)
+      AND (nspname = ANY(ARRAY[{schemas}]::name[]) OR cardinality(listed) > 0)
   LOOP
     IF t.has_key AND (t.identity = 'n' OR t.identity = 'f' AND t.has_virtual) THEN
       PERFORM {slot}.run(format('ALTER TABLE %s REPLICA IDENTITY DEFAULT', t.name));

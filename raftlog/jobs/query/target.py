@@ -6,6 +6,7 @@ import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -21,7 +22,7 @@ from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT
 from raftlog.records.reading.reader import Events
-from raftlog.records.sending.expiry import JOB_INTERVAL_S, ExpiryWatch
+from raftlog.records.sending.expiry import JOB_INTERVAL_S, ExpiryWatch, expiry_configs
 from raftlog.records.sending.partitioners import choose_partitioner, partition_of
 from raftlog.records.text.lines import Headers, Record
 from raftlog.tables.client import TableClient
@@ -113,6 +114,7 @@ class Target(Output):
         self._expiry_watch = ExpiryWatch(JOB_INTERVAL_S)
         configs = self._configs = self._ensure_target(source)
         session = self._client.session()
+        self._expiry_configs = partial(expiry_configs, session)  # They may change during the run.
         self._partitioner = choose_partitioner(None, session.properties)
         self._transactions = TransactionalWriter(
             session,
@@ -340,8 +342,8 @@ class Target(Output):
         self.differences = self._set_aside.differences
 
     def _write(self, rows: list[Record], bad: Sequence[BadRecord], position: Position) -> None:
-        oldest_ms = min((row.timestamp_ms for row in rows), default=0)
-        if text := self._expiry_watch.warning(self._name, oldest_ms, lambda _: self._configs):
+        oldest_ms = min((row.timestamp_ms for row in rows if row.timestamp_ms > 0), default=0)
+        if text := self._expiry_watch.warning(self._name, oldest_ms, self._expiry_configs):
             self._say(text)
         headers = [*self._row_records.headers, (STEP_HEADER, b"%d" % self._step)]
         with self._transactions.transaction() as produce:

@@ -18,6 +18,7 @@ from raftlog.client.errors import ClientError, file_errors, reason_of
 from raftlog.client.files import replace_file
 from raftlog.client.progress import Status
 from raftlog.local.processes import STOP_TIMEOUT_S
+from raftlog.storage.disk.spare_space import why_no_room
 from raftlog.system.locks import try_lock
 from raftlog.system.signals import ask_to_stop
 from raftlog.text.shell import shell_command
@@ -65,6 +66,18 @@ def locked(directory: Path) -> Iterator[None]:
         finally:
             with contextlib.suppress(OSError):
                 (directory / RUNNING_FILE).unlink()
+
+
+def lack_of_room(directory: Path) -> str | None:
+    """Return what to tell the user if the directory's disk is too full for a start."""
+    problem = why_no_room(str(directory))
+    if problem is None:
+        return None
+    doctor = shell_command("raftlog", "doctor", directory)
+    return (
+        f"a start needs free space and inodes in {directory} ({problem}): remove other files from "
+        f"that disk, or run `{doctor}`"
+    )
 
 
 def process_of(directory: Path) -> int | None:

@@ -42,7 +42,7 @@ class NodeState(Enum):
 class Event(NamedTuple):
     """Something that happened to a node."""
 
-    kind: str  # started, died, restarted, stopped, killed, hung
+    kind: str  # starting, started, died, restarted, stopped, killed, hung
     node_id: int
     text: str
     is_from_outside: bool = False  # The node was stopped or killed, and did not fail by itself.
@@ -133,6 +133,10 @@ class Supervisor:
             if node.state is NodeState.RUNNING and node.process is not None:
                 if (code := node.process.poll()) is not None:
                     happened.append(self._died(node, code, now_s=now_s))
+                elif node.reports.wait:
+                    text = f"node {node.node_id} is {node.reports.wait}"
+                    node.reports.wait = ""
+                    happened.append(Event("starting", node.node_id, text))
                 elif node.reports.end_if_silent(
                     node.process, now_s=now_s, silence_s_max=self.silence_s_max
                 ):

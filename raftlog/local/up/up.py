@@ -39,7 +39,7 @@ from raftlog.text.shell import shell_command
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
 from .last_uploads import LastUploads
-from .running import RESTORE_FOLDER, locked
+from .running import RESTORE_FOLDER, lack_of_room, locked, process_of
 from .side_services import SideServices, without_keys
 from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
@@ -126,6 +126,9 @@ def open_cluster(
 ) -> Iterator[OpenCluster]:
     """Lock the directory, and create or update the cluster in it. Raises ClientError."""
     opened_s = time.monotonic()
+    problem = lack_of_room(options.directory)
+    if problem is not None and process_of(options.directory) is None:
+        raise ClientError(problem)
     with locked(options.directory):
         if (options.directory / RESTORE_FOLDER).exists():
             raise ClientError(

@@ -40,6 +40,7 @@ class ServiceOptions:
     notifies: bool = False  # A service manager that has started this process is told its state.
     notify: Callable[[Mapping[str, str]], None] = service_manager.notify  # Sends that state.
     on_failure: Callable[[str], None] = lambda _reason: None  # Told why the node ends.
+    on_wait: Callable[[str], None] = lambda _reason: None  # Told why the start waits for room.
     # Tells whether a signal has arrived before the node had its own handlers.
     was_stopped: Callable[[], bool] = lambda: False
 
@@ -100,7 +101,9 @@ class ManagedNode:
             return
         self._phase = f"waiting for free space or inodes in {directory}"
         self._notify(STATUS=self.state())
-        logger.warning("%s (%s); see `raftlog docs full-disk`", self._phase, problem)
+        reason = f"{self._phase} ({problem}); see `raftlog docs full-disk`"
+        self.options.on_wait(reason)
+        logger.warning("%s", reason)
         while why_no_room(directory):  # noqa: ASYNC110 - no event tells of free space
             await asyncio.sleep(ROOM_POLL_S)
         # The first line may have had no room.

@@ -15,8 +15,10 @@ import pytest
 from confluent_kafka import KafkaError, Producer
 
 from raftlog import Admin
+from raftlog.client.session import Session
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command
+from raftlog.records.delivery_problems import why_no_answer
 from tests.conformance.services.containers import hold, what_is_missing
 from tests.in_process import run_here
 from tests.waiting import PATIENT, WAIT_S, eventually
@@ -102,6 +104,7 @@ def test_a_full_cluster_serves_reads_and_deletions_and_then_writes_again(box: Bo
     nodes = box.nodes()
     count = 1 + box.write_until_refused()
     assert "producers are refused" in box.run("doctor", status=1)
+    assert "is nearly full" in str(why_no_answer(Session(box.servers, timeout_s=WAIT_S), "orders"))
 
     # Another program takes the margin, while a patient producer waits.
     box.fill()
@@ -157,6 +160,8 @@ def test_a_start_waits_for_room_and_says_so(box: Box) -> None:
     finally:
         up.resume()
     eventually(lambda: "waiting for free space or inodes" in node_log.read_text())
+    for command, directory in (("status", box.disk / "shop"), ("up", box.disk)):
+        assert "a start needs free space" in box.run(command, f"--dir={directory}", status=1)
 
     (box.disk / "other").unlink()
     box.run("produce", "orders", stdin="second\n")
@@ -164,3 +169,4 @@ def test_a_start_waits_for_room_and_says_so(box: Box) -> None:
     box.up.terminate()
     assert box.up.wait(WAIT_S) == 0
     assert "has room again" in node_log.read_text()
+    assert "node 1 is waiting for free space" in (box.disk / "up.log").read_text()
