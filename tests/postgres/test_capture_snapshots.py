@@ -373,5 +373,4 @@ def test_a_table_that_loses_its_key_needs_a_topic_without_compaction(pipeline: P
     assert pipeline.ops("orders") == "rrtrr"
 
     pipeline.database.run("ALTER TABLE orders ADD PRIMARY KEY (id)")
-    pipeline.capture("orders")
-    assert pipeline.configs("orders")["cleanup.policy"] == "compact,delete"
+    assert "will be compacted" in pipeline.capture("orders")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from raftlog import Admin
 from raftlog.records.captured.erasure import event_configs
+from raftlog.testing import Cluster
+from tests.waiting import catch_up
 
 from .captures import Pipeline
+from .databases import Database
 from .test_keyless import follow
 from .test_verify import Copies
 from .test_verify import copies as copies
@@ -41,7 +45,7 @@ def test_a_copy_stays_equal_while_an_index_goes_and_comes(copies: Copies) -> Non
         (f"{TABLE.format('t')}; {index}", "compact,delete"),
         (f"UPDATE t SET a = 3 WHERE a = 1; {duplicate}; {single}", "compact,delete"),
         (duplicate, "delete"),
-        (single, "compact,delete"),
+        (single, "delete"),
     ):
         follow(copies, "postgres", statement)
         copies.verify(status=0)
@@ -52,7 +56,8 @@ def test_an_excluded_column_leaves_the_key(pipeline: Pipeline) -> None:
     pipeline.database.run(TABLE.format("t"), "CREATE UNIQUE INDEX ON t (b)")
     pipeline.capture("t")
     pipeline.database.run("INSERT INTO t VALUES (3, 'secret')")
-    pipeline.capture("t", "--exclude-column=t.b")
+    pipeline.capture("t", "--exclude-column=t.b", "--topic-config=retention.ms=1h")
+    assert pipeline.configs("t")["retention.ms"] == "-1"
     assert pipeline.ops("t") == "rrtrrr"
     assert "secret" not in str(pipeline.events("t"))
 
@@ -78,9 +83,29 @@ def test_only_the_configs_of_the_capture_follow_a_later_key(pipeline: Pipeline) 
     said = pipeline.capture("*", "--topic-config=retention.ms=1h")
 
     keyed = event_configs({}, has_key=True)
-    assert keyed.items() <= pipeline.configs("usual").items()
-    assert (keyed | {"delete.retention.ms": "5"}).items() <= pipeline.configs("tuned").items()
+    waiting = keyed | {"cleanup.policy": "delete"}
+    assert waiting.items() <= pipeline.configs("usual").items()
+    assert (waiting | {"delete.retention.ms": "5"}).items() <= pipeline.configs("tuned").items()
     assert pipeline.configs("own")["cleanup.policy"] == "delete"
     (advice,) = (line for line in said.splitlines() if "is not compacted" in line)
     pipeline.follow_advice(advice)
     assert keyed.items() <= pipeline.configs("own").items()
+
+
+def test_without_rights_to_configs_a_lost_index_stops_only_its_table(database: Database) -> None:
+    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}
+    settings["allow.everyone.if.no.acl.found"] = "true"
+    with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers) as admin:
+        pipeline = Pipeline(database, cluster.bootstrap_servers)
+        topic = pipeline.topic("t")
+        admin.create_acls("*", operations=["create", "read", "write"], topics=topic)
+        database.run(TABLE.format("t"), "CREATE UNIQUE INDEX i ON t (a)")
+        pipeline.capture("*")
+        database.run("DROP INDEX i", TABLE.format("other"))
+        assert "needs DESCRIBE_CONFIGS and ALTER_CONFIGS" in pipeline.capture("*")
+        assert pipeline.ops("other") == "rr"
+
+        admin.create_acls("*", operations=["describe-configs", "alter-configs"], topics=topic)
+        catch_up(cluster)
+        pipeline.capture("*")
+        assert pipeline.ops("t") == "rrtrr"

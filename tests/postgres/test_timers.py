@@ -200,11 +200,12 @@ def test_a_capture_of_0_5_0_erases_until_its_job_turns_that_off(
 
     assert "`erase = false`" in pipeline.capture("*")
     assert pipeline.ops("first") == "rrr"  # It is overdue, but 0.5.0 gave no warning.
-    assert pipeline.configs("loaded")["cleanup.policy"] == "compact,delete"
+    assert pipeline.configs("loaded")["cleanup.policy"] == "delete"
     assert f"current rows from topic {pipeline.topic('log')}" in str(diagnose(pipeline)[1])
     pass_days(10)
     run(pipeline, second="DROP TABLE @")
     assert "`erase = false`" in pipeline.capture("*")
+    assert pipeline.configs("loaded")["cleanup.policy"] == "compact,delete"
 
     file = tmp_path / "jobs.toml"
     keys = f'capture = "{pipeline.database.url}"\ntables = ["*"]\nerase = false\nuntil-end = true'
@@ -233,6 +234,39 @@ def start_readers(pipeline: Pipeline, brokers: Brokers, lake: Path) -> list[str]
     pipeline.command("sink", f"{topic}*", "--delta", str(lake), "--name", job, "--until-end")
     pipeline.command("sql", f'select op from "{topic}"', "--into", target, "--until-end")
     return names
+
+
+def test_compaction_waits_for_the_cut_of_a_later_key(
+    pipeline: Pipeline, brokers: Brokers, pass_days: Days
+) -> None:
+    def policies() -> list[str | None]:
+        return [pipeline.configs(each)["cleanup.policy"] for each in ("t", "replaced", "undone")]
+
+    add_key = "ALTER TABLE @ ADD PRIMARY KEY (id)"
+    run(pipeline, t=KEYLESS, replaced=KEYLESS, undone=KEYLESS)
+    pipeline.capture("*")
+    pass_days(10)
+    run(pipeline, t=add_key, replaced=f"DROP TABLE @; {KEYED}", undone=add_key)
+    pipeline.capture("*")
+    run(pipeline, t=f"{UPDATE}; {UPDATE}", undone="ALTER TABLE @ DROP CONSTRAINT @_pkey")
+    pipeline.capture("*")
+    key = TopicPartition(pipeline.topic("t"), 0)
+    for group, offset in (("before", 1), ("after", 8)):
+        commit_offsets(brokers, f"{pipeline.database.name}.{group}", {key: offset}, "")
+
+    pass_days(8)
+    pipeline.capture("*")
+    assert (pipeline.ops("t"), policies()) == ("rrrtrrruu", ["delete"] * 3)
+    findings, notes = diagnose(pipeline)
+    assert any(".before" in each.text and "will soon lose" in each.text for each in findings)
+    assert any(".after" in each.text and "deletes and updates" in each.text for each in findings)
+    assert f"overwritten rows stay in topic {pipeline.topic('replaced')}" in str(notes)
+
+    pass_days(2)
+    pipeline.capture("*")
+    assert policies() == ["compact,delete", "delete", "delete"]
+    pass_days(10)
+    assert (pipeline.ops("t"), pipeline.ops("replaced")) == ("trru", "rrrtrrr")
 
 
 def test_a_late_reader_of_inserts_is_not_warned(

@@ -71,4 +71,7 @@ def test_the_choice_of_erasure_and_its_published_waits():
         4000,
     )
     erasure = state.definition_of(orders, capture="shop").erasure
-    assert erasure == Erasure(True, (Cut(1000, {0: 7}),), Cut(3000, {0: 9}), 2000, replaced, 4000)
+    assert erasure == Erasure(
+        True, (Cut(1000, {0: 7}),), Cut(3000, {0: 9}), 2000, replaced, 4000, True
+    )
+    assert remains.keyless == Cut(700, {0: 3})

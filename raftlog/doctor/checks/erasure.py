@@ -54,7 +54,7 @@ def postpone(facts: Facts, topics: Iterable[str]) -> tuple[Fix, ...]:
     alike: dict[tuple[tuple[str, str], ...], list[str]] = {}
     for topic in sorted(facts.captured.keys() & topics):
         configs = facts.captured[topic].configs
-        names = (HISTORY, PERIOD, TOMBSTONES) if "compact" in configs.get(POLICY, "") else (PERIOD,)
+        names = (HISTORY, PERIOD, TOMBSTONES) if facts.captured[topic].tombstones_ms else (PERIOD,)
         doubled = tuple(
             (name, str(min(2 * time_ms, NO_PERIOD)))
             for name in names
@@ -117,6 +117,12 @@ def _replaced_notes(topics: Mapping[str, CapturedTopic]) -> Iterator[str]:
         elif topic.definition.status == "followed":
             kept.setdefault(topic.definition.capture, []).append(name)
     for capture, names in kept.items():
+        waiting = [name for name in names if topics[name].definition.erasure.awaits_compaction]
+        if waiting:
+            yield (
+                f"deleted and overwritten rows stay in {some(waiting, 'topic')}, because "
+                "compaction would also remove the last rows of a replaced table without a key"
+            )
         yield (
             f"the last rows of replaced tables remain in {some(names, 'topic')}, before a `t`, "
             "except where compaction finds a newer row with their key. To remove them, "

@@ -27,6 +27,7 @@ from raftlog.records.captured.definitions import Cut, Erasure, Snapshot
 from raftlog.records.captured.erasure import (
     CONFIGS,
     PERIOD_MS_DEFAULT,
+    POLICY,
     SEGMENT_MS,
     cut_period_ms_of,
     keep_command,
@@ -38,6 +39,7 @@ from .database import Survey
 from .options import CaptureOptions, matches
 from .rereads import Rereads
 from .state import Remains, State, TableState
+from .topic_configs import compaction_advice, switch_policy
 from .topics import topic_problem
 from .verdicts import judge_unfollowed, snapshot_command
 from .writer import Writer
@@ -109,19 +111,21 @@ class Eraser:
 
     The `Remains` of a topic have its states. Several can hold at once.
 
-    | state   | it begins with                | by default         | with --erase                |
-    |---------|-------------------------------|--------------------|-----------------------------|
-    | cut     | a `t`, or a later snapshot    | 1 period: delete   | the same                    |
-    |         |                               | all before it      |                             |
-    | stale   | an event with `before` or an  | stays until the    | 2 periods: send the rows    |
-    |         | old key; a dropped column     | next snapshot      | again, for compaction       |
-    | stale,  | an UPDATE, DELETE or TRUNCATE | stays until the    | 1 period: a `t` and a       |
-    | no key  |                               | next snapshot      | snapshot, which is a cut    |
-    | gone    | DROP TABLE                    | stays              | 1 period: empty the topic   |
-    |         |                               |                    | and its copies              |
-    | renamed | RENAME, SET SCHEMA            | stays              | stays, until it is dropped  |
-    | swapped | another table takes the name  | stays until the    | a cut                       |
-    |         |                               | next cut or swap   |                             |
+    | state    | it begins with                | by default         | with --erase                |
+    |----------|-------------------------------|--------------------|-----------------------------|
+    | cut      | a `t`, or a later snapshot    | 1 period: delete   | the same                    |
+    |          |                               | all before it      |                             |
+    | stale    | an event with `before` or an  | stays until the    | 2 periods: send the rows    |
+    |          | old key; a dropped column     | next snapshot      | again, for compaction       |
+    | stale,   | an UPDATE, DELETE or TRUNCATE | stays until the    | 1 period: a `t` and a       |
+    | no key   |                               | next snapshot      | snapshot, which is a cut    |
+    | gone     | DROP TABLE                    | stays              | 1 period: empty the topic   |
+    |          |                               |                    | and its copies              |
+    | renamed  | RENAME, SET SCHEMA            | stays              | stays, until it is dropped  |
+    | replaced | another table takes the name  | stays until the    | a cut                       |
+    |          |                               | next cut           |                             |
+    | keyless  | a table gets a key            | after its cut:     | the same                    |
+    |          |                               | begin compaction   |                             |
 
     Each wait is published in the table's definition, so that `doctor` can warn before it ends.
 
@@ -174,7 +178,8 @@ class Eraser:
         """Return when the oldest wait of a table began, or 0 if it has none."""
         remains = self._state.remains[known.topic]
         stale_ms = remains.stale_ms if self._state.erases else 0
-        times_ms = (stale_ms, remains.gone_ms, *(cut.time_ms for cut in remains.cuts))
+        cuts = filter(None, (*remains.cuts, remains.keyless))
+        times_ms = (stale_ms, remains.gone_ms, *(cut.time_ms for cut in cuts))
         return min(filter(None, times_ms), default=0)
 
     def _erase(
@@ -193,6 +198,7 @@ class Eraser:
         if gone_ms and now_ms < gone_ms + period_ms:
             self._announce(known, gone_ms + period_ms)
         problem = self._delete(known, now_ms - period_ms)
+        self._begin_compaction(known, configs, now_ms - period_ms)
         if self._state.erases and (wait_ms := resend_wait_ms(configs, has_key=bool(known.key))):
             problem = self._send_again(known, survey, now_ms - wait_ms) or problem
         return problem
@@ -216,6 +222,7 @@ class Eraser:
             remains.stale_ms,
             remains.replaced,
             remains.only_inserts_ms,
+            awaits_compaction=remains.keyless is not None and known.is_followed,
         )
         state.describe(known.name, erasure=erasure)
 
@@ -227,6 +234,8 @@ class Eraser:
         assert known.description is not None
         snapshot = known.description.snapshot
         remains = _with_cuts(remains, known, now_ms, erases=self._state.erases)
+        if not known.key:
+            remains = replace(remains, keyless=None)
         if remains.only_inserts_ms is None:  # After an upgrade, or when rows were sent again.
             remains = remains.with_change(now_ms)
         if table := survey.tables.get(known.name):
@@ -296,6 +305,25 @@ class Eraser:
         else:
             self._state.change_remains(topic, cuts=remains.cuts[len(due) :])
         return None
+
+    def _begin_compaction(self, known: TableState, configs: Mapping[str, str], due_ms: int) -> None:
+        """Compact a topic that has had a key since this time, if its earlier events are deleted."""
+        assert known.description is not None
+        keyless = self._state.remains[known.topic].keyless
+        if keyless is None or keyless.time_ms > due_ms or not known.is_followed:
+            return
+        if "compact" not in configs[POLICY]:
+            key = TopicPartition(known.topic, 0)  # A table without a key uses only this one.
+            start, _ = bounds_of(self._brokers, [key], is_committed=False)[key]
+            # The snapshot begins at a lower offset if the topic has lost records.
+            snapshot_start = known.description.snapshot.start_offsets.get(0, 0)
+            if start < min(keyless.offsets.get(0, 0), snapshot_start):
+                return
+            if switch_policy(self._brokers, self._options, known.topic, has_key=True):
+                self._say(f"{known.name}: {known.topic} is compacted from now on")
+            else:
+                self._say(compaction_advice(known))
+        self._state.change_remains(known.topic, keyless=None)
 
     def _send_again(self, known: TableState, survey: Survey, due_ms: int) -> str | None:
         """Send the rows again if values have been stale since this time. Return what to do if not.

@@ -16,7 +16,6 @@ from psycopg import errors, sql
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Unreachable
 from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.records.captured.erasure import alter_command, event_configs
 from raftlog.records.captured.values import Values, parse_copy_line
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
@@ -34,7 +33,7 @@ from .pgoutput import Lsn
 from .progress import Progress
 from .state import TableState
 from .tables import FollowedTables
-from .topic_configs import follow_key
+from .topic_configs import compaction_advice, prepare_compaction
 from .topics import ensure_event_topic, topic_problem
 from .writer import Writer
 
@@ -146,12 +145,12 @@ class Step:
         is_repeated = known is not None
         # After a loss, the state has only the table's names.
         was_keyless = known is not None and bool(known.columns) and not known.key
-        if has_key and was_keyless and not why_key_needed(self._brokers.session, topic):
-            self._compact(table, topic)
         if not is_repeated and (problem := topic_problem(self._brokers, topic, {})):
             raise Loss(problem, {table.name: unknown_table(self._brokers.session, table, topic)})
 
         events, truncates, number = self._tables.begin_snapshot(table, partition_count=count)
+        if has_key and was_keyless and not why_key_needed(self._brokers.session, topic):
+            self._prepare_compaction(table.name)
         if truncates:
             self._writer.restart_topic(topic)
             events.add_truncation(events.source(self._moment, self._lsn), snapshot_number=number)
@@ -159,15 +158,16 @@ class Step:
         self._progress.say(f"{table.name}: copying its rows into {topic}{again}")
         return events
 
-    def _compact(self, table: Table, topic: str) -> None:
-        if follow_key(self._brokers, self._options, topic, has_key=True):
-            self._progress.say(f"{table.name} now has a key, so {topic} is compacted from now on")
-            return
-        alter = alter_command([topic], event_configs({}, has_key=True))
-        self._progress.say(
-            f"{table.name} now has a key, but its topic is not compacted; "
-            f"to keep the newest row of each key, and no deleted ones, run: {alter}"
-        )
+    def _prepare_compaction(self, name: str) -> None:
+        state = self._writer.state
+        known = state.tables[name]
+        if prepare_compaction(self._brokers, self._options, state, known):
+            self._progress.say(
+                f"{name} now has a key, so {known.topic} will be compacted "
+                "once its earlier events are deleted"
+            )
+        else:
+            self._progress.say(compaction_advice(known))
 
     def _try_lock(self, table: Table) -> bool:
         try:

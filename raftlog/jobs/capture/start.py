@@ -242,7 +242,7 @@ class Starter:
         if was_on and (is_upgraded or chosen is False):
             # Retention is how 0.5.0 erases a table without a key, so there it ends with erasure.
             tables = [each for each in state.tables.values() if each.key or chosen is False]
-            for line in end_earlier_retention(brokers, self._options, tables):
+            for line in end_earlier_retention(brokers, self._options, state, tables):
                 self._progress.say(line)
         return was_on if chosen is None else chosen
 

@@ -202,6 +202,7 @@ class Remains(Struct, frozen=True):
     deleted_ms: int = 0  # Only without a key: when the table last lost a value.
     replaced: Cut | None = None  # See `Erasure`, also for the next field.
     only_inserts_ms: int | None = None
+    keyless: Cut | None = None  # The end of the events without a key, while compaction waits.
 
     def with_change(self, now_ms: int) -> Remains:
         """Note an event that is no insert."""

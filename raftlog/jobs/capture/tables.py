@@ -15,9 +15,11 @@ from typing import NamedTuple
 import msgspec
 from psycopg.errors import LockNotAvailable
 
+from raftlog.admin.queries.configs import TOPIC, visible_configs
+from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.pipeline.links import NOT_CAPTURED
-from raftlog.records.captured.erasure import alter_command, erasure_configs
+from raftlog.records.captured.erasure import POLICY, alter_command, erasure_configs
 from raftlog.records.delivery_problems import why_key_needed
 
 from .catalog import Table, Types
@@ -42,7 +44,7 @@ from .requirements import Requirements, refuses_updates
 from .rereads import Rereads
 from .silent_changes import SilentChange, renamed_label, silent_changes
 from .state import ColumnShape, SentColumns, State, TableState
-from .topic_configs import follow_key
+from .topic_configs import switch_policy
 from .verdicts import (
     AMBIGUOUS,
     LACKS_VALUES,
@@ -190,10 +192,16 @@ class FollowedTables:
             if table.root.key or name in self.problems or not self._needs_snapshot(table):
                 continue
             topic = self._state.topic_of(name, prefix=self._options.prefix)
-            if not why_key_needed(self._brokers.session, topic):
-                continue
             had_index = name in self._state.tables and self._state.tables[name].may_use_index
-            if had_index and follow_key(self._brokers, self._options, topic, has_key=False):
+            if had_index and self._is_policy_hidden(topic):
+                # If the brokers refused its events, that would stop all tables.
+                self.problems[name] = (
+                    f"{name}: it has lost its key, so the capture needs DESCRIBE_CONFIGS and "
+                    f"ALTER_CONFIGS on {topic} to end its compaction"
+                )
+            elif not why_key_needed(self._brokers.session, topic):
+                continue
+            elif had_index and switch_policy(self._brokers, self._options, topic, has_key=False):
                 self._say(f"{name} has lost its key, so {topic} is no longer compacted")
             else:
                 alter = alter_command([topic], erasure_configs({}, has_key=False))
@@ -201,6 +209,10 @@ class FollowedTables:
                     f"{name}: it has no key, but its topic is compacted; give it a primary key, "
                     f"or run `{alter}`"
                 )
+
+    def _is_policy_hidden(self, topic: str) -> bool:
+        configs = visible_configs(self._brokers, TOPIC, [topic], [POLICY])[topic]
+        return not configs and partition_count_of(self._brokers, topic) > 0
 
     def uncaptured(self) -> dict[str, str]:
         """Return why each table that only a pattern names has no topic."""

@@ -1,6 +1,10 @@
 """Keeps the configs that a capture has chosen in step with a table. Those of the user stay.
 
 A config counts as the capture's if it has the value that the capture would have given it.
+
+Compaction drops all old events without a key at once. So after a later key, it begins only when the
+cut of the new snapshot has deleted those, after its period and its warning. See erasure.py.
+
 All functions raise ClientError.
 """
 
@@ -24,6 +28,7 @@ from raftlog.admin.queries.configs import (
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized, Unreachable
 from raftlog.ids import TopicName
+from raftlog.records.captured.definitions import Cut
 from raftlog.records.captured.erasure import (
     CONFIGS,
     DAY_MS,
@@ -36,62 +41,92 @@ from raftlog.records.captured.erasure import (
 )
 
 from .options import CaptureOptions
-from .state import TableState
+from .state import State, TableState
 
 RETENTION: Final = "retention.ms"
 EARLIER_RETENTION: Final = str(14 * DAY_MS)  # 0.5.0 gave it to each table without a key.
 POLL_S: Final = 0.05
 
 
-def follow_key(
-    brokers: Brokers, options: CaptureOptions, topic: TopicName, *, has_key: bool
+def prepare_compaction(
+    brokers: Brokers, options: CaptureOptions, state: State, table: TableState
 ) -> bool:
-    """Change the configs of a topic whose table has gained or lost its key.
+    """Give a topic the configs for a key, except the policy, and begin the wait for that.
 
     Return False if the user has chosen its policy, or if the cluster refuses the change.
     """
-    old = event_configs(options.topic_configs, has_key=not has_key)
-    present = _own_configs(brokers, topic)
-    # The capture sets a period only together with its own policy.
-    if (
-        POLICY in options.topic_configs
-        or present.get(POLICY) != old[POLICY]
-        or PERIOD not in present
-    ):
+    old = event_configs(options.topic_configs, has_key=False)
+    present = _own_configs(brokers, table.topic)
+    # A table without a description has no cuts to wait for.
+    if table.description is None or not _has_own_policy(options, present, has_key=False):
         return False
     if present.get(RETENTION) == EARLIER_RETENTION:
         old[RETENTION] = EARLIER_RETENTION
-    new = event_configs({**options.topic_configs, PERIOD: present[PERIOD]}, has_key=has_key)
+    new = event_configs({**options.topic_configs, PERIOD: present[PERIOD]}, has_key=True)
     changes = {
         name: new[name]
         for name in CONFIGS
-        if name in new and present.get(name) in (None, old.get(name))
+        if name != POLICY and present.get(name) in (None, old.get(name))
     }
     if HISTORY in changes:  # Brokers refuse a minimum lag above the maximum.
         changes[HISTORY] = min(changes[HISTORY], present[PERIOD], key=int)
-    return _alter(brokers, topic, changes)
+    if not _alter(brokers, table.topic, changes):
+        return False
+    keyless = Cut(time.time_ns() // 1_000_000, table.description.snapshot.start_offsets)
+    state.change_remains(table.topic, keyless=keyless)
+    return True
+
+
+def switch_policy(
+    brokers: Brokers, options: CaptureOptions, topic: TopicName, *, has_key: bool
+) -> bool:
+    """Begin or end compaction. This sets no retention, which would delete old events at once.
+
+    Return False if the user has chosen the policy, or if the cluster refuses the change.
+    """
+    if not _has_own_policy(options, _own_configs(brokers, topic), has_key=not has_key):
+        return False
+    return _alter(brokers, topic, {POLICY: _policy(has_key=has_key)})
+
+
+def compaction_advice(table: TableState) -> str:
+    alter = alter_command([table.topic], event_configs({}, has_key=True))
+    return (
+        f"{table.name} now has a key, but its topic is not compacted. Compaction keeps the newest "
+        "row of each key, and removes the earlier events without a key. "
+        f"When all readers have caught up, run: {alter}"
+    )
 
 
 def end_earlier_retention(
-    brokers: Brokers, options: CaptureOptions, tables: Iterable[TableState]
+    brokers: Brokers, options: CaptureOptions, state: State, tables: Iterable[TableState]
 ) -> Iterator[str]:
     """End the retention that 0.5.0 gave to tables without a key. Yield lines for the user."""
     if options.topic_configs.get(RETENTION) == EARLIER_RETENTION:
         return
-    keys = {table.topic: table.key for table in tables}
+    by_topic = {table.topic: table for table in tables}
     unlimited = {RETENTION: "-1"}
-    for topic, own in visible_configs(brokers, TOPIC, keys, CONFIGS).items():
-        if (own.get(POLICY), own.get(RETENTION)) != (
-            "delete",
-            EARLIER_RETENTION,
-        ) or not period_ms_of(own):
+    for topic, own in visible_configs(brokers, TOPIC, by_topic, CONFIGS).items():
+        expires = own.get(POLICY) == "delete" and own.get(RETENTION) == EARLIER_RETENTION
+        if not expires or not period_ms_of(own):
             continue
-        is_compacted = bool(keys[topic]) and follow_key(brokers, options, topic, has_key=True)
-        if is_compacted or _alter(brokers, topic, unlimited):
+        table = by_topic[topic]
+        is_prepared = bool(table.key) and prepare_compaction(brokers, options, state, table)
+        if is_prepared or _alter(brokers, topic, unlimited):
             yield f"{topic}: its rows no longer expire after 14 days"
         else:
             alter = alter_command([topic], unlimited)
             yield f"{topic}: its rows still expire after 14 days; to keep them, run: {alter}"
+
+
+def _policy(*, has_key: bool) -> str:
+    return event_configs({}, has_key=has_key)[POLICY]
+
+
+def _has_own_policy(options: CaptureOptions, present: Mapping[str, str], *, has_key: bool) -> bool:
+    """True if the capture has chosen the policy. It sets a period only together with that."""
+    is_usual = present.get(POLICY) == _policy(has_key=has_key)
+    return is_usual and PERIOD in present and POLICY not in options.topic_configs
 
 
 def _own_configs(brokers: Brokers, topic: TopicName) -> dict[str, str]:

@@ -94,6 +94,7 @@ class Erasure(Struct, frozen=True):
     stale_ms: int = 0  # Since when the topic has old values that only a snapshot removes.
     replaced: Cut | None = None  # The end of the rows of an earlier table that had this name.
     only_inserts_ms: int | None = None  # All events from this time on are inserts. None: unknown.
+    awaits_compaction: bool = False  # True after a later key, until the topic is compacted.
 
 
 class Definition(Struct, frozen=True, kw_only=True):

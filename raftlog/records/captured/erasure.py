@@ -45,7 +45,9 @@ class CapturedTopic(NamedTuple):
     @property
     def tombstones_ms(self) -> int | None:
         """The age at which compaction may drop a tombstone, or None without compaction."""
-        if "compact" not in self.configs.get(POLICY, ""):
+        # When compaction begins, it also removes the old changes from the time of its wait.
+        is_awaited = self.definition.erasure.awaits_compaction and self.period_ms is not None
+        if "compact" not in self.configs.get(POLICY, "") and not is_awaited:
             return None
         return int(self.configs.get(HISTORY, 0)) + int(self.configs.get(TOMBSTONES, DAY_MS))
 
