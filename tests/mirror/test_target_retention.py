@@ -177,6 +177,15 @@ def test_a_retention_on_a_captured_table_says_how_to_undo_it(pair: Pair, topic, 
     assert (limits(pair.source, topic), warning) == (("-1", "-1"), "")
 
 
+def test_a_retention_for_all_topics_spares_a_table_with_a_later_key(pair: Pair, topic) -> None:
+    create(pair.source, topic, **event_configs({}, has_key=False))
+    pair.copy(topic, f"--topic-config=retention.ms={DAY}")
+    assert limits(pair.target, topic) == (DAY, "-1")
+    alter(pair.source, topic, f"min.compaction.lag.ms={DAY}")
+    pair.copy(topic, f"--topic-config=retention.ms={DAY}")
+    assert limits(pair.target, topic) == ("-1", "-1")
+
+
 def test_the_margin_of_a_captured_table_allows_for_a_truncation(pair: Pair, topic) -> None:
     table = f"shop.public.{topic}"
     create(pair.source, table, **event_configs({}, has_key=False))

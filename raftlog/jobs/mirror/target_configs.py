@@ -24,6 +24,7 @@ from raftlog.client.errors import ClientError
 from raftlog.config.successors import RETENTION_LIMITS
 from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
+from raftlog.records.captured.erasure import is_ready_for_compaction
 from raftlog.records.identity import Origin
 
 from .source import TUNING_CONFIGS, Config, SourceTopic, values_of
@@ -62,7 +63,8 @@ class TargetConfigs:
 
     def _overrides_for(self, source: Mapping[str, str]) -> Mapping[str, str]:
         """A retention for all topics must not delete the current rows of a captured table."""
-        is_table = keeps_every_key(source.get) and "delete" in source[POLICY]
+        is_compacted = keeps_every_key(source.get) and "delete" in source[POLICY]
+        is_table = is_compacted or is_ready_for_compaction(source)
         is_spared = is_table and self._names_limit and POLICY not in self._overrides
         return {**self._overrides, **UNLIMITED} if is_spared else self._overrides
 

@@ -105,6 +105,12 @@ def cut_period_ms_of(configs: Mapping[str, str]) -> int | None:
     return period_ms_of(configs) if "delete" in configs.get(POLICY, "") else None
 
 
+def is_ready_for_compaction(configs: Mapping[str, str]) -> bool:
+    """True if a topic has the configs of a table with a key, except perhaps the policy."""
+    has_lags = cut_period_ms_of(configs) is not None and int(configs.get(HISTORY, 0)) > 0
+    return has_lags and NO_RETENTION.items() <= configs.items()
+
+
 def has_retention(configs: Mapping[str, str]) -> bool:
     return "delete" in configs.get(POLICY, "") and int(configs.get("retention.ms", -1)) >= 0
 
