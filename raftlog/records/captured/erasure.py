@@ -45,7 +45,9 @@ class CapturedTopic(NamedTuple):
     @property
     def tombstones_ms(self) -> int | None:
         """The age at which compaction may drop a tombstone, or None without compaction."""
-        if "compact" not in self.configs.get(POLICY, ""):
+        # When compaction begins, it also removes the old changes from the time of its wait.
+        is_awaited = self.definition.erasure.awaits_compaction and self.period_ms is not None
+        if "compact" not in self.configs.get(POLICY, "") and not is_awaited:
             return None
         return int(self.configs.get(HISTORY, 0)) + int(self.configs.get(TOMBSTONES, DAY_MS))
 
@@ -101,6 +103,12 @@ def period_ms_of(configs: Mapping[str, str]) -> int | None:
 def cut_period_ms_of(configs: Mapping[str, str]) -> int | None:
     """Return the period, if the topic also allows a capture to delete its records."""
     return period_ms_of(configs) if "delete" in configs.get(POLICY, "") else None
+
+
+def is_ready_for_compaction(configs: Mapping[str, str]) -> bool:
+    """True if a topic has the configs of a table with a key, except perhaps the policy."""
+    has_lags = cut_period_ms_of(configs) is not None and int(configs.get(HISTORY, 0)) > 0
+    return has_lags and NO_RETENTION.items() <= configs.items()
 
 
 def has_retention(configs: Mapping[str, str]) -> bool:
