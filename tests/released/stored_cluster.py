@@ -24,6 +24,7 @@ import cramjam
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from raftlog.local.ports import free_ports
+from tests.in_process import run_here
 
 TIMEOUT_S = 120
 PAUSE_S = 0.1
@@ -130,21 +131,9 @@ class StoredCluster:
     def run(self, *arguments: object, login: str = "admin", text: str = "") -> str:
         """Run a `raftlog` command with the client properties `login`, and return its output."""
         config = self.directory / "security" / f"{login}.properties"
-        command = [
-            *COMMAND,
-            "-b",
-            self.bootstrap_servers,
-            "--config",
-            str(config),
-            "--timeout",
-            "60",
-            *map(str, arguments),
-        ]
-        done = subprocess.run(
-            command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, env=ENVIRONMENT
-        )
-        assert done.returncode == 0, (arguments, done.stdout, done.stderr)
-        return done.stdout
+        options = ["-b", self.bootstrap_servers, "--config", str(config), "--timeout", "60"]
+        output, _ = run_here(*options, *map(str, arguments), stdin=text)
+        return output
 
     def documents(self, *arguments: object) -> Any:
         """Return what a command prints with --json."""

@@ -27,8 +27,8 @@ def test_a_failed_stage_fails_the_run_and_later_stages_still_run(tmp_path):
     script = 'source "$SCRIPTS/checks/stages.sh"; begin_stages .; stage false; stage true'
     done = bash(script + '; exit "$failed"', tmp_path)
     assert done.returncode == 1
-    report = [line.split(maxsplit=1)[1] for line in done.stdout.splitlines()[-3:]]
-    assert report == ["FAILED: false", "ok: true", "in all"]
+    report = [line.split(maxsplit=1)[1] for line in done.stdout.splitlines()[-4:]]
+    assert report == ["FAILED: false", "ok: true", "in all", "of CPU time on this machine"]
 
 
 def test_the_release_check_repeats_only_what_has_failed_or_changed(tmp_path):
