@@ -13,6 +13,8 @@ from tests.waiting import WAIT_S
 
 # The records keep their timestamps, whatever the date of the test is.
 ANY_TIME = {"retention.ms": -1, "message.timestamp.after.max.ms": 2**63 - 1}
+# Tests count the rows of a compacted target. On a slow machine, the cleaner would come first.
+WITHOUT_COMPACTION = {"log.cleaner.enable": "false"}
 
 
 def load_group(servers: str, admin: Admin, sample: str) -> None:

@@ -13,7 +13,7 @@ from raftlog.admin.queries.groups import commits_of
 from raftlog.jobs.query.position import position_in
 from raftlog.jobs.query.source_types import SourceTypes
 from raftlog.testing import Cluster
-from tests.released.stored_group import load_group
+from tests.released.stored_group import WITHOUT_COMPACTION, load_group
 from tests.tables.continuous.runs import COUNT, TEN_MS, Pipeline
 from tests.waiting import WAIT_S
 
@@ -24,7 +24,10 @@ STORED_ROW_COUNT = 4
 
 @pytest.fixture
 def pipeline() -> Iterator[Pipeline]:
-    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+    with (
+        Cluster(1, WITHOUT_COMPACTION) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
         load_group(cluster.bootstrap_servers, admin, "changed-query-1/stored.json")
         yield Pipeline(cluster.bootstrap_servers, admin, "sales")
 

@@ -9,7 +9,7 @@ import pytest
 
 from raftlog import Admin, Record
 from raftlog.testing import Cluster
-from tests.released.stored_group import load_group
+from tests.released.stored_group import WITHOUT_COMPACTION, load_group
 from tests.tables.continuous.runs import Pipeline
 from tests.waiting import WAIT_S
 
@@ -20,7 +20,10 @@ STORED_ROW_COUNT = 3
 
 @pytest.fixture
 def pipeline() -> Iterator[Pipeline]:
-    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+    with (
+        Cluster(1, WITHOUT_COMPACTION) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
         load_group(cluster.bootstrap_servers, admin, "view-1/stored.json")
         yield Pipeline(cluster.bootstrap_servers, admin, "orders")
 
