@@ -84,7 +84,8 @@ def test_a_start_says_what_retention_will_take(pipeline: Pipeline) -> None:
     pipeline.admin.create_topic(pipeline.target)
     pipeline.send('{"id": 1}')
     commands = re.findall("`raftlog (.*?)`", pipeline.run(COUNT, "--window", "30d"))
-    assert len(commands) == 2
+    # From the eighth day of the window on, its row has expired, and that warning repeats a command.
+    assert len(set(commands)) == 2
     for command in commands:
         run_here(*shlex.split(command), "-b", pipeline.servers)
     assert "retention" not in pipeline.run(COUNT, "--window", "30d")
