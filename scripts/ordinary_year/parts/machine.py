@@ -124,6 +124,7 @@ def disk_is_nearly_full(world: World) -> None:
     world.admin.create_topic(topic, configs={"segment.bytes": 1024 * 1024})
     lines = [(b"", world.random.randbytes(LOG_RECORD_BYTES)) for _ in range(LOG_RECORDS)]
     world.keyed_topics.write(topic, lines, age_s=2 * 24 * 3600).allow_expiry()
+    world.health.set_causes(NEARLY_FULL)  # A diagnosis may be running when the disk shrinks.
     with (
         disk.small(round(disk.used_bytes() / (1 - FREE_SHARE))),
         world.trouble(NEARLY_FULL),

@@ -19,6 +19,7 @@ from starlette.testclient import TestClient
 from raftlog.client.session import Session
 from raftlog.console.page import path_part
 from raftlog.console.server import make_app
+from tests.waiting import eventually
 
 BASE: Final = "http://localhost:8080"
 MARKUP: Final = "<script>alert(1)</script>"
@@ -191,7 +192,9 @@ def test_from_a_corrected_record_to_the_groups_that_have_to_skip_it(
     assert "2 offsets skipped" in preview
     browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")})
     assert "has not finished it" not in browser.get(str(sent.url)).text
-    assert ">13</td>" in browser.get("/topics", params={"search": topic, "sort": "-records"}).text
+    # The page does not wait for counts that take long.
+    by_records = {"search": topic, "sort": "-records"}
+    eventually(lambda: ">13</td>" in browser.get("/topics", params=by_records).text)
 
 
 def test_a_share_group(browser: TestClient, cli: CommandLine, topic: str) -> None:
