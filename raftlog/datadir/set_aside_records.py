@@ -230,7 +230,7 @@ class Restoration:
         self._batch_mib_max = batch_mib_max
         self.counts = Counts()
         self.damages: dict[str, str] = {}  # The rest of these files can't be read.
-        self.epoch_ends: dict[LeaderEpoch, Offset] = {}  # Of the files.
+        self.epoch_ends: dict[LeaderEpoch, Offset] = {}  # Where each epoch ends in the files.
         self.history = History()  # Set it before `see`.
         self._given_up: list[range] = []  # The target has lost these offsets to damage.
         # The batches of idempotent producers, and whether the target has them.

@@ -85,7 +85,7 @@ def has_other_batches(
     Neither a crash nor damage can produce such a batch. Works in slices.
     """
     with suppress(StorageError), closing(files.open(path)) as file:
-        crcs: dict[int, int] = {}  # Of the batches in the entries that differ, by position.
+        crcs: dict[int, int] = {}  # The CRC of each batch in a differing entry, by position.
         for entry in entries:
             # A crash usually leaves the first part of an entry, or zeros. That needs no scan.
             stored = bytes(file.read_at(entry.position, len(entry.content))).rstrip(b"\0")
