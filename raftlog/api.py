@@ -33,7 +33,7 @@ from raftlog.records.dead_letters.admin import DeadLetterAdmin
 if TYPE_CHECKING:
     from raftlog.doctor.findings import Diagnosis
     from raftlog.doctor.group_progress import GroupProgress
-    from raftlog.pipeline.status import JobStatus
+    from raftlog.pipeline.reports import JobStatus
 
 
 class Admin(

@@ -40,7 +40,8 @@ from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.pipeline.links import Destination, Difference, Link
-from raftlog.pipeline.status import JobState, JobStatus
+from raftlog.pipeline.problems import Problem
+from raftlog.pipeline.reports import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
 from raftlog.records.reading.iterator import RecordIterator
@@ -102,6 +103,7 @@ __all__ = [
     "Partitions",
     "Plan",
     "PlanStatus",
+    "Problem",
     "Produced",
     "ProducerState",
     "Progress",

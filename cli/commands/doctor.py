@@ -108,6 +108,9 @@ def finding_row(finding: Finding) -> dict[str, Any]:
         "meaning": finding.meaning,
         "cures": [{"command": fix.command, "when": fix.when} for fix in finding.fixes],
         "subjects": list(finding.subjects),
+        "code": finding.code,
+        "figures": dict(finding.figures),
+        "since_ms": finding.since_ms,
     }
 
 

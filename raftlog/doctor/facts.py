@@ -30,7 +30,7 @@ from .findings import Fix
 if TYPE_CHECKING:
     from raftlog.pipeline.gaps import Gap
     from raftlog.pipeline.owners import Role
-    from raftlog.pipeline.status import JobStatus
+    from raftlog.pipeline.reports import JobStatus
 
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 

@@ -2,24 +2,14 @@
 
 from __future__ import annotations
 
-import enum
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
+from raftlog.pipeline.problems import Level as Level
 from raftlog.text.display import counted
 
 NAMED_MAX: Final = 3  # More names do not help a reader. JSON has all of them.
-
-
-class Level(enum.StrEnum):
-    """A problem does harm now, or will after one more failure.
-
-    A warning will do harm later, or only in some cases.
-    """
-
-    PROBLEM = "problem"
-    WARNING = "warning"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +32,9 @@ class Finding:
 
     `subjects` names all that is affected, such as `orders-0` or `broker 2`. `is_cause` is True if
     it explains other findings.
+
+    Programs should decide by `code` and `figures`, which `raftlog docs problem-codes` lists.
+    `since_ms` is when it began, if that is known.
     """
 
     level: Level
@@ -51,6 +44,9 @@ class Finding:
     subjects: tuple[str, ...] = ()
     is_cause: bool = False
     check: str = ""
+    code: str = ""
+    figures: Mapping[str, int | str] = field(default_factory=dict, hash=False)
+    since_ms: int | None = None
 
     def __str__(self) -> str:
         return f"{self.level.upper()} ({self.check}): {self.text}"

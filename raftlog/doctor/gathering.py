@@ -54,7 +54,7 @@ from raftlog.ids import (
     TRANSACTION_STATE_TOPIC,
     TopicPartition,
 )
-from raftlog.pipeline.assessment import assess_jobs
+from raftlog.pipeline.assessment import assess_jobs, unchecked_jobs
 from raftlog.pipeline.owners import Pipeline
 from raftlog.system.clocks import wall_ms
 
@@ -81,6 +81,7 @@ from .facts import (
 )
 from .growth import future_records, growth_of_replicas, largest_topic
 from .health import health_reports
+from .job_description import permitted_jobs
 from .queues import ordered_queues_of, queues_of
 from .reading import (
     active_groups,
@@ -92,7 +93,7 @@ from .reading import (
 )
 
 if TYPE_CHECKING:
-    from raftlog.pipeline.status import JobStatus
+    from raftlog.pipeline.reports import JobStatus
 
 # The share of the timeout to wait for a broker that hangs. Later requests skip that broker.
 PROBE_SHARE: Final = 0.4
@@ -510,7 +511,8 @@ def jobs_of(look: Look) -> list[JobStatus]:
         jobs = assess_jobs(pipeline)
     except ClientError as error:
         look.facts.unknown["jobs"] = str(error)
-        jobs = pipeline.reports
+        jobs = unchecked_jobs(pipeline)
+    jobs = permitted_jobs(pipeline, jobs)
     # A job whose report can't be read may be well. Perhaps the user only lacks the right.
     for job in jobs:
         if not job.reported_ms:

@@ -2,33 +2,31 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from raftlog.admin.queries.partitions import is_pattern
+from raftlog.admin.queries.rights import lacking_rights
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotFound
 from raftlog.codes import Code
 from raftlog.ids import SQL_ERRORS_SUFFIX
-from raftlog.jobs.mirror.checks import lacking_rights
 from raftlog.pipeline.assessment import jobs_in
 from raftlog.pipeline.links import Difference, Link
 from raftlog.pipeline.owners import Pipeline
-from raftlog.pipeline.status import WRONG_CLOCK, JobStatus, with_variable_names
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import JobStatus, with_variable_names
+from raftlog.pipeline.status import WRONG_CLOCK
 from raftlog.protocol.acls import Operation
 from raftlog.text.display import counted
-from raftlog.text.shell import shell_command
 
-from .checks.jobs import TROUBLES, check_jobs, start_or_retire
+from .checks.erasure import erasure_findings
+from .checks.jobs import job_findings
 from .facts import Facts
-from .findings import Finding, Fix, Level
+from .findings import Finding
 
 WITHHELD: Final = "the details need READ on all topics of this job"
-# The words with which queries and sinks report bad records, up to the end of that sentence.
-# A reason that is withheld may be such a report.
-BAD_RECORDS: Final = re.compile(rf"it lacks [\d,]+ (?:record|row).*?(?=\. |$)|{WITHHELD}")
 
 
 class JobDescription(NamedTuple):
@@ -52,9 +50,9 @@ def describe_job(brokers: Brokers, name: str) -> JobDescription:
         )
     shown = as_configured(job)
     bad_records = [
-        f"{each.table}: {found[0]}"
-        for each in shown.differences
-        if (found := BAD_RECORDS.match(each.reason))
+        f"{each.subject}: {each.detail}"
+        for each in shown.problems
+        if each.code is Cause.BAD_RECORDS
     ]
     bad_records += [
         f"{link.target}: its table of bad records has {counted(link.bad_count, 'record')}"
@@ -72,52 +70,17 @@ def describe_job(brokers: Brokers, name: str) -> JobDescription:
 
 def problems_of(pipeline: Pipeline, job: JobStatus) -> list[Finding]:
     """Return the doctor's findings. Each has a short sentence, then the cause, then commands."""
-    if not job.reported_ms:  # It may be well. Perhaps the user only lacks the right.
+    if not job.problems and job.kind != "capture":
         return []
-    subject = f"job {job.name}"
     # A dropped table has no link.
     topics = pipeline.metadata if job.kind == "capture" else [link.source for link in job.links]
     captured = pipeline.captured(topics)
     facts = Facts(jobs=[job], gaps=pipeline.gaps, groups=pipeline.groups, captured=captured)
-    found = [each for each in check_jobs(facts) if subject in each.subjects]
-    if job.state in TROUBLES and job.state != "dead" and job.last_error:
-        cause = f"{job.last_error.rstrip('.')}.\n{TROUBLES[job.state].meaning}"
-        found[0] = replace(found[0], meaning=cause)
-    if job.state == "ended" and (job.lag_records or job.kind == "mirror"):
-        # The doctor is quiet about this, because it may be a nightly job. But the data stops here.
-        # Only a running mirror can tell its lag.
-        cause = "It has finished or was asked to stop, and lacks all later records."
-        fixes = start_or_retire(facts, job)
-        found.append(Finding(Level.WARNING, f"{subject} does not run", cause, fixes, (subject,)))
-    return [_in_short(pipeline, job, each) for each in found]
-
-
-def _in_short(pipeline: Pipeline, job: JobStatus, finding: Finding) -> Finding:
-    text, cause = finding.text, finding.meaning
-    if (warning := text.removeprefix(f"job {job.name}: ")) in job.warnings:
-        text, cause = f"job {job.name} needs attention", warning
-    fixes = (*_advised(pipeline, job, cause), *finding.fixes)
-    return replace(
-        finding, text=text, meaning=with_variable_names(job, cause), fixes=fixes, check="jobs"
-    )
-
-
-def _advised(pipeline: Pipeline, job: JobStatus, cause: str) -> Iterator[Fix]:
-    """Build the commands that a cause names. Never copy them from it: it may quote a record."""
-    if (topic := _errors_topic(pipeline, job)) and topic in cause:
-        yield Fix(shell_command("raftlog", "consume", names=[topic]), "shows the bad records")
-        delete = shell_command("raftlog", "topics", "delete", names=[topic])
-        yield Fix(delete, "if the result may lack them: deletes them")
-    for link in job.links if "jobs snapshot" in cause else ():
-        snapshot = shell_command("raftlog", "jobs", "snapshot", names=[job.name, link.source])
-        if re.search(rf"{re.escape(snapshot)}(?!\w)", cause):
-            yield Fix(snapshot, "copies the table again")
-    if job.state == "stopped" and "--accept-loss" in cause:
-        name = [f"--name={job.name}"] if job.kind == "capture" else []
-        accept = shell_command(
-            "raftlog", job.kind, "ARGUMENTS", *name, "--accept-loss", "--until-end"
-        )
-        yield Fix(accept, "to accept the loss: end the job, and run this with all its options")
+    erasures = (each for each in erasure_findings(facts) if f"job {job.name}" in each.subjects)
+    return [
+        replace(each, check="jobs", code=each.code or "jobs")
+        for each in (*job_findings(facts, job, is_short=True), *erasures)
+    ]
 
 
 def _errors_topic(pipeline: Pipeline, job: JobStatus) -> str | None:
@@ -125,18 +88,18 @@ def _errors_topic(pipeline: Pipeline, job: JobStatus) -> str | None:
     return next((each for each in topics if each in pipeline.metadata), None)
 
 
-def permitted_jobs(pipeline: Pipeline) -> list[JobStatus]:
+def permitted_jobs(pipeline: Pipeline, jobs: list[JobStatus] | None = None) -> list[JobStatus]:
     """Return the jobs as far as the user's rights on their topics allow. Raises ClientError.
 
     This is no access control: READ on a job's own topic still gives its stored status.
     """
-    jobs = jobs_in(pipeline)
+    jobs = jobs_in(pipeline) if jobs is None else jobs
     # A listed topic is visible, so its rights matter only if a message may quote it.
     doubtful = {
         topic
         for job in jobs
         for topic in _topics_of(job, *job.links)
-        if topic not in pipeline.metadata or job.last_error or job.warnings or job.differences
+        if topic not in pipeline.metadata or job.last_error or job.warnings or job.problems
     }
     unreadable = lacking_rights(pipeline.brokers, doubtful, [Operation.READ]).keys()
     hidden = unreadable - pipeline.metadata.keys()
@@ -160,6 +123,10 @@ def as_configured(job: JobStatus) -> JobStatus:
         differences=tuple(
             Difference(shown(each.table), shown(each.reason)) for each in job.differences
         ),
+        problems=tuple(
+            replace(each, subject=shown(each.subject), detail=shown(each.detail))
+            for each in job.problems
+        ),
     )
 
 
@@ -168,7 +135,7 @@ def _topics_of(job: JobStatus, *links: Link) -> set[str]:
     sources = {link.source for link in links if job.kind in ("sink", "sql")}
     if job.destination and not is_pattern(job.destination.topics):
         sources.add(job.destination.topics)
-    return sources | {link.target for link in links if job.kind != "sink"}
+    return sources | set(job.run.topics) | {link.target for link in links if job.kind != "sink"}
 
 
 def _restricted(job: JobStatus, hidden: Collection[str]) -> JobStatus:
@@ -181,6 +148,13 @@ def _restricted(job: JobStatus, hidden: Collection[str]) -> JobStatus:
         links=links,
         differences=(Difference("a target", WITHHELD),) if job.differences else (),
         query=job.query if links == job.links else None,
+        problems=tuple(dict.fromkeys(map(_withheld, job.problems))),
+    )
+
+
+def _withheld(problem: Problem) -> Problem:
+    return Problem(
+        problem.code, problem.subject and "a target", WITHHELD, since_ms=problem.since_ms
     )
 
 

@@ -1,15 +1,28 @@
 """What a cluster stores about its jobs. Any client can read it, whether the jobs run or not.
 
-Start with positions.py and owners.py.
+Start with positions.py, owners.py and verdict.py.
 
-positions.py    decides whether a reader's position still holds, and how near retention is
-sources.py      asks the cluster for the facts that this decision needs
-owners.py       what each topic and group is, and which job owns it
-results.py      whether a topic has the versions of a query's rows
-assessment.py   completes the reports of jobs with positions, gaps and the state of sources
-links.py        what a job reads and writes
-status.py       writes and reads the last report of a job
-gaps.py         the losses that the user has accepted
-holdups.py      what holds up a partition of an ordered worker
-own_topics.py   the compacted topics that hold reports and gaps
+Positions
+    positions.py        decides whether a reader's position still holds, and how near retention is
+    sources.py          asks the cluster for the facts that this decision needs
+    backlogs.py         asks what waits after a position
+    gaps.py             the losses that the user has accepted
+    holdups.py          what holds up a partition of an ordered worker
+
+Roles
+    owners.py           what each topic and group is, and which job owns it
+    links.py            what a job reads and writes
+    results.py          whether a topic has the versions of a query's rows
+
+Health
+    verdict.py          decides the health of each job
+    evidence.py         the input of that decision
+    assessment.py       asks the cluster for the evidence
+    margins.py          the part of the verdict about retention and lost positions
+    problems.py         problems as values, and the table of their codes
+    reports.py          the report of a job
+    waits.py            measures for a report how long records have waited
+    status.py           writes and reads the last report of a job
+    earlier_reports.py  finds the problems in a report without codes
+    own_topics.py       the compacted topics that hold reports and gaps
 """

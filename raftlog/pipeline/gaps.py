@@ -23,8 +23,9 @@ from raftlog.protocol.batches import Compression, Record
 from raftlog.text.display import iso_time
 from raftlog.text.passwords import without_passwords
 
-from .links import Difference, Link
+from .links import Link
 from .own_topics import ensure_topic, has_topic, records_in
+from .problems import Cause, Problem
 
 VERSION: Final = 1
 NAME_CHARS_MAX: Final = 200
@@ -44,10 +45,9 @@ class Gap(msgspec.Struct, frozen=True, kw_only=True):
         """False for the table of a sink, which may have the name of a topic."""
         return self.link.group in (None, SQL_GROUP_PREFIX + self.link.target)
 
-    @property
-    def difference(self) -> Difference:
-        reason = f"a loss was accepted at {iso_time(self.accepted_ms)}: {self.problem}"
-        return Difference(self.link.target, reason)
+    def as_problem(self) -> Problem:
+        detail = f"a loss was accepted at {iso_time(self.accepted_ms)}: {self.problem}"
+        return Problem(Cause.LOSS_ACCEPTED, self.link.target, detail, since_ms=self.accepted_ms)
 
 
 def gaps_topic(link: Link) -> str:

@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final
-
-# The start of the reason for a table that has no topic. Its link has the topic that it would get.
-NOT_CAPTURED: Final = "it is not captured"
 
 
 @dataclass(frozen=True)

@@ -51,7 +51,8 @@ from raftlog.records.identity import Origin
 from .gaps import Gap, read_gaps
 from .holdups import Holdup
 from .links import Link
-from .status import JobStatus, read_statuses
+from .reports import JobStatus
+from .status import read_statuses
 
 # A `copy` is a group whose offsets a mirror has committed.
 GroupKind: TypeAlias = Literal["consumer", "throwaway", "queue", "sink", "sql", "copy", "internal"]
@@ -60,6 +61,10 @@ NAMED_BY_JOB: Final = (JOB_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
 INTERNAL_PREFIXES: Final = (*NAMED_BY_JOB, GAPS_TOPIC_PREFIX, MIRROR_POSITIONS_PREFIX)
 # Readers that pass deletes on commit this. See jobs/query/position.py and jobs/sink/progress.py.
 CAUGHT_UP: Final = re.compile(r'"caught_up_ms":([1-9]\d{0,18})')
+# The reason, the partition and the problem of a mirror topic's stop. See jobs/mirror/losses.py.
+STORED_STOP: Final = re.compile(
+    r"1 (deleted|tombstones|diverged|restored) (\d{1,9}) (.*)", re.DOTALL
+)
 
 
 class Role(NamedTuple):

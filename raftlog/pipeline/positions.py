@@ -69,6 +69,17 @@ class Tail(NamedTuple):
     is_compacted: bool = False  # True if compaction may have removed records there.
 
 
+class Backlog(NamedTuple):
+    """What waits in a partition after a position. This is the one definition of a job's lag."""
+
+    # The offsets up to the high watermark, also behind an open transaction. It is 0 if they are
+    # known to be only markers and aborted records.
+    lag: int = 0
+    first_ms: int | None = None  # The timestamp of the first record.
+    held_at: Offset | None = None  # Set if the next record is in an open transaction.
+    holds_others: bool = False  # True if finished writes wait behind that transaction.
+
+
 class Source(NamedTuple):
     """What is known about the partition of a position."""
 
@@ -84,6 +95,7 @@ class Source(NamedTuple):
     is_unread_compacted: bool = False  # True if compaction has removed unread records.
     size_limit: SizeLimit | None = None
     timers: tuple[Timer, ...] = ()  # Further deletions, in the topic of a captured table.
+    backlog: Backlog = Backlog()
 
 
 class Reason(Enum):

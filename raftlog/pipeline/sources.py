@@ -6,12 +6,11 @@ partition has no leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from raftlog.admin.queries.configs import TOPIC, visible_configs
-from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.log_dirs import replica_sizes
 from raftlog.admin.queries.offsets import (
     EARLIEST,
@@ -22,25 +21,23 @@ from raftlog.admin.queries.offsets import (
     local_starts,
 )
 from raftlog.admin.queries.partitions import grouped, partitions_in
-from raftlog.client.brokers import Brokers, Leaders
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_CONFIGS, TopicPartition
-from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.identity import shared_ends
 
+from .backlogs import backlogs_of
 from .positions import Position, Retention, SizeLimit, Source, is_same_topic
 
 CONFIGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms")
-LIMITS: Final = FetchLimits(32 * 1024, 4 * 1024 * 1024, wait_ms=200)
 
 
 def sources_of(
-    brokers: Brokers, positions: Mapping[TopicPartition, Position], *, timed: Collection[str] = ()
+    brokers: Brokers, positions: Mapping[TopicPartition, Position]
 ) -> dict[TopicPartition, Source]:
     """Return the source of each position whose partition answers.
 
     The sources lack `tail` and `is_unread_compacted`, which only the reader itself can find.
-    They have `unread_ms` if their topic has a retention, or is one of `timed`.
     """
     leaders = brokers.leaders({key.topic for key in positions}) if positions else {}
     ends = known_offsets(brokers, list(positions), LATEST, leaders=leaders)
@@ -63,12 +60,10 @@ def sources_of(
         if key not in replaced  # A mirror has its own epochs.
     }
     answers = epoch_ends(brokers, epochs) if epochs else {}
-    expiring = {
-        key: range(max(start, positions[key].offset), ends[key])
-        for key, start in starts.items()
-        if key.topic in timed or Retention.of(configs[key.topic]).records_ms is not None
+    unread = {
+        key: range(max(start, positions[key].offset), ends[key]) for key, start in starts.items()
     }
-    times_ms = _first_times_ms(brokers, expiring, leaders)
+    backlogs = backlogs_of(brokers, unread, leaders)
     limits = size_limits(brokers, ends, lambda topic, name: configs.get(topic, {}).get(name))
     return {
         key: Source(
@@ -80,7 +75,8 @@ def sources_of(
             .get(key.partition),
             epoch_end=end if isinstance(end := answers.get(key), EpochEnd) else None,
             retention=Retention.of(configs[key.topic]),
-            unread_ms=times_ms.get(key),
+            unread_ms=backlogs[key].first_ms,
+            backlog=backlogs[key],
             size_limit=limits.get(key),
         )
         for key, start in starts.items()
@@ -114,27 +110,3 @@ def size_limits(
         for key, leader in leaders.items()
         if (size_bytes := sizes.get((leader, *key))) and starts[key] < ends[key]
     }
-
-
-def _first_times_ms(
-    brokers: Brokers, unread: Mapping[TopicPartition, range], leaders: Leaders
-) -> dict[TopicPartition, int | None]:
-    """Return the timestamps of the first committed records. Markers are no records."""
-    times_ms = {}
-    wanted = {key: each.start for key, each in unread.items() if each}
-    asked: dict[TopicPartition, int] = {}
-    while wanted and wanted != asked:
-        asked, wanted = wanted, {}
-        answers = fetch_partitions(
-            brokers, asked, LIMITS, retry_s=0, leaders=leaders, is_committed=True
-        )
-        for key, fetched in answers.items():
-            if isinstance(fetched, ClientError):
-                continue
-            batches = Batches(key, fetched.data, asked[key], aborted=fetched.aborted)
-            with suppress(ClientError):  # A damaged batch has no time.
-                if record := next(iter(batches.checked()), None):
-                    times_ms[key] = record.timestamp_ms
-                elif batches.offset < unread[key].stop:
-                    wanted[key] = batches.offset
-    return times_ms

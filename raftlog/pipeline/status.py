@@ -1,10 +1,10 @@
 """Writes and reads the status of jobs in the cluster.
 
 Each job has a compacted topic with one partition. Its status is the last record with the key
-`status`: a JSON object with a `version` and the fields of `JobStatus`, except the name and the
-time. Later releases may add fields, and records with other keys. They raise the version only if
-this reader would misunderstand the record. The state `differs` is stored as `retrying` with the
-field `differs`, because earlier releases skip a record with an unknown state.
+`status`: a JSON object with a `version` and the fields of `JobStatus`, except the name, the time
+and the health. Later releases may add fields, and records with other keys. They raise the version
+only if this reader would misunderstand the record. The state `differs` is stored as `retrying` with
+the field `differs`, because earlier releases skip a record with an unknown state.
 
 The time of a report is the record's. The broker sets it, so the job's own clock does not matter.
 """
@@ -17,9 +17,11 @@ import re
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from itertools import accumulate
-from typing import Any, Final, Literal, TypeAlias, get_args
+from typing import Any, Final, TypeVar, get_args
+
+import msgspec
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import LATEST, known_offsets
@@ -31,73 +33,24 @@ from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record, iterate_batches
 from raftlog.text.passwords import without_passwords
 
+from .earlier_reports import earlier_alerts, earlier_problems
 from .links import Destination, Difference, Link
 from .own_topics import ensure_topic, has_topic, records_in
+from .problems import Cause, Form, Problem, explains_state, form_of
+from .reports import LIVE_STATES, JobState, JobStatus, Run
 
-JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
+T = TypeVar("T")
 
 VERSION: Final = 1
 KEY: Final = b"status"
 REPORT_INTERVAL_S: Final = 10.0
 DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the topic changes.
-# A job keeps these states even if its last report is old. It does not become `dead`.
-FINAL_STATES: Final = ("stopped", "ended")
-LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
 LIMITS: Final = FetchLimits(256 * 1024, 8 * 1024 * 1024)
 LINKS_BYTES_MAX: Final = 500_000  # A report must fit into a record.
 PLAIN_BYTES_MAX: Final = 4096  # A longer report is compressed.
 UNKNOWN: Final = "unknown"
 WRONG_CLOCK: Final = "its report is from the future: this machine's or a broker's clock is wrong"
-# Reports of earlier releases have no `alerts`. These words identify them among the warnings.
-EARLIER_ALERTS: Final = re.compile(r"(is|are) not copied|are held back|^no topic ")
-
-
-@dataclass(frozen=True, kw_only=True)
-class JobStatus:
-    """The last report of a job. A value that is None is not known.
-
-    Only the state `running` is healthy. A job is `retrying` after an error, `stuck` if it lags and
-    makes no progress, and `stopped` at a possible loss. It is `dead` if it has stopped reporting,
-    and `ended` if it has finished or was asked to stop. It `differs` if it works, but a table is
-    not equal to its source. `differences` has those tables, in any state. `alerts` are the
-    `warnings` that need action, because something is not copied or may soon be lost.
-
-    A job without a readable report is `dead`, and its `reported_ms` is 0.
-    """
-
-    name: str
-    kind: str
-    state: JobState
-    host: str
-    reported_ms: int
-    lag_records: int | None = None
-    lag_s: float | None = None
-    retention_left_s: float | None = None
-    last_error: str | None = None
-    warnings: tuple[str, ...] = ()
-    # What the slot of a capture kept on the database's disk when it last looked.
-    retained_wal_bytes: int | None = None
-    differences: tuple[Difference, ...] = ()
-    destination: Destination | None = None  # Only a sink has one.
-    # The groups on the target of a mirror are as they were on its source this long ago.
-    moment_age_s: float | None = None
-    links: tuple[Link, ...] = ()  # What it reads and writes.
-    alerts: tuple[str, ...] = ()
-    origin: str | None = None  # The database of a capture, or the source cluster of a mirror.
-    query: str | None = None  # Without its strings and comments, which may have secrets.
-    target: str | None = None  # A sink's place with `${NAME}`, if it has variables.
-
-
-def with_variable_names(job: JobStatus, text: str) -> str:
-    """Replace a sink's place in a text with `target`. Only `jobs verify` needs the real one."""
-    if job.destination is None or job.target is None:
-        return text
-    place = job.destination.place.removeprefix("file://").rstrip("/")
-    target = job.target.rstrip("/")
-    # The place /shop is only the start of /shop/shop.orders, and no part of /shopping.
-    whole_place = rf"(?<![\w./}}-])(?:file://)?{re.escape(place)}(?![A-Za-z0-9])"
-    return re.sub(whole_place, lambda _found: target, text) if place else text
 
 
 def job_topic(name: str) -> str:
@@ -188,26 +141,32 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
         status = replace(status, moment_age_s=status.moment_age_s + max(age_s, 0))
     if abs(age_s) <= DEAD_AFTER_S:
         return status
-    warnings = status.warnings
-    if age_s < 0:
-        # Such a report would otherwise look fresh for as long as the clocks differ.
-        warnings += (WRONG_CLOCK,)
+    if status.state in LIVE_STATES:
+        # A report from the future would otherwise look fresh for as long as the clocks differ.
+        silence = Problem(Cause.DEAD if age_s > 0 else Cause.WRONG_CLOCK)
+        lasting = (each for each in status.problems if not explains_state(each))
+        problems = (replace(silence, since_ms=status.reported_ms), *lasting)
+        status = replace(status, state="dead", problems=problems)
     left_s = status.retention_left_s
     return replace(
-        status,
-        state=status.state if status.state in FINAL_STATES else "dead",
+        _without_alerts(status),
         lag_records=None,
         lag_s=None,
         moment_age_s=None if age_s < 0 else status.moment_age_s,
         retention_left_s=None if left_s is None or age_s < 0 else max(left_s - age_s, 0),
-        warnings=warnings,
-        alerts=(),
+        warnings=status.warnings + ((WRONG_CLOCK,) if age_s < 0 else ()),
     )
+
+
+def _without_alerts(status: JobStatus) -> JobStatus:
+    """Only a job that runs can tell whether its alerts still hold."""
+    problems = tuple(each for each in status.problems if form_of(each) is not Form.ALERT)
+    return replace(status, alerts=(), problems=problems)
 
 
 def encode(status: JobStatus) -> bytes:
     fields = asdict(status)
-    del fields["name"], fields["reported_ms"]
+    del fields["name"], fields["reported_ms"], fields["health"]
     if status.state == "differs":
         fields |= {"state": "retrying", "differs": True}
     return json.dumps({"version": VERSION, **fields}).encode()
@@ -226,8 +185,8 @@ def decode(name: str, record: Record) -> JobStatus | None:
     lag_records = _number(fields.get("lag_records"))
     wal_bytes = _number(fields.get("retained_wal_bytes"))
     warnings = _texts(fields.get("warnings"))
-    alerts = _texts(fields.get("alerts", list(filter(EARLIER_ALERTS.search, warnings))))
-    return JobStatus(
+    alerts = _texts(fields.get("alerts", earlier_alerts(warnings)))
+    status = JobStatus(
         name=name,
         kind=_text(fields.get("kind")) or UNKNOWN,
         state="differs" if fields.get("differs") is True else fields["state"],
@@ -239,7 +198,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
         retention_left_s=_number(fields.get("retention_left_s")),
         last_error=_text(fields.get("last_error")),
         warnings=warnings,
-        alerts=alerts if fields["state"] in LIVE_STATES else (),
+        alerts=alerts,
         retained_wal_bytes=None if wal_bytes is None else int(wal_bytes),
         differences=_differences(fields.get("differences")),
         destination=_destination(fields.get("destination")),
@@ -247,7 +206,21 @@ def decode(name: str, record: Record) -> JobStatus | None:
         origin=_text(fields.get("origin")),
         query=_text(fields.get("query")),
         target=_text(fields.get("target")),
+        last_error_ms=int(_number(fields.get("last_error_ms")) or 0) or None,
+        run=_converted(fields.get("run"), Run) or Run(),
     )
+    # The texts also stand in for the codes of a later release.
+    problems = _converted(fields.get("problems"), tuple[Problem, ...]) or earlier_problems(status)
+    status = replace(status, problems=tuple(problems))
+    return status if status.state in LIVE_STATES else _without_alerts(status)
+
+
+def _converted(value: Any, kind: type[T]) -> T | None:
+    """Return None for a value of another type. The way through JSON refuses surrogates and NaN."""
+    try:
+        return msgspec.json.decode(msgspec.json.encode(value), type=kind)
+    except (ValueError, msgspec.MsgspecError, RecursionError):
+        return None
 
 
 def _links(value: Any) -> tuple[Link, ...]:

@@ -23,7 +23,8 @@ from raftlog.client.session import Session
 from raftlog.ids import SINK_MARK, SQL_MARK, TopicPartition
 from raftlog.local.processes import raftlog_command
 from raftlog.pipeline.links import Link
-from raftlog.pipeline.status import JobStatus, StatusWriter
+from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import StatusWriter
 from raftlog.testing import Cluster
 
 TABLES = [f"shop.public.t{number}" for number in range(200)]

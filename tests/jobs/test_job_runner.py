@@ -15,7 +15,8 @@ from raftlog.jobs.runtime import health, runner
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.rights import reporting_problems
 from raftlog.jobs.runtime.work import OnReport, PossibleLoss, Task, Work, WorkReport
-from raftlog.pipeline.status import JobStatus, read_status
+from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import read_status
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

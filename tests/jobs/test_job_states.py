@@ -19,7 +19,8 @@ from raftlog.jobs.runtime.work import Difference, WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.pipeline import status
 from raftlog.pipeline.assessment import list_jobs
-from raftlog.pipeline.status import JobStatus, StatusWriter, as_seen_at, read_status
+from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import StatusWriter, as_seen_at, read_status
 from raftlog.testing import Cluster
 
 LATE_S = STUCK_AFTER_S + 1

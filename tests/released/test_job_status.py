@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from raftlog.pipeline.status import KEY, JobStatus, decode
+from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import KEY, decode
 from raftlog.protocol.batches import Record
 
 SAMPLES = Path(__file__).with_name("job-status-1")

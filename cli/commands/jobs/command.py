@@ -17,7 +17,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
 from raftlog.pipeline.assessment import list_jobs
-from raftlog.pipeline.status import JobStatus
+from raftlog.pipeline.reports import JobStatus
 from raftlog.system.signals import STOP_SIGNALS
 from raftlog.text.display import duration_text, iso_time, size_text
 

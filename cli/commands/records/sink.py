@@ -196,6 +196,7 @@ def sink(
         check=lambda: _check(session, destination, options_of),
         name=name,
         destination=published(destination),
+        interval_s=interval_s,
     )
 
 

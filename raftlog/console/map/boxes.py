@@ -12,7 +12,7 @@ from typing import Final
 from raftlog.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.doctor.findings import Finding, Level
 from raftlog.pipeline.owners import is_bookkeeping
-from raftlog.pipeline.status import JobStatus
+from raftlog.pipeline.reports import JobStatus
 from raftlog.text.display import counted, duration_text
 
 from .survey import Survey

@@ -15,7 +15,7 @@ from raftlog.doctor.findings import Finding
 from raftlog.doctor.job_description import permitted_jobs, problems_of
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.owners import Pipeline, Role
-from raftlog.pipeline.status import JobStatus
+from raftlog.pipeline.reports import JobStatus
 
 from ..cluster import PAUSE_FACTOR, Cluster
 from ..rates import GAP_S, growth

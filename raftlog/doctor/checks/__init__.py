@@ -16,6 +16,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     power.py          what a power cut would cost, and groups beyond the end of a log
     queues.py         dead letters, and jobs of share groups that are late
     jobs.py           jobs that do not work, or that retention will soon overtake
+    job_fixes.py      the commands that fix each problem of a job
     erasure.py        what captures will delete from their topics, and what remains there
     schemas.py        the permissions of the schema registry
     clocks.py         clocks that differ
@@ -135,7 +136,8 @@ def examine(facts: Facts, *, ignored: Collection[str] = ()) -> list[Finding]:
         if any(getattr(facts, need) is None for need in check.needs):
             continue
         found += [
-            replace(with_archive_first(facts, finding), check=name) for finding in check.find(facts)
+            replace(with_archive_first(facts, finding), check=name, code=finding.code or name)
+            for finding in check.find(facts)
         ]
     return sorted(found, key=lambda each: (each.level is not Level.PROBLEM, not each.is_cause))
 

@@ -8,7 +8,7 @@ from typing import Final, Literal
 from raftlog.admin.queries.partitions import partitions_text
 from raftlog.grouping import grouped
 from raftlog.ids import MIRROR_SOURCE_CONFIG, TRANSACTION_STATE_TOPIC
-from raftlog.pipeline.assessment import NIGHTLY_PAUSE_MS_MAX
+from raftlog.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipeline.positions import DELETE_RETENTION_MS_DEFAULT, Reason, is_near
 from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from typing import Final
 
 from raftlog.admin.queries.groups import BY_NAME_VERSION_MAX, NO_GENERATION
+from raftlog.admin.queries.rights import lacking_rights, missing_operations
 from raftlog.admin.queries.topics import create_if_missing
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import (
@@ -173,7 +173,7 @@ class _Checks:
                 return
             request = {"include_cluster_authorized_operations": True}
             answer = self._target.ask(ApiKey.DESCRIBE_CLUSTER, request)
-        if _missing(answer.cluster_authorized_operations, [Operation.ALTER]):
+        if missing_operations(answer.cluster_authorized_operations, [Operation.ALTER]):
             yield "target: the user lacks Alter on the cluster, which --acls needs"
 
     def _schemas(self) -> Iterator[str]:
@@ -227,26 +227,3 @@ def _may_commit(brokers: Brokers, group: GroupId) -> bool:
     }
     (topic,) = brokers.ask(ApiKey.OFFSET_COMMIT, request, version_max=BY_NAME_VERSION_MAX).topics
     return all(each.error_code != Code.GROUP_AUTHORIZATION_FAILED for each in topic.partitions)
-
-
-def lacking_rights(
-    brokers: Brokers, topics: Collection[TopicName], needed: Sequence[Operation]
-) -> dict[TopicName, str]:
-    """Describe the missing rights of each topic that has any. The topics need not exist."""
-    if not topics:
-        return {}
-    request = metadata_request(sorted(topics)) | {"include_topic_authorized_operations": True}
-    found = {}
-    for topic in brokers.retry(lambda: brokers.ask(ApiKey.METADATA, request)).topics:
-        is_hidden = topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED
-        granted = 0 if is_hidden else getattr(topic, "topic_authorized_operations", -1)
-        if missing := _missing(granted, needed):
-            found[topic.name] = f"the user lacks {', '.join(missing)} on the topic {topic.name}"
-    return found
-
-
-def _missing(granted: int, needed: Iterable[Operation]) -> list[str]:
-    """Return the needed operations that the bit set `granted` lacks. Negative means unknown."""
-    if granted < 0:
-        return []
-    return [each.name.title().replace("_", "") for each in needed if not granted & 1 << each]

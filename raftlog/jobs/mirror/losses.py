@@ -5,15 +5,12 @@ The target stores a stop as the text `1 REASON PARTITION PROBLEM`, where 1 is th
 
 from __future__ import annotations
 
-import re
 from enum import StrEnum
-from typing import Final
 
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.owners import STORED_STOP
 from raftlog.text.shell import shell_command, with_options
-
-STORED: Final = re.compile(r"1 (deleted|tombstones|diverged|restored) (\d{1,9}) (.*)", re.DOTALL)
 
 
 class Reason(StrEnum):
@@ -40,7 +37,7 @@ class Stop(PossibleLoss):
         """Return None for an empty text. Any other text is a stop."""
         if not text:
             return None
-        if found := STORED.fullmatch(text):
+        if found := STORED_STOP.fullmatch(text):
             return cls(Reason(found[1]), int(found[2]), found[3])
         return cls(Reason.UNKNOWN, 0, f"the target has a stop of an unknown kind: {text}")
 

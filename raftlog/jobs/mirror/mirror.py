@@ -24,6 +24,7 @@ from functools import partial
 from typing import Final
 
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
+from raftlog.admin.queries.rights import lacking_rights
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Transient
 from raftlog.client.lookups import EARLIEST, LATEST
@@ -40,7 +41,6 @@ from raftlog.records.fetching.leaders import DOUBT_S
 from raftlog.records.sending.expiry import expiry_configs
 from raftlog.text.display import offsets_text
 
-from .checks import lacking_rights
 from .copier import Copier
 from .differences import other_settings, positions_left_out
 from .followers import Followers

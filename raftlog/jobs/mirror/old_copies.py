@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from raftlog.admin.queries.rights import lacking_rights
 from raftlog.admin.queries.topics import delete_topic_by_id
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized
@@ -23,7 +24,6 @@ from raftlog.protocol.acls import WILDCARD, Operation, ResourceType
 from raftlog.records.identity import Origin
 
 from .acls import rules_of
-from .checks import lacking_rights
 from .losses import Reason, Stop
 from .options import MirrorOptions
 from .same_offsets import end_offsets

@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from raftlog.jobs.runtime.work import Difference
 from raftlog.pipeline.positions import Retention
+from raftlog.pipeline.problems import Problem
 from raftlog.tables.columns import HEADERS, KEY, TIMESTAMP, TOMBSTONE
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Output:
     """
 
     is_view = False  # A view sets it before `start`.
-    differences: Sequence[Difference] = ()
+    problems: Sequence[Problem] = ()
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()
     retention = Retention()  # The source's retention at the last start.
@@ -104,7 +104,7 @@ class Output:
         raise NotImplementedError
 
     def refresh(self) -> None:
-        """Update `differences`. It is called between steps, and also while there are none."""
+        """Update `problems`. It is called between steps, and also while there are none."""
 
     def close(self) -> None:
         """Free the connections."""

@@ -12,7 +12,7 @@ from contextlib import closing
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
-from raftlog.jobs.runtime.work import Difference
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.reading.reader import Events
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.tables.client import TableClient
@@ -45,7 +45,7 @@ class SetAside:
         self._counted: object = None  # The topic's id and first offsets at the last count.
 
     @property
-    def differences(self) -> list[Difference]:
+    def problems(self) -> list[Problem]:
         if not self._count:
             return []
         place, _, why = self._last_reason.partition(": ")
@@ -54,7 +54,7 @@ class SetAside:
             f"{place}: {without_values(why)}. Its header {REASON_HEADER} has the details. "
             f"`{shell_command('raftlog', 'topics', 'delete', self.topic)}` ends this state"
         )
-        return [Difference(self._target, reason)]
+        return [Problem(Cause.BAD_RECORDS, self._target, reason, {"records": self._count})]
 
     def begin(self, run: str) -> None:
         """Count the records of this run of the query."""

@@ -18,13 +18,13 @@ import pyarrow as pa
 from raftlog.client.errors import NotAuthorized
 from raftlog.jobs.runtime.retries import Retries, pause
 from raftlog.jobs.runtime.work import (
-    Difference,
     Link,
     OnReport,
     PossiblyStale,
     Stopped,
     WorkReport,
 )
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import last_records_of
@@ -151,17 +151,17 @@ class ContinuousQuery:
 
     def _report(self) -> WorkReport:
         target = self._options.target
-        differences = list(self._output.differences)
-        problems = list(self._lookups.problems) if self._lookups else []
+        problems = list(self._output.problems)
+        reasons = list(self._lookups.problems) if self._lookups else []
         if self._view and self._view.problem:
-            problems.append(self._view.problem)
-        differences += [Difference(target, problem) for problem in problems if target]
+            reasons.append(self._view.problem)
+        problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
         return WorkReport(
             copied_count=self._read_count,
-            lag_records=None if self._retries.error else self._lag,
+            lag_records=None if self._retries.failure else self._lag,
             lag_s=None if self._done_s is None else time.monotonic() - self._done_s,
-            error=self._retries.error,
-            differences=tuple(differences),
+            failure=self._retries.failure,
+            problems=tuple(problems),
             links=self._links(target) if target else (),
         )
 

@@ -166,7 +166,7 @@ class Target(Output):
         self._windows = WindowRows(self._events.warn)
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
-        self.differences = self._set_aside.differences
+        self.problems = self._set_aside.problems
         return position
 
     # --- rows that do not match the offsets ---
@@ -339,7 +339,7 @@ class Target(Output):
         self._has_claimed = True
         if bad:
             self._set_aside.note_commit(bad)
-        self.differences = self._set_aside.differences
+        self.problems = self._set_aside.problems
 
     def _write(self, rows: list[Record], bad: Sequence[BadRecord], position: Position) -> None:
         oldest_ms = min((row.timestamp_ms for row in rows if row.timestamp_ms > 0), default=0)
@@ -368,7 +368,7 @@ class Target(Output):
                 produce(topic, value, key, partition, timestamp=time_ms, headers=[*own, *headers])
 
     def refresh(self) -> None:
-        if self.differences and time.monotonic() >= self._refresh_s:
+        if self.problems and time.monotonic() >= self._refresh_s:
             self._refresh_s = time.monotonic() + REFRESH_S
             self._set_aside.refresh()
-            self.differences = self._set_aside.differences
+            self.problems = self._set_aside.problems

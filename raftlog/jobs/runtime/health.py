@@ -6,15 +6,16 @@ the states `retrying` and `stuck`, so work that fails after each start does not 
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Final
 
-from raftlog.pipeline.status import JobState
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import STUCK_AFTER_S, JobState
 from raftlog.text.display import duration_text
 
 from .work import Link, WorkReport
 
-STUCK_AFTER_S: Final = 120.0
 # The lag counts as unknown if the last report is older than this.
 FRESH_S: Final = 30.0
 
@@ -30,9 +31,15 @@ class Health:
         self._report = WorkReport()
         self._reported_s = now_s
         self._progress_s = now_s
-        self._last_error: str | None = None
+        self._staged_s = -math.inf
+        self._last_failure: Problem | None = None
+        self.failed_s: float | None = None  # When the last failure was noted.
         self._is_failing = False
         self._has_ended = False
+
+    @property
+    def _last_error(self) -> str | None:
+        return None if self._last_failure is None else self._last_failure.detail
 
     def note_report(self, report: WorkReport, *, now_s: float) -> None:
         has_delivered = report.copied_count > self._report.copied_count
@@ -41,8 +48,11 @@ class Health:
             self._is_failing = False
         elif report.staged_count > self._report.staged_count:
             self._progress_s = now_s
-        if report.error is not None:
-            self._last_error = report.error
+        if report.staged_count > self._report.staged_count:
+            self._staged_s = now_s
+        if report.failure is not None:
+            self._last_failure = report.failure
+            self.failed_s = now_s
             self._is_failing = True
         if report.retained_wal_bytes is not None:
             self.retained_wal_bytes = report.retained_wal_bytes
@@ -54,17 +64,20 @@ class Health:
         self._report = report
         self._reported_s = now_s
 
-    def note_failure(self, error: str, *, now_s: float) -> None:
+    def note_failure(self, failure: Problem, *, now_s: float) -> None:
         """An attempt has failed. The next one counts its records from zero."""
         self._report = self._lasting()
         self._reported_s = now_s
-        self._last_error = error
+        self._last_failure = failure
+        self.failed_s = now_s
         self._is_failing = True
 
     def note_loss(self, error: str) -> None:
         # The error may only sum up the losses that the work has reported.
-        losses = tuple(dict.fromkeys((error, *self._report.losses)))
-        self._report = WorkReport(losses=losses, differences=self._report.differences)
+        problems = self._report.problems
+        if error not in self._report.losses:
+            problems = (Problem(Cause.POSSIBLE_LOSS, detail=error), *problems)
+        self._report = WorkReport(problems=problems)
 
     def note_end(self) -> None:
         self._report = self._lasting()
@@ -73,7 +86,9 @@ class Health:
     def _lasting(self) -> WorkReport:
         """Return the part of the last report that stays true after the work has ended."""
         last = self._report
-        return WorkReport(losses=last.losses, warnings=last.warnings, differences=last.differences)
+        return WorkReport(
+            problems=last.problems, notes=last.notes, ended_sources=last.ended_sources
+        )
 
     def state(self, *, now_s: float) -> tuple[JobState, str | None]:
         """Return the state, and the last error."""
@@ -94,6 +109,10 @@ class Health:
         """Return the last report, without the lag if it is out of date. The margin counts down."""
         left_s = None if self._overtaken_s is None else max(self._overtaken_s - now_s, 0)
         report = replace(self._report, retention_left_s=left_s)
+        if self.state(now_s=now_s)[0] == "retrying":
+            report = replace(report, failure=self._last_failure)
+        if now_s - self._staged_s <= STUCK_AFTER_S:
+            report = replace(report, busy_sources=tuple(link.source for link in self.links))
         if now_s - self._reported_s <= FRESH_S:
             return report
         return replace(report, lag_records=None, lag_s=None, moment_age_s=None)

@@ -22,7 +22,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.pipeline.assessment import list_jobs
-from raftlog.pipeline.status import JobState, JobStatus
+from raftlog.pipeline.reports import JobState, JobStatus
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 SILENT_S_MAX: Final = 2.0  # Scrapes are answered in turn, so a silent client must not hold them up.

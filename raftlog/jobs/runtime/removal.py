@@ -11,7 +11,8 @@ from raftlog.client.errors import ClientError, NotAuthorized, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.pipeline.owners import Pipeline
-from raftlog.pipeline.status import LIVE_STATES, job_topic, read_status
+from raftlog.pipeline.reports import LIVE_STATES
+from raftlog.pipeline.status import job_topic, read_status
 from raftlog.text.shell import shell_command
 
 

@@ -24,7 +24,9 @@ from raftlog.client.errors import (
     Transient,
     Unreachable,
 )
+from raftlog.pipeline.problems import Problem
 
+from .failures import failure_of
 from .work import Fenced, PossibleLoss, PossiblyStale, Stopped
 from .writer import LASTING_CODES
 
@@ -65,7 +67,7 @@ class Retries:
         self.note_progress()
 
     def note_progress(self) -> None:
-        self.error: str | None = None  # The last one.
+        self.failure: Problem | None = None  # The last error.
         self._since_s: float | None = None
         self._stale_since_s: float | None = None
         self._backoff = Backoff(first_ms=PAUSE_MS_FIRST, max_ms=PAUSE_MS_MAX)
@@ -73,7 +75,7 @@ class Retries:
     def pause_after(self, error: Exception) -> float | None:
         """Note an error. Return the seconds until the next attempt, or None to give up."""
         now_s = time.monotonic()
-        self.error = str(error)
+        self.failure = failure_of(error)
         self._since_s = self._since_s or now_s
         if isinstance(error, PossiblyStale | NotFound):
             self._stale_since_s = self._stale_since_s or now_s
@@ -108,7 +110,7 @@ class Retries:
                     return result
                 continue
             except ClientError as error:
-                is_first = self.error is None
+                is_first = self.failure is None
                 if (pause_s := self.pause_after(error)) is None:
                     raise
                 if is_first:

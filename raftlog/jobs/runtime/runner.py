@@ -17,23 +17,24 @@ from typing import Final
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import LIVE_STATES, JobState, JobStatus, Run, with_problems
 from raftlog.pipeline.status import (
-    LIVE_STATES,
     REPORT_INTERVAL_S,
     UNKNOWN,
-    JobState,
-    JobStatus,
     StatusWriter,
     has_job_topic,
     read_status,
 )
+from raftlog.pipeline.waits import WaitWatch
 
+from .failures import failure_of
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction, without_strings
 from .retries import Retries
 from .standby import SESSION_S, Election
-from .work import Alert, Destination, Difference, OnReport, PossibleLoss, Stopped, Task, WorkReport
+from .work import Destination, OnReport, PossibleLoss, Stopped, Task, WorkReport
 
 POLL_S: Final = 0.2
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
@@ -42,8 +43,8 @@ CHANGE_INTERVAL_S: Final = 1.0  # A new state is reported early, but not more of
 TEXT_CHARS_MAX: Final = 2000
 WARNINGS_MAX: Final = 20
 # A status must fit into a record, also if all tables of a large database differ.
-DIFFERENCES_MAX: Final = 500
-DIFFERENCES_CHARS_MAX: Final = 60_000
+PROBLEMS_MAX: Final = 500
+PROBLEMS_CHARS_MAX: Final = 60_000
 
 
 def run_job(
@@ -142,7 +143,7 @@ class _Worker(_Observed):
         super().__init__()
         if crash is not None:
             self.has_begun = True
-            self.health.note_failure(crash, now_s=time.monotonic())
+            self.health.note_failure(Problem(Cause.CRASHED, detail=crash), now_s=time.monotonic())
         self._task = task
         self._log = log
         self._retries = Retries(is_persistent=True)
@@ -165,7 +166,7 @@ class _Worker(_Observed):
 
     def _note_failure(self, error: ClientError) -> None:
         with self.lock:
-            self.health.note_failure(str(error), now_s=time.monotonic())
+            self.health.note_failure(failure_of(error), now_s=time.monotonic())
         self.has_begun = True
 
     def _attempt(self) -> bool:
@@ -178,7 +179,7 @@ class _Worker(_Observed):
             with self.lock:
                 self.health.note_loss(str(error))
         except (ClientError, RaftlogError, OSError) as error:
-            raise ClientError(str(error)) from None
+            raise ClientError(str(error)) from error
         except BaseException as error:  # A panic of a Rust library is not an Exception.
             self._log(traceback.format_exc())
             raise ClientError(f"unexpected {type(error).__name__}: {error}") from None
@@ -208,6 +209,7 @@ class _Reporter:
         self._log = log
         self._redact = Redaction(job)
         self._writer = StatusWriter(brokers)
+        self._waits = WaitWatch(brokers)
         self._written_s = time.monotonic()
         self._ticked_s = self._quiet_until_s = self._written_s
         self._written: JobStatus | None = None
@@ -237,7 +239,7 @@ class _Reporter:
         if self._election is not None:
             self._log_change(status)
         try:
-            self._writer.write(status)
+            self._writer.write(self._waits.observed(status))
             self._is_failing = False
         except ClientError as error:
             if not self._is_failing:
@@ -260,36 +262,56 @@ class _Reporter:
             state, error = worker.health.state(now_s=time.monotonic())
             report = worker.health.report(now_s=time.monotonic())
         refusal = None if self._election is None else self._election.refusal
-        warnings = [*filter(None, [refusal]), *report.warnings][:WARNINGS_MAX]
-        return JobStatus(
+        notes = [*filter(None, [refusal]), *report.notes][:WARNINGS_MAX]
+        failures = [report.failure] if report.failure and state == "retrying" else []
+        now_ms = int(time.time() * 1000)
+        failed_s = worker.health.failed_s
+        status = JobStatus(
             name=self._job.name,
             kind=self._job.kind,
             state=state,
             host=socket.gethostname(),
-            reported_ms=int(time.time() * 1000),
+            reported_ms=now_ms,
             lag_records=report.lag_records,
             lag_s=report.lag_s,
             moment_age_s=report.moment_age_s,
             retention_left_s=report.retention_left_s,
             last_error=None if error is None else self._public(error),
-            warnings=tuple(map(self._public, warnings)),
-            alerts=tuple(self._public(each) for each in warnings if isinstance(each, Alert)),
+            warnings=tuple(map(self._public, notes)),
             retained_wal_bytes=worker.health.retained_wal_bytes,
-            differences=self._public_differences(report.differences),
             destination=self._task.destination,
             target=self._redact.target(self._task.destination) if self._task.destination else None,
             origin=self._task.origin and self._public(self._task.origin),
             query=self._task.query and self._redact.query(self._task.query),
             links=worker.health.links,
+            last_error_ms=None
+            if failed_s is None
+            else now_ms - int((time.monotonic() - failed_s) * 1000),
+            run=Run(
+                interval_s=self._task.interval_s,
+                busy_sources=report.busy_sources,
+                ended_sources=report.ended_sources,
+            ),
         )
+        return with_problems(status, self._public_problems([*failures, *report.problems], now_ms))
 
-    def _public_differences(self, differences: Sequence[Difference]) -> tuple[Difference, ...]:
-        kept = differences[:DIFFERENCES_MAX]
-        chars_max = DIFFERENCES_CHARS_MAX // max(len(kept), 1)
-        return tuple(
-            Difference(self._public(each.table), self._public(each.reason)[:chars_max])
-            for each in kept
-        )
+    def _public_problems(self, problems: Sequence[Problem], now_ms: int) -> Iterator[Problem]:
+        """Yield the problems without secrets, each with the time of its first report."""
+        earlier = () if self._written is None else self._written.problems
+        times_ms = {(each.code, each.subject): each.since_ms for each in earlier}
+        kept = problems[:PROBLEMS_MAX]
+        for each in kept:
+            subject = self._public(each.subject)
+            yield Problem(
+                each.code,
+                subject,
+                self._public(each.detail)[: PROBLEMS_CHARS_MAX // len(kept)],
+                {
+                    name: self._public(value) if isinstance(value, str) else value
+                    for name, value in each.figures.items()
+                },
+                each.since_ms or times_ms.get((each.code, subject), now_ms),
+            )
 
     def _public(self, text: str) -> str:
         return self._redact(without_strings(text, query=self._task.query or ""))[:TEXT_CHARS_MAX]

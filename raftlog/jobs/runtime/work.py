@@ -13,6 +13,7 @@ from raftlog.pipeline.links import Destination as Destination
 from raftlog.pipeline.links import Difference as Difference
 from raftlog.pipeline.links import Link as Link
 from raftlog.pipeline.positions import Loss
+from raftlog.pipeline.problems import Cause, Form, Problem, details_in, differences_in
 
 
 class PossibleLoss(ClientError):
@@ -35,10 +36,6 @@ class Stopped(Exception):
     """The caller has asked the work to stop."""
 
 
-class Alert(str):
-    """A warning that needs action, because something is not copied or may soon be lost."""
-
-
 def stop_at(loss: Loss, advice: str) -> PossibleLoss:
     """Return the error that stops a job. It is first retried if the broker may be stale."""
     kind = PossiblyTruncated if loss.may_be_stale else PossibleLoss
@@ -58,15 +55,33 @@ class WorkReport:
     # The WAL that the slot of a capture keeps on the database's disk.
     retained_wal_bytes: int | None = None
     is_idle: bool = False  # True if it holds back the lagging records on purpose, to commit later.
-    error: str | None = None  # What is failing at the moment. It is retried.
-    # Parts of the work that have stopped at a possible loss. A mirror's must name their topics, in
-    # a form that `_has_stopped` in pipeline/assessment.py knows.
-    losses: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()  # Each is only a note, unless it is an `Alert`.
-    # Each report has all that hold now. The work finds them again after a restart.
-    differences: tuple[Difference, ...] = ()
+    failure: Problem | None = None  # What is failing at the moment. It is retried.
+    # Each report has all that hold now. The work finds them again after a restart. The subject of
+    # a POSSIBLE_LOSS is the source that has stopped, if the others continue.
+    problems: tuple[Problem, ...] = ()
+    notes: tuple[str, ...] = ()  # What is worth knowing, but needs no action.
     links: tuple[Link, ...] = ()  # Also those of parts that have stopped.
     staged_count: int = 0  # The records that wait on the disk for one large commit.
+    # These explain why a position does not move. A busy source waits for its turn, or for a large
+    # commit, so the job's health is unknown. An ended one has only records that nobody needs.
+    busy_sources: tuple[str, ...] = ()
+    ended_sources: tuple[str, ...] = ()
+
+    @property
+    def error(self) -> str | None:
+        return None if self.failure is None else self.failure.detail
+
+    @property
+    def losses(self) -> tuple[str, ...]:
+        return tuple(each.detail for each in self.problems if each.code is Cause.POSSIBLE_LOSS)
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        return self.notes + details_in(self.problems, Form.ALERT, Form.WARNING)
+
+    @property
+    def differences(self) -> tuple[Difference, ...]:
+        return differences_in(self.problems)
 
 
 OnReport: TypeAlias = Callable[[WorkReport], object]
@@ -96,5 +111,6 @@ class Task:
     destination: Destination | None = None  # A sink has one, for its status.
     origin: str | None = None  # The address of the source of a capture or a mirror, without login.
     query: str | None = None
+    interval_s: float = 0  # For how long it may hold records back before it commits them.
     # False for a capture. It has delivered all changes, and the sinks after it must still run.
     fails_if_different: bool = True

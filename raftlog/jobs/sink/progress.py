@@ -10,7 +10,8 @@ from typing import Final
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import SINK_MARK
-from raftlog.jobs.runtime.work import Difference, Link, OnReport, WorkReport
+from raftlog.jobs.runtime.work import Link, OnReport, WorkReport
+from raftlog.pipeline.problems import Problem
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Topic
 from raftlog.text.shell import shell_command
@@ -29,7 +30,7 @@ class Progress:
         self.on_report: OnReport = lambda _report: None
         self.copied_count = 0
         self.staged_count = 0
-        self.error: str | None = None  # The error that is being retried.
+        self.failure: Problem | None = None  # The error that is being retried.
         self.is_idle = False  # True between a successful step and the next step.
         self.read_s: float | None = None  # All that the topic had then is buffered or committed.
         self.delivered_s: float | None = None  # All that the topic had then is committed.
@@ -45,7 +46,7 @@ class Progress:
 
     def lag_records(self, state: State | None, retained: Offsets) -> int | None:
         """Return the number of retained offsets that a table lacks, or None if that is unknown."""
-        if self.error is not None:
+        if self.failure is not None:
             return None
         if state is None:
             return 0 if self.is_idle else None
@@ -60,8 +61,10 @@ class Progress:
         self,
         state: State | None,
         lag_records: int | None,
-        warnings: Iterable[str],
-        differences: Iterable[Difference],
+        notes: Iterable[str],
+        problems: Iterable[Problem],
+        *,
+        has_source_ended: bool = False,
     ) -> None:
         now_s = time.monotonic()
         self._due_s = now_s + REPORT_INTERVAL_S
@@ -76,9 +79,10 @@ class Progress:
                 lag_records=lag_records,
                 lag_s=None if self.delivered_s is None else now_s - self.delivered_s,
                 is_idle=self.is_idle,
-                error=self.error,
-                warnings=tuple(warnings),
-                differences=tuple(differences),
+                failure=self.failure,
+                notes=tuple(notes),
+                problems=tuple(problems),
+                ended_sources=(self.link.source,) if has_source_ended else (),
                 links=(self.link,),
             )
         )

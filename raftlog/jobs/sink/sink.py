@@ -13,15 +13,17 @@ and commits if a commit is due. These parts do the work:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
 from threading import Semaphore
 from typing import Final
 
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Difference, OnReport, Stopped
+from raftlog.jobs.runtime.work import OnReport, Stopped
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import count_of
 from raftlog.tables.versions import VersionsWarning
@@ -139,7 +141,7 @@ class Sink:
             with self._cursor.open():
                 while self._step():
                     self._retries.note_progress()
-                    self.output.progress.error = None
+                    self.output.progress.failure = None
                     self.output.progress.is_idle = True
                     self._report_lag()
                     if self.output.options.until_end:
@@ -156,7 +158,7 @@ class Sink:
         return None
 
     def _before_retry(self, error: ClientError) -> None:
-        self.output.progress.error = str(error)
+        self.output.progress.failure = failure_of(error)
         self._cursor.is_checked = False  # The cluster may come back with other logs.
         with suppress(Overtaken, Unreachable):
             self.output.commit()
@@ -310,10 +312,16 @@ class Sink:
             if self.output.is_loaded
             else None
         )
-        if (copy := self._copy) is None:
-            progress.report(store.state, lag, (), ())
-        else:
-            differences = (Difference(store.place, each) for each in copy.reasons())
-            progress.report(
-                store.state, 0 if lag and copy.has_ended else lag, copy.warnings(), differences
-            )
+        has_ended = self._copy is not None and self._copy.has_ended
+        progress.report(
+            store.state,
+            0 if lag and has_ended else lag,
+            self._copy.warnings() if self._copy else (),
+            self._problems(),
+            has_source_ended=has_ended,
+        )
+
+    def _problems(self) -> Iterator[Problem]:
+        if self._copy:
+            for reason in self._copy.reasons():
+                yield Problem(Cause.DIFFERS, self.output.store.place, reason)

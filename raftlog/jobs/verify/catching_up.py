@@ -11,7 +11,8 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.jobs.capture.pgoutput import Lsn
 from raftlog.jobs.runtime.removal import is_running
-from raftlog.pipeline.status import JobStatus, read_status
+from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import read_status
 from raftlog.tables.client import TableClient
 from raftlog.text.display import duration_text
 

@@ -42,7 +42,7 @@ from raftlog.doctor.findings import Level, listed
 from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
 from raftlog.jobs.runtime.work import Difference
-from raftlog.pipeline.status import JobStatus
+from raftlog.pipeline.reports import JobStatus
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting

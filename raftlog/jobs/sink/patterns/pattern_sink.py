@@ -20,12 +20,11 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.codes import Code
-from raftlog.jobs.runtime.health import STUCK_AFTER_S
 from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import Alert, Difference, Link, OnReport, PossibleLoss, WorkReport
-from raftlog.pipeline.assessment import uncaptured
 from raftlog.pipeline.owners import Pipeline
-from raftlog.pipeline.status import JobStatus
+from raftlog.pipeline.reports import STUCK_AFTER_S, JobStatus
+from raftlog.pipeline.verdict import uncaptured
 from raftlog.tables.client import TableClient
 from raftlog.text.display import counted, duration_text
 

@@ -1,0 +1,130 @@
+"""PURE: the commands that fix each problem of a job.
+
+They are built from the code, the subject and the figures. None is copied from a report, whose
+texts may quote a record. None has a placeholder: without its values, a command is left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftlog.ids import SQL_ERRORS_SUFFIX
+from raftlog.pipeline.gaps import gaps_topic
+from raftlog.pipeline.links import Link
+from raftlog.pipeline.problems import Cause, Problem, explains_state
+from raftlog.pipeline.reports import LIVE_STATES, JobStatus
+from raftlog.records.captured.erasure import has_retention
+from raftlog.text.shell import shell_command, with_options
+
+from ..facts import Facts
+from ..findings import Fix
+from .clients import raise_size, retire
+from .erasure import postpone
+
+# A job that does not run ends these by running again, or by being removed.
+OF_LATE_JOBS: Final = (
+    Cause.POSITION_LOST,
+    Cause.RETENTION_NEAR,
+    Cause.RETENTION_REACHED,
+    Cause.SIZE_NEAR,
+    Cause.DELETES_NEAR,
+    Cause.CHANGES_NEAR,
+    Cause.SLOT_UNREAD,
+)
+
+
+def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
+    fixes = list(_by_cause(facts, job, problem))
+    is_dead = job.state == "dead" and explains_state(problem)
+    if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
+        if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.WRONG_CLOCK):
+            fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))
+        fixes += _retirement(facts, job)
+    return fixes or [Fix("raftlog docs problem-codes", f"explains {problem.code}")]
+
+
+def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    subject = problem.subject
+    match problem.code:
+        case Cause.WRONG_CLOCK:
+            yield Fix("raftlog jobs", "after correcting the clock: shows its state")
+        case Cause.POSSIBLE_LOSS:
+            yield Fix("raftlog docs run-jobs", "says how to continue after a possible loss")
+        case Cause.BAD_RECORDS:
+            yield from _bad_record_fixes(job)
+        case Cause.NEEDS_SNAPSHOT if any(link.source == subject for link in job.links):
+            yield Fix(_jobs("snapshot", job.name, subject), "copies the table again")
+        case Cause.DIFFERS if job.kind == "sql":
+            yield Fix("raftlog docs continuous-sql", "says what to do about records that it lacks")
+        case Cause.DIFFERS | Cause.NOT_CAPTURED:
+            yield Fix("raftlog docs capture", "says how to correct a copy")
+        case Cause.LOSS_ACCEPTED:
+            yield from {gap_fix(gap.link) for gap in facts.gaps if gap.as_problem() == problem}
+        case Cause.INHERITED:
+            yield Fix("raftlog jobs", "shows the job before it: correct that one first")
+        case Cause.OPEN_TRANSACTION:
+            yield _transaction_fix(job, problem)
+        case Cause.SIZE_NEAR if isinstance(size := problem.figures.get("advised_bytes"), int):
+            yield raise_size(subject, size)
+        case Cause.CHANGES_NEAR:
+            yield from postpone(facts, [subject])
+        case Cause.RETENTION_NEAR | Cause.RETENTION_REACHED:
+            yield from _retention_fixes(facts, job)
+        case Cause.SLOT_LARGE:
+            yield Fix("raftlog jobs", "shows its lag")
+        case Cause.DEAD | Cause.SLOT_UNREAD | Cause.POSITION_LOST | Cause.DELETES_NEAR:
+            pass
+        case _ if job.run.file:
+            when = f"on {job.host}: tests its keys, addresses and rights"
+            yield Fix(_jobs("check", job.run.file), when)
+
+
+def _bad_record_fixes(job: JobStatus) -> Iterator[Fix]:
+    if job.kind == "sql" and job.links:
+        topic = job.links[0].target + SQL_ERRORS_SUFFIX
+        yield Fix(shell_command("raftlog", "consume", names=[topic]), "shows the bad records")
+
+
+def _transaction_fix(job: JobStatus, problem: Problem) -> Fix:
+    cluster = ("-b", job.origin) if job.kind == "mirror" and job.origin else ()
+    if owner := problem.figures.get("transactional_id"):
+        abort = shell_command("raftlog", "transactions", "abort", *cluster, names=[str(owner)])
+        return Fix(abort, "only if its producer is gone or hangs: discards that transaction")
+    return Fix(shell_command("raftlog", "transactions", "list", *cluster), "shows the open ones")
+
+
+def _retention_fixes(facts: Facts, job: JobStatus) -> Iterator[Fix]:
+    # The source of a mirror is in another cluster, unless this is the cluster of its runner.
+    topics = {link.source for link in job.links if link.group is not None} | set(job.run.topics)
+    captured = {
+        topic
+        for topic in topics & facts.captured.keys()
+        if not has_retention(facts.captured[topic].configs)
+    }
+    yield from postpone(facts, captured)
+    for topic in sorted(topics - captured):
+        if (kept_ms := int(facts.topic_setting(topic, "retention.ms") or -1)) > 0:
+            options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
+            alter = shell_command("raftlog", "topics", "alter", *options)
+            yield Fix(alter, "keeps records for twice as long")
+
+
+def _retirement(facts: Facts, job: JobStatus) -> Iterator[Fix]:
+    effect = ": drops the slot" if job.kind == "capture" else ""
+    yield Fix(_jobs("remove", job.name), f"only if it will never run again{effect}")
+    groups = [
+        name for name, role in facts.groups.items() if role.job == job.name and role.kind == "sql"
+    ]
+    if groups:
+        yield retire(groups)
+
+
+def gap_fix(link: Link) -> Fix:
+    clear = shell_command("raftlog", "topics", "delete", gaps_topic(link))
+    whose = "all mirrors" if link.group is None else "this copy"
+    return Fix(clear, f"if it may stay as it is: forgets the accepted losses of {whose}")
+
+
+def _jobs(verb: str, *names: str) -> str:
+    return shell_command("raftlog", "jobs", verb, names=names)

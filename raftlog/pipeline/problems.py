@@ -1,0 +1,232 @@
+"""PURE: the problems of jobs as values, and the table of their codes.
+
+Programs decide by a problem's code and figures. Its `detail` is only shown, and never parsed.
+doctor/checks/jobs.py adds the headline and the fixes. Codes are stored and public, so they stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum, StrEnum, auto
+from typing import Final, NamedTuple
+
+from .links import Difference
+
+
+class Level(StrEnum):
+    """A problem does harm now, or will after one more failure.
+
+    A warning will do harm later, or only in some cases.
+    """
+
+    PROBLEM = "problem"
+    WARNING = "warning"
+
+
+class Cause(StrEnum):
+    """The code of a problem. CAUSES explains each."""
+
+    DEAD = "job-dead"
+    CANNOT_START = "job-cannot-start"
+    WRONG_CLOCK = "report-from-future"
+    POSSIBLE_LOSS = "possible-loss"
+    STUCK = "job-stuck"
+
+    ERROR = "job-error"
+    CRASHED = "job-crashed"
+    UNREACHABLE = "server-unreachable"
+    LOGIN_REFUSED = "login-refused"
+    RIGHT_MISSING = "right-missing"
+    TOPIC_MISSING = "topic-missing"
+    TABLE_LOCKED = "table-locked"
+    NOT_WRITABLE = "target-not-writable"
+    TARGET_FULL = "target-full"
+
+    DIFFERS = "copy-differs"
+    BAD_RECORDS = "bad-records"
+    NEEDS_SNAPSHOT = "snapshot-needed"
+    NOT_CAPTURED = "table-not-captured"
+    POSITION_LOST = "position-lost"
+    LOSS_ACCEPTED = "loss-accepted"
+    INHERITED = "source-differs"
+
+    STANDS_STILL = "records-wait"
+    OPEN_TRANSACTION = "open-transaction"
+    FIELD_MISSING = "field-missing"
+    NOT_COPIED = "not-copied"
+    RETENTION_NEAR = "retention-near"
+    RETENTION_REACHED = "retention-reached"
+    SIZE_NEAR = "size-limit-near"
+    DELETES_NEAR = "deletes-expire"
+    CHANGES_NEAR = "changes-expire"
+    SOURCE_EXPIRES = "source-expires"
+    SLOT_UNREAD = "slot-unread"
+    SLOT_LARGE = "slot-large"
+    CAPTURE_WARNING = "capture-warning"
+
+
+class Form(Enum):
+    """Where a problem also appears among the other fields of a `JobStatus`."""
+
+    STATE = auto()  # It is the reason for the `state`.
+    FAILURE = auto()  # An error that is retried. It is a DIFFERENCE if it hits only one table.
+    DIFFERENCE = auto()  # In `differences`.
+    ALERT = auto()  # In `warnings` and `alerts`. A reported one holds only while the job runs.
+    WARNING = auto()  # In `warnings`.
+    NONE = auto()
+
+
+class Entry(NamedTuple):
+    level: Level
+    form: Form
+    meaning: str
+    figures: tuple[str, ...] = ()  # The names of those that it may have.
+
+
+def _problem(form: Form, meaning: str, *figures: str) -> Entry:
+    return Entry(Level.PROBLEM, form, meaning, figures)
+
+
+def _warning(form: Form, meaning: str, *figures: str) -> Entry:
+    return Entry(Level.WARNING, form, meaning, figures)
+
+
+CAUSES: Final[Mapping[Cause, Entry]] = {
+    Cause.DEAD: _problem(
+        Form.STATE, "Its process or its machine is down, or it can't reach this cluster."
+    ),
+    Cause.CANNOT_START: _problem(
+        Form.STATE, "Its section in the file of jobs is wrong, or a variable is not set."
+    ),
+    Cause.WRONG_CLOCK: _problem(
+        Form.STATE,
+        "Its state is unknown, because its report is from the future: this machine's or a "
+        "broker's clock is wrong.",
+    ),
+    Cause.POSSIBLE_LOSS: _problem(
+        Form.STATE, "Continuing could lose or repeat records, so it waits for your decision."
+    ),
+    Cause.STUCK: _problem(Form.STATE, "It lags and makes no progress."),
+    Cause.ERROR: _warning(Form.FAILURE, "Its work has failed."),
+    Cause.CRASHED: _warning(
+        Form.FAILURE, "Its process has crashed or was killed, perhaps for lack of memory."
+    ),
+    Cause.UNREACHABLE: _warning(
+        Form.FAILURE, "A server does not answer. Start it, or repair the link to it."
+    ),
+    Cause.LOGIN_REFUSED: _warning(
+        Form.FAILURE, "A password or a certificate was refused. Correct it, and restart the job."
+    ),
+    Cause.RIGHT_MISSING: _warning(Form.FAILURE, "Its user lacks a right. Grant it."),
+    Cause.TOPIC_MISSING: _warning(Form.FAILURE, "A topic that it needs does not exist."),
+    Cause.TABLE_LOCKED: _warning(
+        Form.FAILURE, "A transaction in PostgreSQL holds a lock that it needs.", "pid"
+    ),
+    Cause.NOT_WRITABLE: _warning(
+        Form.FAILURE, "Its target is read-only, or its user may not write there. Allow that again."
+    ),
+    Cause.TARGET_FULL: _warning(Form.FAILURE, "The disk of its target is full. Make room there."),
+    Cause.DIFFERS: _problem(
+        Form.DIFFERENCE, "A target is not equal to its source, even when the job has caught up."
+    ),
+    Cause.BAD_RECORDS: _problem(
+        Form.DIFFERENCE, "Bad records are open until they are retried or dismissed.", "records"
+    ),
+    Cause.NEEDS_SNAPSHOT: _problem(
+        Form.DIFFERENCE, "A topic equals its table again only after a new snapshot."
+    ),
+    Cause.NOT_CAPTURED: _problem(Form.DIFFERENCE, "A table of a capture has no topic."),
+    Cause.POSITION_LOST: _problem(
+        Form.DIFFERENCE, "The job can't continue at its position without a loss."
+    ),
+    Cause.LOSS_ACCEPTED: _problem(Form.DIFFERENCE, "The job has continued after a loss."),
+    Cause.INHERITED: _problem(Form.DIFFERENCE, "An earlier step has made the job's source wrong."),
+    Cause.STANDS_STILL: _problem(
+        Form.ALERT,
+        "Records wait for longer than the job's interval explains, and its position does not move.",
+        "records",
+        "waited_s",
+    ),
+    Cause.OPEN_TRANSACTION: _warning(
+        Form.ALERT,
+        "Jobs read only what is committed, so all records after an open transaction wait for it.",
+        "partition",
+        "offset",
+        "transactional_id",
+    ),
+    Cause.FIELD_MISSING: _warning(
+        Form.WARNING,
+        "A field that a query or a table uses has stopped arriving, so its values are null.",
+        "field",
+        "partition",
+        "offset",
+        "new_fields",
+    ),
+    Cause.NOT_COPIED: _warning(Form.ALERT, "A topic, a group or a schema is not copied."),
+    Cause.RETENTION_NEAR: _warning(
+        Form.NONE,
+        "The source then deletes records that the job has not delivered, and the job stops.",
+        "left_s",
+    ),
+    Cause.RETENTION_REACHED: _problem(
+        Form.NONE, "The source may now delete records that the job has not delivered."
+    ),
+    Cause.SIZE_NEAR: _warning(
+        Form.ALERT, "Unread records fill most of the source's retention.bytes.", "advised_bytes"
+    ),
+    Cause.DELETES_NEAR: _warning(Form.ALERT, "Compaction may soon drop unread deletes."),
+    Cause.CHANGES_NEAR: _warning(
+        Form.ALERT, "Compaction may soon drop unread changes of a captured table."
+    ),
+    Cause.SOURCE_EXPIRES: _warning(
+        Form.ALERT, "The source of a mirror may soon delete records that are not copied."
+    ),
+    Cause.SLOT_UNREAD: _warning(
+        Form.NONE, "PostgreSQL keeps all later WAL for it, which can fill its disk.", "wal_bytes"
+    ),
+    Cause.SLOT_LARGE: _warning(
+        Form.NONE,
+        "The capture is behind, or a transaction in the database has been open for long.",
+        "wal_bytes",
+    ),
+    Cause.CAPTURE_WARNING: _warning(
+        Form.WARNING, "A table or a setting of a capture's database needs attention."
+    ),
+}
+
+
+@dataclass(frozen=True)
+class Problem:
+    """Something that is wrong with a job. `raftlog docs problem-codes` lists the codes.
+
+    `subject` is a table or a topic, or empty for the whole job. `detail` is for people, such as the
+    text of an error. `since_ms` is when the problem began, if that is known.
+    """
+
+    code: Cause
+    subject: str = ""
+    detail: str = ""
+    figures: Mapping[str, int | str] = field(default_factory=dict, hash=False)
+    since_ms: int | None = field(default=None, compare=False)
+
+
+def form_of(problem: Problem) -> Form:
+    form = CAUSES[problem.code].form
+    return Form.DIFFERENCE if form is Form.FAILURE and problem.subject else form
+
+
+def explains_state(problem: Problem) -> bool:
+    return form_of(problem) in (Form.STATE, Form.FAILURE)
+
+
+def differences_in(problems: tuple[Problem, ...]) -> tuple[Difference, ...]:
+    return tuple(
+        Difference(each.subject, each.detail)
+        for each in problems
+        if form_of(each) is Form.DIFFERENCE
+    )
+
+
+def details_in(problems: tuple[Problem, ...], *forms: Form) -> tuple[str, ...]:
+    return tuple(each.detail for each in problems if form_of(each) in forms)

@@ -1,0 +1,136 @@
+"""PURE: the report of a job. status.py stores it, and verdict.py completes it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from typing import Final, Literal, TypeAlias
+
+from .links import Destination, Difference, Link
+from .problems import CAUSES, Form, Level, Problem, details_in, differences_in, form_of
+
+JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
+
+LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
+# In these states, a job checks its own position, which is ahead of the stored one.
+WORKING_STATES: Final = ("running", "differs")
+# How long work may stand still, beyond its interval. Users learn of it within two minutes.
+STUCK_AFTER_S: Final = 90.0
+
+
+@dataclass(frozen=True)
+class Wait:
+    """Records have waited at one position of a job for `waited_s`, as of its report.
+
+    `still_s` is how long the job has not moved in any partition of this topic.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    is_held: bool  # True if an open transaction keeps all readers from going on.
+    waited_s: float
+    still_s: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class Run:
+    """How a job is run, and what its runtime has seen. It is stored, but not public."""
+
+    interval_s: float = 0  # The time between its commits.
+    file: str | None = None  # The absolute path of its file of jobs. A plain command has none.
+    is_unnamed: bool = False  # True for a plain command whose name the runtime has chosen.
+    # The job's own cluster, if this is a copy of its report in the cluster of its runner. A copy
+    # has no links. `topics` are those that the job reads in the runner's cluster.
+    cluster: str | None = None
+    topics: tuple[str, ...] = ()
+    waits: tuple[Wait, ...] | None = None  # None if the runtime has not looked.
+    busy_sources: tuple[str, ...] = ()  # See `WorkReport` for these two.
+    ended_sources: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobStatus:
+    """The last report of a job. A value that is None is not known.
+
+    `health` is the verdict. It is `good` only if the job runs, has caught up or moves, and has no
+    `problems`. It is `idle` if the job has ended on purpose, and `unknown` without evidence.
+
+    A job is `retrying` after an error, `stuck` if it lags and makes no progress, and `stopped` at a
+    possible loss. It is `dead` if it can't start, has failed or no longer reports, and `ended` if
+    it has finished or was asked to stop. It `differs` if it works, but a table is not equal to its
+    source. `differences` has those tables, in any state. `alerts` are the `warnings` that need
+    action, because something is not copied or may soon be lost.
+
+    A job without a readable report is `dead`, and its `reported_ms` is 0.
+    """
+
+    name: str
+    kind: str
+    state: JobState
+    host: str
+    reported_ms: int
+    lag_records: int | None = None
+    lag_s: float | None = None
+    retention_left_s: float | None = None
+    last_error: str | None = None
+    warnings: tuple[str, ...] = ()
+    # What the slot of a capture kept on the database's disk when it last looked.
+    retained_wal_bytes: int | None = None
+    differences: tuple[Difference, ...] = ()
+    destination: Destination | None = None  # Only a sink has one.
+    # The groups on the target of a mirror are as they were on its source this long ago.
+    moment_age_s: float | None = None
+    links: tuple[Link, ...] = ()  # What it reads and writes.
+    alerts: tuple[str, ...] = ()
+    origin: str | None = None  # The database of a capture, or the source cluster of a mirror.
+    query: str | None = None  # Without its strings and comments, which may have secrets.
+    target: str | None = None  # A sink's place with `${NAME}`, if it has variables.
+    health: Literal["good", "idle", "unknown", "warning", "problem"] = "unknown"
+    problems: tuple[Problem, ...] = ()
+    last_error_ms: int | None = None
+    run: Run = field(default=Run(), repr=False, compare=False)  # For raftlog's own use.
+
+
+def with_variable_names(job: JobStatus, text: str) -> str:
+    """Replace a sink's place in a text with `target`. Only `jobs verify` needs the real one."""
+    if job.destination is None or job.target is None:
+        return text
+    place = job.destination.place.removeprefix("file://").rstrip("/")
+    target = job.target.rstrip("/")
+    # The place /shop is only the start of /shop/shop.orders, and no part of /shopping.
+    whole_place = rf"(?<![\w./}}-])(?:file://)?{re.escape(place)}(?![A-Za-z0-9])"
+    return re.sub(whole_place, lambda _found: target, text) if place else text
+
+
+def with_problems(job: JobStatus, problems: Iterable[Problem]) -> JobStatus:
+    """Add problems, also to the fields that show them as text."""
+    added = tuple(problems)
+    differences = differences_in(added)
+    return replace(
+        job,
+        state="differs" if differences and job.state == "running" else job.state,
+        problems=job.problems + added,
+        differences=job.differences + differences,
+        warnings=job.warnings + details_in(added, Form.ALERT, Form.WARNING),
+        alerts=job.alerts + details_in(added, Form.ALERT),
+    )
+
+
+def with_notes(job: JobStatus, *notes: str) -> JobStatus:
+    return replace(job, warnings=job.warnings + notes)
+
+
+def notes_of(job: JobStatus) -> list[str]:
+    """Return the warnings that are no problems."""
+    details = details_in(job.problems, Form.ALERT, Form.WARNING)
+    return [each for each in job.warnings if each not in details]
+
+
+def level_of(job: JobStatus, problem: Problem) -> Level:
+    """An error is only a warning while the whole job retries it."""
+    form = form_of(problem)
+    if form is Form.DIFFERENCE or (form is Form.FAILURE and job.state != "retrying"):
+        return Level.PROBLEM
+    return CAUSES[problem.code].level

@@ -1,0 +1,103 @@
+"""Measures how long records have waited at the positions of a sink or a query.
+
+One look at a cluster can't tell that, because producers choose the timestamps of their records. So
+the runtime compares the committed offsets with the ends of the logs before each report. It does not
+ask the work, which may hang or be wrong.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from raftlog.admin.queries.groups import commits_of
+from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import Offset, TopicPartition
+
+from .backlogs import backlogs_of
+from .positions import Backlog
+from .reports import LIVE_STATES, JobStatus, Wait
+
+WAITS_MAX: Final = 500  # A report must fit into a record. It has the longest waits.
+
+
+class WaitWatch:
+    """Follows the positions of one job."""
+
+    def __init__(self, brokers: Brokers) -> None:
+        self._brokers = brokers
+        self._clock = WaitClock()
+
+    def observed(self, job: JobStatus) -> JobStatus:
+        """Return the report with its waits, unless the cluster does not tell them."""
+        topics = {link.source for link in job.links if link.group is not None}
+        if job.state not in LIVE_STATES or not topics:
+            return job
+        try:
+            waits = self._look(job, topics)
+        except ClientError:
+            return job
+        return replace(job, run=replace(job.run, waits=waits))
+
+    def _look(self, job: JobStatus, topics: set[str]) -> tuple[Wait, ...]:
+        brokers = self._brokers
+        committed = self._committed(job)
+        leaders = brokers.leaders(topics)
+        ends = known_offsets(brokers, list(leaders), LATEST, leaders=leaders)
+        offsets = {key: committed.get(key, 0) for key in ends}
+        lagging = [key for key, end in ends.items() if offsets[key] < end]
+        starts = known_offsets(brokers, lagging, EARLIEST, leaders=leaders)
+        unread = {key: range(max(start, offsets[key]), ends[key]) for key, start in starts.items()}
+        backlogs = backlogs_of(brokers, unread, leaders)
+        return self._clock.waits(offsets, backlogs, now_s=time.monotonic())
+
+    def _committed(self, job: JobStatus) -> dict[TopicPartition, Offset]:
+        if job.kind == "sink":  # It commits into its tables. Its groups only have a copy.
+            return {
+                TopicPartition(link.source, partition): offset
+                for link in job.links
+                for partition, offset in link.offsets.items()
+            }
+        return {
+            key: commit.offset
+            for group in {link.group for link in job.links if link.group is not None}
+            for key, commit in commits_of(self._brokers, group).items()
+        }
+
+
+class WaitClock:
+    """PURE: remembers since when each position and its backlog have been as they are."""
+
+    def __init__(self) -> None:
+        self._offsets: Mapping[TopicPartition, Offset] = {}
+        self._moved_s: dict[str, float] = {}  # By topic.
+        self._since_s: dict[tuple[TopicPartition, Offset, bool], float] = {}
+
+    def waits(
+        self,
+        offsets: Mapping[TopicPartition, Offset],
+        backlogs: Mapping[TopicPartition, Backlog],
+        *,
+        now_s: float,
+    ) -> tuple[Wait, ...]:
+        """Note a look, and return a wait for each partition with a backlog."""
+        for key, offset in offsets.items():
+            if offset != self._offsets.get(key):
+                self._moved_s[key.topic] = now_s
+        self._offsets = offsets
+        # The end of a transaction begins a new wait, because only then can the job read on.
+        places = [
+            (key, offsets[key], backlog.held_at is not None)
+            for key, backlog in backlogs.items()
+            if backlog.lag
+        ]
+        self._since_s = {place: self._since_s.get(place, now_s) for place in places}
+        waits = [
+            Wait(*key, offset, is_held, now_s - since_s, now_s - self._moved_s[key.topic])
+            for (key, offset, is_held), since_s in self._since_s.items()
+        ]
+        return tuple(sorted(waits, key=lambda each: -each.waited_s)[:WAITS_MAX])
