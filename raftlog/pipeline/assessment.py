@@ -16,7 +16,7 @@ from .evidence import Evidence, JobEvidence, Reading
 from .links import Link
 from .margins import keeps_up
 from .owners import Pipeline
-from .positions import Position, Source, is_same_topic
+from .positions import Backlog, Position, Source, is_same_topic
 from .reports import LIVE_STATES, WORKING_STATES, JobStatus, with_notes
 from .sources import sources_of
 from .verdict import verdict
@@ -68,7 +68,9 @@ def assess_jobs(pipeline: Pipeline) -> list[JobStatus]:
         query_sources={
             topic: role.reads for topic, role in pipeline.topics.items() if role.kind == "sql"
         },
-        transactional_ids=_transactional_ids(pipeline.brokers, sources.values()),
+        transactional_ids=transactional_ids(
+            pipeline.brokers, ((each.key, each.backlog) for each in sources.values())
+        ),
     )
     return verdict(evidence)
 
@@ -140,8 +142,11 @@ def _caught_up_ms(
     return min(pipeline.caught_up_ms.get(link.group or "", {}).values(), default=None)
 
 
-def _transactional_ids(brokers: Brokers, sources: Iterable[Source]) -> dict[TopicPartition, str]:
-    held = {each.key: each.backlog.held_at for each in sources if each.backlog.holds_others}
+def transactional_ids(
+    brokers: Brokers, backlogs: Iterable[tuple[TopicPartition, Backlog]]
+) -> dict[TopicPartition, str]:
+    """Return the ids of the transactions that hold other writes back, if the user may see them."""
+    held = {key: each.held_at for key, each in backlogs if each.holds_others}
     if not held:
         return {}
     with suppress(ClientError):

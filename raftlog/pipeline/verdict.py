@@ -19,6 +19,7 @@ from raftlog.text.display import counted, duration_text
 from .evidence import Evidence, JobEvidence, Reading
 from .links import Link
 from .margins import with_margin
+from .positions import Backlog
 from .problems import Cause, Level, Problem, explains_state
 from .reports import (
     LIVE_STATES,
@@ -143,15 +144,14 @@ def _with_flow(
     """Add the problems of records that wait, and the health of a job that has no problem."""
     if job.state == "ended":
         return replace(job, health="idle")
-    limit_s = job.run.interval_s + STUCK_AFTER_S
-    late = [each for each in waits if each.waited_s > limit_s]
-    held = [each for each in late if each.is_held]
-    # A job with a backlog may read one partition after the other.
-    still = [each for each in late if not each.is_held and each.still_s > limit_s]
+    held, still = late_waits(waits, job.run.interval_s)
     unexplained = [each for each in still if each.topic not in job.run.busy_sources]
 
-    job = with_problems(job, _open_transactions(held, own, evidence))
-    job = with_problems(job, _standstills(unexplained, own, evidence.now_ms))
+    backlogs = {each.source.key: each.source.backlog for each in own.readings}
+    lags = grouped((key.topic, each.lag) for key, each in backlogs.items())
+    owners = evidence.transactional_ids
+    job = with_problems(job, transaction_problems(held, backlogs, owners, evidence.now_ms))
+    job = with_problems(job, standstills(unexplained, lags, evidence.now_ms))
     if unexplained and job.state == "running":
         job = replace(job, state="stuck")
     if held:
@@ -168,8 +168,19 @@ def _is_seen(job: JobStatus, own: JobEvidence) -> bool:
     return own.is_complete or (job.run.waits == () and job.lag_records == 0 and not own.readings)
 
 
-def _standstills(waits: Iterable[Wait], own: JobEvidence, now_ms: int) -> Iterator[Problem]:
-    lags = grouped((each.source.key.topic, each.source.backlog.lag) for each in own.readings)
+def late_waits(waits: Iterable[Wait], interval_s: float) -> tuple[list[Wait], list[Wait]]:
+    """Return the overdue waits behind open transactions, and those of topics that stand still."""
+    limit_s = interval_s + STUCK_AFTER_S
+    late = [each for each in waits if each.waited_s > limit_s]
+    held = [each for each in late if each.is_held]
+    # A job with a backlog may read one partition after the other.
+    still = [each for each in late if not each.is_held and each.still_s > limit_s]
+    return held, still
+
+
+def standstills(
+    waits: Iterable[Wait], lags: Mapping[str, Sequence[int]], now_ms: int
+) -> Iterator[Problem]:
     for topic, times_s in grouped((each.topic, each.waited_s) for each in waits).items():
         waited_s = round(max(times_s))
         figures = {"waited_s": waited_s}
@@ -180,11 +191,13 @@ def _standstills(waits: Iterable[Wait], own: JobEvidence, now_ms: int) -> Iterat
         yield Problem(Cause.STANDS_STILL, topic, detail, figures, now_ms - 1000 * waited_s)
 
 
-def _open_transactions(
-    waits: Iterable[Wait], own: JobEvidence, evidence: Evidence
+def transaction_problems(
+    waits: Iterable[Wait],
+    backlogs: Mapping[TopicPartition, Backlog],
+    owners: Mapping[TopicPartition, str],
+    now_ms: int,
 ) -> Iterator[Problem]:
     """Yield one problem for each topic. A long transaction is none while it delays only itself."""
-    backlogs = {each.source.key: each.source.backlog for each in own.readings}
     topics = set()
     for wait in waits:
         key = TopicPartition(wait.topic, wait.partition)
@@ -194,11 +207,11 @@ def _open_transactions(
         topics.add(key.topic)
         figures: dict[str, int | str] = {"partition": key.partition, "offset": backlog.held_at or 0}
         name = "a transaction"
-        if owner := evidence.transactional_ids.get(key):
+        if owner := owners.get(key):
             figures["transactional_id"] = owner
             name = f"the transaction of {owner}"
         detail = f"{key}: {name} is open at offset {backlog.held_at}, and later records wait"
-        since_ms = evidence.now_ms - int(1000 * wait.waited_s)
+        since_ms = now_ms - int(1000 * wait.waited_s)
         yield Problem(Cause.OPEN_TRANSACTION, key.topic, detail, figures, since_ms)
 
 
