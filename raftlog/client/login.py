@@ -67,6 +67,12 @@ class ClientLogin:
         )
         self._sasl = _sasl_client(self._settings, properties) if self.protocol.has_sasl else None
 
+    @property
+    def user(self) -> str:
+        """The name of a user who logs in with a password, or else ""."""
+        sasl = self._sasl
+        return sasl.user if isinstance(sasl, SaslClient) and not sasl.is_token else ""
+
     async def log_in(self, ask: Ask) -> int:
         """Log in with requests that `ask` sends.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 
 
@@ -46,3 +47,19 @@ class Destination:
     place: str  # The value of --delta, --iceberg or --postgres.
     catalog: str | None = None
     table: str | None = None
+
+
+def database_of(place: str) -> dict[str, str]:
+    """Return the parameters in the reported place of a sink into PostgreSQL."""
+    pairs = re.findall(r"(\w+)=(?:'((?:\\.|[^'\\])*)'|(\S*))", place)
+    return {name: re.sub(r"\\(.)", r"\1", quoted or plain) for name, quoted, plain in pairs}
+
+
+def label_of(destination: Destination) -> str:
+    """Return a place for people. A database is HOST:PORT/NAME, like the source of a capture."""
+    is_database = destination.format == "postgres" and "://" not in destination.place
+    parts = database_of(destination.place) if is_database else {}
+    if "host" not in parts:
+        return destination.place
+    server = ":".join(parts[name] for name in ("host", "port") if name in parts)
+    return f"{server}/{parts.get('dbname', '')}"

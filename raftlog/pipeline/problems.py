@@ -42,6 +42,13 @@ class Cause(StrEnum):
     TABLE_LOCKED = "table-locked"
     NOT_WRITABLE = "target-not-writable"
     TARGET_FULL = "target-full"
+    TOO_LARGE = "record-too-large"
+    TOPIC_REFUSES = "topic-refuses"
+    UNAVAILABLE = "partition-unavailable"
+    TABLE_CHANGED = "table-changed"
+    FILE_MISSING = "file-missing"
+    FILE_DAMAGED = "file-damaged"
+    LIMIT_REACHED = "limit-reached"
 
     DIFFERS = "copy-differs"
     BAD_RECORDS = "bad-records"
@@ -118,15 +125,38 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     Cause.LOGIN_REFUSED: _warning(
         Form.FAILURE, "A password or a certificate was refused. Correct it, and restart the job."
     ),
-    Cause.RIGHT_MISSING: _warning(Form.FAILURE, "Its user lacks a right. Grant it."),
-    Cause.TOPIC_MISSING: _warning(Form.FAILURE, "A topic that it needs does not exist."),
+    Cause.RIGHT_MISSING: _warning(
+        Form.FAILURE, "Its user lacks a right. Grant it.", "resource", "topic", "schema", "table"
+    ),
+    Cause.TOPIC_MISSING: _warning(Form.FAILURE, "A topic that it needs does not exist.", "topic"),
     Cause.TABLE_LOCKED: _warning(
-        Form.FAILURE, "A transaction in PostgreSQL holds a lock that it needs.", "pid"
+        Form.FAILURE, "A transaction in a database holds a lock that it needs.", "pid"
     ),
     Cause.NOT_WRITABLE: _warning(
-        Form.FAILURE, "Its target is read-only, or its user may not write there. Allow that again."
+        Form.FAILURE,
+        "Its target is read-only, or its user may not use a file. Allow that again.",
+        "path",
     ),
     Cause.TARGET_FULL: _warning(Form.FAILURE, "The disk of its target is full. Make room there."),
+    Cause.TOO_LARGE: _warning(Form.FAILURE, "A record is larger than its topic allows.", "topic"),
+    Cause.TOPIC_REFUSES: _warning(
+        Form.FAILURE, "A config of a topic forbids its records. Change that config.", "topic"
+    ),
+    Cause.UNAVAILABLE: _warning(
+        Form.FAILURE, "A partition lacks its leader, its disk, or in-sync replicas.", "topic"
+    ),
+    Cause.TABLE_CHANGED: _warning(
+        Form.FAILURE, "A database, a table, a column or an index is missing or altered. Undo that."
+    ),
+    Cause.FILE_MISSING: _warning(
+        Form.FAILURE, "A file, a directory or a bucket is gone or replaced. Put it back.", "path"
+    ),
+    Cause.FILE_DAMAGED: _warning(
+        Form.FAILURE, "A file is damaged. Restore it, or fill a new table."
+    ),
+    Cause.LIMIT_REACHED: _warning(
+        Form.FAILURE, "It has reached a limit for memory, files or connections. Raise that limit."
+    ),
     Cause.DIFFERS: _problem(
         Form.DIFFERENCE, "A target is not equal to its source, even when the job has caught up."
     ),

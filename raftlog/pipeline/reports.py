@@ -40,6 +40,7 @@ class Run:
 
     interval_s: float = 0  # The time between its commits.
     file: str | None = None  # The absolute path of its file of jobs. A plain command has none.
+    user: str = ""  # Its name in the ACLs of its cluster, if that is known.
     is_unnamed: bool = False  # True for a plain command whose name the runtime has chosen.
     # The job's own cluster, if this is a copy of its report in the cluster of its runner. A copy
     # has no links. `topics` are those that the job reads in the runner's cluster.

@@ -17,6 +17,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     queues.py         dead letters, and jobs of share groups that are late
     jobs.py           jobs that do not work, or that retention will soon overtake
     job_fixes.py      the commands that fix each problem of a job
+    failure_fixes.py  those that remove the cause of a job's error
     erasure.py        what captures will delete from their topics, and what remains there
     schemas.py        the permissions of the schema registry
     clocks.py         clocks that differ

@@ -21,6 +21,7 @@ from ..facts import Facts
 from ..findings import Fix
 from .clients import raise_size, retire
 from .erasure import postpone
+from .failure_fixes import failure_fixes
 
 # A job that does not run ends these by running again, or by being removed.
 OF_LATE_JOBS: Final = (
@@ -35,7 +36,7 @@ OF_LATE_JOBS: Final = (
 
 
 def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
-    fixes = list(_by_cause(facts, job, problem))
+    fixes = [*failure_fixes(facts, job, problem), *_by_cause(facts, job, problem)]
     is_dead = job.state == "dead" and explains_state(problem)
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
         if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.WRONG_CLOCK):

@@ -11,7 +11,8 @@ from psycopg.errors import LockNotAvailable
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.jobs.runtime.work import Difference, Link
+from raftlog.jobs.runtime.work import Link
+from raftlog.pipeline.problems import Cause, Problem
 
 from .catalog import Table
 from .checks import primary_of, requirements_of
@@ -164,9 +165,13 @@ class Attempt:
         problems = self._tables.problems.items()
         differing = self._tables.differing
         repairs = [name for name, verdict in differing.items() if verdict.is_repairing]
-        reasons = {name: each.difference for name, each in differing.items() if name not in repairs}
+        reasons = {
+            name: Problem(each.code, name, each.difference)
+            for name, each in differing.items()
+            if name not in repairs
+        }
         reasons |= self._tables.uncaptured()
-        self._progress.differences = [Difference(*each) for each in reasons.items()]
+        self._progress.differences = list(reasons.values())
         self._progress.links = tuple(
             Link(name, self._state.topic_of(name, prefix=options.prefix))
             for name in survey.tables
@@ -249,6 +254,6 @@ class Attempt:
             self._writer.check_ends()
 
     def _wait_for_cluster(self, waited_s: float) -> None:
-        self._progress.note_wait("the cluster", waited_s)
+        self._progress.note_wait("the cluster", waited_s, Cause.UNREACHABLE)
         if self._stream is not None:
             self._stream.keep_alive()

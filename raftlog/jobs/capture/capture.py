@@ -17,6 +17,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
+from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.retries import Retries, pause
 from raftlog.jobs.runtime.work import OnReport, Stopped
 
@@ -64,7 +65,7 @@ class Capture:
     def _note_failure(self, error: ClientError) -> None:
         if not self._progress.has_begun:  # The command may be mistyped.
             raise error
-        self._progress.failure = str(error)
+        self._progress.failure = failure_of(error)
         self._progress.is_keeping_up = False
         self._progress.report()
 

@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftlog.jobs.runtime.work import Difference, Link, OnReport, Stopped, WorkReport
+from raftlog.jobs.runtime.work import Link, OnReport, Stopped, WorkReport
+from raftlog.pipeline.problems import Cause, Problem
 
 REPORT_INTERVAL_S: Final = 2.0
 PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.
@@ -27,10 +28,10 @@ class Progress:
         self.is_copying = False  # True while a table needs a snapshot.
         self.delivered_s: float | None = None  # All commits before this time are delivered.
         self.is_keeping_up = False  # True if the stream is less than a second behind.
-        self.failure: str | None = None  # The error of the last attempt, or of a long wait.
+        self.failure: Problem | None = None  # The error of the last attempt, or of a long wait.
         self.table_problems: Sequence[str] = ()
         self.warnings: Sequence[str] = ()
-        self.differences: Sequence[Difference] = ()
+        self.differences: Sequence[Problem] = ()
         self.links: tuple[Link, ...] = ()
         self._report = report
         self._reported_s = 0.0
@@ -44,11 +45,12 @@ class Progress:
         if record_count:
             self.failure = None
 
-    def note_wait(self, what: str, waited_s: float) -> None:
+    def note_wait(self, what: str, waited_s: float, cause: Cause = Cause.TABLE_LOCKED) -> None:
         """Report a long wait as a failure. Raises Stopped."""
         if waited_s >= PATIENCE_S:
             self.check_stop()
-            self.failure = f"waiting for {what}"
+            figures = {"system": "postgres"} if cause is Cause.TABLE_LOCKED else {}
+            self.failure = Problem(cause, detail=f"waiting for {what}", figures=figures)
         self.tick()
 
     def tick(self, *, is_moving: bool = False) -> None:
@@ -63,6 +65,10 @@ class Progress:
         delivered_s = None if self.is_copying else self.delivered_s
         # The WAL does not tell how many events it holds, so any other lag is unknown.
         is_caught_up = self.is_keeping_up and not self.is_copying and self.failure is None
+        failure = self.failure
+        if failure is None and self.table_problems:
+            failure = Problem(Cause.ERROR, detail="; ".join(self.table_problems))
+        warnings = (Problem(Cause.CAPTURE_WARNING, detail=each) for each in self.warnings)
         self._report(
             WorkReport(
                 copied_count=self.copied_count,
@@ -70,9 +76,8 @@ class Progress:
                 lag_s=None if delivered_s is None else now_s - delivered_s,
                 retained_wal_bytes=self.retained_wal_bytes,
                 is_idle=is_moving,
-                error=self.failure or "; ".join(self.table_problems) or None,
-                warnings=tuple(self.warnings),
-                differences=tuple(self.differences),
+                failure=failure,
+                problems=(*self.differences, *warnings),
                 links=self.links,
             )
         )

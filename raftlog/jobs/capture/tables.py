@@ -18,7 +18,7 @@ from psycopg.errors import LockNotAvailable
 from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.pipeline.links import NOT_CAPTURED
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.captured.erasure import POLICY, alter_command, erasure_configs
 from raftlog.records.delivery_problems import why_key_needed
 
@@ -214,10 +214,14 @@ class FollowedTables:
         configs = visible_configs(self._brokers, TOPIC, [topic], [POLICY])[topic]
         return not configs and partition_count_of(self._brokers, topic) > 0
 
-    def uncaptured(self) -> dict[str, str]:
+    def uncaptured(self) -> dict[str, Problem]:
         """Return why each table that only a pattern names has no topic."""
         return {
-            name: f"{NOT_CAPTURED}, because {self._problem_of(name)} (--exclude leaves it out)"
+            name: Problem(
+                Cause.NOT_CAPTURED,
+                name,
+                f"it is not captured, because {self._problem_of(name)} (--exclude leaves it out)",
+            )
             for name in self.problems
             if name not in self._state.tables and name not in self._options.tables
         }
@@ -361,7 +365,9 @@ class FollowedTables:
         return self.problems[name].removeprefix(f"{name}: ") if name in self.problems else None
 
     def _note_verdict(self, name: str, verdict: Verdict) -> None:
-        self._state.describe(name, **verdict._asdict())
+        fields = verdict._asdict()
+        del fields["code"]
+        self._state.describe(name, **fields)
         if verdict.difference and name in self._surveyed:
             self.differing[name] = verdict
         else:

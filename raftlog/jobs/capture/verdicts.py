@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from raftlog.pipeline.problems import Cause
 from raftlog.records.captured.definitions import Status
 from raftlog.text.shell import shell_command
 
@@ -30,6 +31,7 @@ class Verdict(NamedTuple):
     is_repairing: bool = False
     renamed_to: str = ""
     has_right_values: bool = False
+    code: Cause = Cause.DIFFERS  # That of the difference. Only the job's report has it.
 
 
 def judge_followed(
@@ -53,7 +55,10 @@ def judge_followed(
         if not follows_migrations:
             why = "with --follow-migrations, that happens by itself"
         command = snapshot_command(options, known)
-        return Verdict(difference=f"{causes}. To copy it again, run `{command}` ({why})")
+        return Verdict(
+            difference=f"{causes}. To copy it again, run `{command}` ({why})",
+            code=Cause.NEEDS_SNAPSHOT,
+        )
 
     doubted = [
         column
@@ -64,7 +69,8 @@ def judge_followed(
         return Verdict(
             difference=f"the column {doubted[0]} is left out, because it may be an excluded one. "
             "If it is, give --exclude-column for it. "
-            f"If it is not, run `{snapshot_command(options, known)}`"
+            f"If it is not, run `{snapshot_command(options, known)}`",
+            code=Cause.NEEDS_SNAPSHOT,
         )
     if causes:
         return Verdict(difference=f"{causes}. The capture will copy it again", is_repairing=True)

@@ -153,7 +153,8 @@ class _Checks:
         partitions = {key for topic in self._topics for key in topic.partitions}
         with asking("source"):
             groups = read_groups(self._source, with_queues=True)
-            yield from (f"source: {text}" for text in groups.doubts(self._source, partitions))
+            for doubt in groups.doubts(self._source, partitions):
+                yield f"source: {doubt if isinstance(doubt, str) else doubt.detail}"
         for name in sorted(groups.within(partitions)):
             with asking("target"):
                 may_commit = _may_commit(self._target, name)

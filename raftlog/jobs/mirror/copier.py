@@ -38,6 +38,9 @@ WAIT_S: Final = 0.1
 # A write collects fetch responses until it has this size. It is below the limit of a response, so
 # that one nearly full response starts a write. Collecting a second one would double the memory.
 WRITE_BYTES_MAX: Final = BYTES_MAX * 7 // 8
+BUSY_S: Final = (
+    30.0  # For this long after a large write, other topics may still wait for their turns.
+)
 
 
 class Copier:
@@ -71,6 +74,12 @@ class Copier:
         self._chunks: dict[TopicPartition, Chunk] = {}  # Fetched, and not written yet.
         self._chunk_bytes = 0
         self._swept_s = 0.0
+        self._busy_until_s = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        """True if the link or `--rate` limits the copy."""
+        return time.monotonic() < self._busy_until_s
 
     def start(self, partition: MirroredPartition) -> None:
         """Take over a partition whose position is known. Any thread may call this."""
@@ -88,8 +97,12 @@ class Copier:
                     self._fail_all(error)
                 size_bytes = self._chunk_bytes
                 self._write()
-                if rate := self._options.bytes_per_s_max:
-                    ended.wait(size_bytes / rate - (time.monotonic() - started_s))
+                rate = self._options.bytes_per_s_max
+                duration_s = size_bytes / rate if rate else 0
+                if duration_s >= 1 or 2 * size_bytes >= self._size.bytes_max:
+                    self._busy_until_s = time.monotonic() + duration_s + BUSY_S
+                if rate:
+                    ended.wait(duration_s - (time.monotonic() - started_s))
         finally:
             self._close_fetcher()
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from raftlog.client.brokers import Brokers
 from raftlog.ids import Offset, TopicName
+from raftlog.pipeline.problems import Problem
 
 from .groups import LATE_S, GroupCopier
 from .options import MirrorOptions
@@ -39,14 +40,18 @@ class Followers:
             from . import acls
 
             self._acls = acls.AclCopier(source, target, options)
-        self._warnings: dict[str, Sequence[str]] = {"schemas": (), "groups": (), "acls": ()}
+        self._warnings: dict[str, Sequence[str | Problem]] = {
+            "schemas": (),
+            "groups": (),
+            "acls": (),
+        }
 
     def close(self) -> None:
         if self._schemas is not None:
             self._schemas.close()
 
     @property
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[str | Problem]:
         return [text for texts in self._warnings.values() for text in texts]
 
     def before_topics(self) -> None:

@@ -34,10 +34,11 @@ from raftlog.admin.queries.offsets import EARLIEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
-from raftlog.jobs.runtime.work import Alert
 from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.problems import Problem
 
 from .queues import Queues, copy_queues, read_queues
+from .reporting import not_copied
 from .source import Bounds, asking
 from .topics import Ends, MirroredPartition, MirroredTopic
 
@@ -69,10 +70,12 @@ class Groups(NamedTuple):
     def has_members(self, name: GroupId) -> bool:
         return name in self.listed and self.listed[name].state not in WITHOUT_MEMBERS
 
-    def doubts(self, source: Brokers, partitions: Collection[TopicPartition]) -> Iterator[str]:
+    def doubts(
+        self, source: Brokers, partitions: Collection[TopicPartition]
+    ) -> Iterator[str | Problem]:
         """Yield the signs that the source hides groups of these partitions. Raises ClientError."""
         if self.hidden:
-            yield Alert(hidden_text(self.hidden))
+            yield not_copied(hidden_text(self.hidden))
         has_groups = self.within(partitions) or self.queues.within(partitions)
         if not has_groups and not may_list_all_groups(source):
             yield f"no group of these topics was found, but {MAY_BE_HIDDEN}"
@@ -146,7 +149,9 @@ class GroupCopier:
         except ClientError as error:
             self._groups = error  # `copy` raises it, so that it does not hold up the records.
 
-    def copy(self, topics: Sequence[MirroredTopic], stopped: Collection[TopicName]) -> list[str]:
+    def copy(
+        self, topics: Sequence[MirroredTopic], stopped: Collection[TopicName]
+    ) -> list[str | Problem]:
         """Commit what may be committed now, and return the warnings. Raises ClientError.
 
         `topics` are being copied, and `stopped` should be, too.
@@ -155,9 +160,11 @@ class GroupCopier:
             raise self._groups
         groups = self._groups
         partitions = [partition for topic in topics for partition in topic.partitions]
-        warnings: list[str] = []
+        warnings: list[str | Problem] = []
         if late := ", ".join(sorted(self._advance(groups, partitions, stopped))):
-            warnings.append(Alert(f"the offsets of all groups are held back by the copy of {late}"))
+            warnings.append(
+                not_copied(f"the offsets of all groups are held back by the copy of {late}")
+            )
         with asking("source"):
             warnings += groups.doubts(self._source, {each.key for each in partitions})
         # The start of a new topic is not known until the mirror has skipped to it.
@@ -180,7 +187,7 @@ class GroupCopier:
             if isinstance(error, NotAuthorized):
                 self._say(text)
             else:
-                warnings.append(Alert(text))
+                warnings.append(not_copied(text))
         return warnings
 
     def _advance(
@@ -207,14 +214,14 @@ class GroupCopier:
 
     def _commit_all(
         self, at_moment: Mapping[GroupId, Commits], newest: Mapping[GroupId, Commits], ends: Ends
-    ) -> Iterator[str]:
+    ) -> Iterator[Problem]:
         """Commit the groups that differ on the target, and yield those that can't be."""
         with asking("target"):
             present = read_groups(self._target, newest)
         is_refresh = time.monotonic() - self._refreshed_s > REFRESH_S
         for name, commits in newest.items():
             if present.has_members(name):
-                yield Alert(f"the group {name} has members on the target, and is not copied")
+                yield not_copied(f"the group {name} has members on the target, and is not copied")
                 continue
             copies = present.commits.get(name, {})
             try:
@@ -222,7 +229,7 @@ class GroupCopier:
                 if is_refresh or any(copies.get(ends[key][0]) != wanted[key] for key in wanted):
                     copy_group(self._source, self._target, name, wanted, ends, present)
             except ClientError as error:
-                yield Alert(f"the group {name} is not copied: {error}")
+                yield not_copied(f"the group {name} is not copied: {error}")
         if is_refresh and newest:
             self._refreshed_s = time.monotonic()
 

@@ -30,11 +30,13 @@ from raftlog.client.errors import ClientError, Transient
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.failures import explained, user_of
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Alert, Fenced, OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Fenced, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline import positions as rule
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.links import Link
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.protocol.acls import Operation
 from raftlog.records.captured.definitions import places_of
 from raftlog.records.fetching.leaders import DOUBT_S
@@ -48,8 +50,9 @@ from .groups import ends_of
 from .losses import Reason, Stop, diverged
 from .old_copies import OldCopies, is_side_topic, refusals_if_emptied
 from .options import MirrorOptions, matches
-from .reporting import HeldBack, summarize
+from .reporting import HeldBack, not_copied, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
+from .standstills import Standstills
 from .target import Position, Promoted, Recreated, Target, TargetTopic
 from .target_configs import ADVICE
 from .targets import open_target
@@ -88,6 +91,7 @@ class Mirror:
         self._said: set[str] = set()
         self._source = Brokers(source)
         self._held_back = HeldBack(self._source)
+        self._standstills = Standstills(self._source, interval_s=options.interval_s)
         # The surveyor replaces these two, and never changes them in place.
         self.topics: Mapping[TopicName, MirroredTopic] = {}
         self._refusals: Mapping[TopicName, ClientError] = {}  # Why a topic is not in `topics`.
@@ -203,27 +207,36 @@ class Mirror:
                 raise ClientError(current.error)
 
     def _report(self) -> WorkReport:
-        problems = [*filter(None, [self._error]), *self._refusals.values()]
-        warnings = [*self._held_back.warnings, *self._followers.warnings]
+        error = self._error
+        errors = {"": error, **self._refusals} if error else dict(self._refusals)
+        warnings: list[str | Problem] = [
+            *self._held_back.warnings,
+            *self._followers.warnings,
+            *self._standstills.problems,
+        ]
         # A source also hides a topic from a user who has lost the right to see it.
         unseen = "is deleted, misspelled, or hidden from this user"
-        warnings += (Alert(f"{name} is not copied: it {unseen}") for name in self._missed)
+        warnings += (not_copied(f"{name} is not copied: it {unseen}") for name in self._missed)
         warnings += (
-            Alert(
+            not_copied(
                 f"{name} is not copied, so sinks on the target can't follow the migrations of "
                 "captured tables; add it to the topics of one mirror"
             )
             for name in self._left_out
         )
         if self._unseen and not (self.topics or self._refusals or self._promoted):
-            problems.append(ClientError(f"source: each topic to copy {unseen}"))
+            missing = ClientError(f"source: each topic to copy {unseen}")
+            errors.setdefault("", explained(missing, Cause.TOPIC_MISSING, side="source"))
         report = summarize(
             self.topics.values(),
-            problems,
+            errors,
             warnings,
             copied_count=self._copier.copied_count,
             keeps_offsets=self._target.keeps_offsets,
         )
+        if (failure := report.failure) and failure.figures.get("side") == "source":
+            figures = {**failure.figures, "user": user_of(self._source_session)}
+            report = replace(report, failure=replace(failure, figures=figures))
         if self._replaced:
             report = replace(report, lag_records=None, lag_s=None, retention_left_s=None)
         links = tuple(map(self._link, sorted({*self.topics, *self._refusals, *self._replaced})))
@@ -378,7 +391,7 @@ class Mirror:
         topics: dict[TopicName, MirroredTopic] = {}
         refusals: dict[TopicName, ClientError] = {}
         for name, source in found.items():
-            target = targets[name] if name in targets else ClientError(f"source: {source}")
+            target = targets[name] if name in targets else self._source_error(name, source)
             if isinstance(target, Promoted) and name in self.topics:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
@@ -407,6 +420,11 @@ class Mirror:
         if new and not self._target.keeps_offsets and self._options.into is None:
             for text in other_settings(self._source, self._target_brokers, new):
                 self._say_once(text)
+
+    def _source_error(self, name: TopicName, cause: SourceTopic | ClientError) -> ClientError:
+        error = ClientError(f"source: {cause}")
+        error.__cause__ = cause if isinstance(cause, ClientError) else None
+        return explained(error, side="source", topic=name, user=user_of(self._source_session))
 
     def _stays_stopped(self, name: TopicName, error: ClientError) -> bool:
         """True if a stopped topic has a passing error. A new start might not see its loss."""
@@ -503,6 +521,9 @@ class Mirror:
         self._observed_s = time.monotonic()
         self._observe(self._partitions())
         self._held_back.observe(self._partitions())
+        self._standstills.observe(
+            self._partitions(), is_busy=self._copier.is_busy, now_s=self._observed_s
+        )
 
     def _check_target_ends(self) -> None:
         """Notice records that the target has lost. Raises ClientError.

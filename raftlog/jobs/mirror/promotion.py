@@ -245,7 +245,7 @@ def _catch_up(
         raise PossibleLoss(
             f"nothing was promoted; --exclude promotes the topics other than these:\n{problems}"
         ) from None
-    return tuple(map(str, last.warnings))
+    return last.warnings
 
 
 def promote_by_force(

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.config.topic import keeps_every_key
-from raftlog.ids import Offset, TopicPartition
-from raftlog.jobs.runtime.work import Alert, PossibleLoss, WorkReport
+from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.failures import failure_of
+from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
 from raftlog.pipeline.positions import Continue, is_near
+from raftlog.pipeline.problems import Cause, Problem
 
 from .source import name_open_transaction
 from .topics import MirroredPartition, MirroredTopic, wall_ms
@@ -20,34 +23,33 @@ HELD_BACK_S: Final = 10.0
 NAMED_MAX: Final = 3
 
 
+def not_copied(text: str) -> Problem:
+    return Problem(Cause.NOT_COPIED, detail=text)
+
+
 def summarize(
     topics: Iterable[MirroredTopic],
-    problems: Sequence[ClientError],
-    warnings: Sequence[str],
+    errors: Mapping[TopicName, ClientError],
+    warnings: Sequence[str | Problem],
     *,
     copied_count: int,
     keeps_offsets: bool,
 ) -> WorkReport:
-    """Return the state of all topics. `problems` are those that belong to no partition."""
+    """Return the state of all topics. A warning that is a string needs no action.
+
+    `errors` belong to no partition. That of the whole mirror has the key "".
+    """
     topics = list(topics)
-    losses = [str(problem) for problem in problems if isinstance(problem, PossibleLoss)]
-    losses += (
-        each.stop.explain(
+    losses = {name: str(each) for name, each in errors.items() if isinstance(each, PossibleLoss)}
+    losses |= {
+        each.source.name: each.stop.explain(
             source=each.source.name, target=each.target_name, keeps_offsets=keeps_offsets
         )
         for each in topics
         if each.stop is not None
-    )
+    }
     active = [topic for topic in topics if topic.is_active]
     partitions = [partition for topic in active for partition in topic.partitions]
-    errors = [str(problem) for problem in problems if not isinstance(problem, PossibleLoss)]
-    # The partitions of a topic mostly fail for one reason, and an outage hits all topics.
-    failing = {each.key.topic: each.error for each in reversed(partitions) if each.error}
-    if any(isinstance(problem, Unreachable) for problem in problems):
-        failing = {}
-    errors += sorted(set(failing.values()) - set(errors))[:NAMED_MAX]
-    if len(set(failing.values())) > NAMED_MAX:
-        errors.append(f"{len(failing)} topics fail in all")
 
     now_ms = wall_ms()
     lags = [_lag_records(partition) for partition in partitions]
@@ -57,7 +59,7 @@ def summarize(
         for each in partitions
         if (margin := _margin(each, now_ms).retention_left_s) is not None
     ]
-    is_whole = not (losses or problems)  # The lag of a stopped or refused topic is unknown.
+    is_whole = not (losses or errors)  # The lag of a stopped or refused topic is unknown.
     if is_whole and set(ages_s) == {0}:  # This margin counts down if the mirror ends now.
         margins_s = [
             limit_ms / 1000
@@ -65,29 +67,49 @@ def summarize(
             for limit_ms in (*each.source.retention, each.source.cut_period_ms)
             if limit_ms
         ]
+    warnings = [*warnings, *(each for topic in topics for each in _warnings(topic, now_ms))]
     return WorkReport(
         copied_count=copied_count,
         lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,
         lag_s=max(filter(None, ages_s), default=0) if is_whole and None not in ages_s else None,
         retention_left_s=min(margins_s, default=None),
-        error="; ".join(errors) or None,
-        losses=tuple(losses),
-        warnings=(*warnings, *(text for topic in topics for text in _warnings(topic, now_ms))),
+        failure=_failure(errors.values(), partitions),
+        problems=(
+            *(Problem(Cause.POSSIBLE_LOSS, name, text) for name, text in losses.items()),
+            *(each for each in warnings if isinstance(each, Problem)),
+        ),
+        notes=tuple(each for each in warnings if isinstance(each, str)),
     )
 
 
-def _lag_records(partition: MirroredPartition) -> int | None:
-    """Return how many offsets are not copied, including those of open transactions."""
-    bounds = partition.bounds
-    offset = partition.offset
-    if bounds is None or offset is None:
+def _failure(
+    errors: Collection[ClientError], partitions: Sequence[MirroredPartition]
+) -> Problem | None:
+    """Sum up all that is being retried, under the first known cause."""
+    failures = [failure_of(each) for each in errors if not isinstance(each, PossibleLoss)]
+    # The partitions of a topic mostly fail for one reason, and an outage hits all topics.
+    failing = {each.key.topic: found for each in reversed(partitions) if (found := each.failure)}
+    if any(isinstance(each, Unreachable) for each in errors):
+        failing = {}
+    texts = [each.detail for each in failures]
+    further = {each.detail for each in failing.values()}
+    texts += sorted(further - set(texts))[:NAMED_MAX]
+    if len(further) > NAMED_MAX:
+        texts.append(f"{len(failing)} topics fail in all")
+    if not texts:
         return None
-    return max(bounds.end - max(offset, bounds.start), 0)
+    first = min([*failures, *failing.values()], key=lambda each: each.code is Cause.ERROR)
+    return replace(first, detail="; ".join(texts))
+
+
+def _lag_records(partition: MirroredPartition) -> int | None:
+    backlog = partition.backlog()
+    return None if backlog is None else backlog.lag
 
 
 def _lag_s(partition: MirroredPartition, now_ms: int) -> float | None:
     """Return how old the oldest record that is not copied can be, or None if that is unknown."""
-    if _lag_records(partition) == 0 and partition.error is None:
+    if _lag_records(partition) == 0 and partition.failure is None:
         return 0.0
     known_ms = max(partition.complete_ms or -1, partition.last_timestamp_ms)
     return None if known_ms < 0 else max(now_ms - known_ms, 0) / 1000
@@ -102,7 +124,7 @@ def _margin(partition: MirroredPartition, now_ms: int) -> Continue:
     return verdict
 
 
-def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
+def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str | Problem]:
     """Yield warnings whose texts stay the same while their causes last."""
     if topic.warning is not None:
         yield topic.warning
@@ -110,9 +132,11 @@ def _warnings(topic: MirroredTopic, now_ms: int) -> Iterator[str]:
         limit = "delete.retention.ms" if keeps_every_key(topic.source.configs.get) else "retention"
         if topic.source.cut_period_ms:
             limit += " and max.compaction.lag.ms"
-        yield Alert(
+        yield Problem(
+            Cause.SOURCE_EXPIRES,
+            topic.source.name,
             f"{topic.source.name}: the source may soon delete records that are not copied; "
-            f"raise its {limit}, or let the mirror catch up"
+            f"raise its {limit}, or let the mirror catch up",
         )
 
 

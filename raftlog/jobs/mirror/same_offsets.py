@@ -212,7 +212,7 @@ class SameOffsets:
     def _set(self, topic: TopicName, key: str, value: str | None) -> None:
         name = self._options.target_name(topic)
         if error := set_configs(self._brokers, name, {key: value}):
-            raise ClientError(f"can't set {key} of {name}: {error}")
+            raise ClientError(f"can't set {key} of {name}: {error}") from error
 
     def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:
         wanted = {self._on_target(key): offset for key, offset in offsets.items()}
@@ -222,7 +222,9 @@ class SameOffsets:
             # Without --deletions, only empty batches are deleted, so the Delete right is optional.
             is_optional = isinstance(outcome, NotAuthorized) and not self._options.follows_deletions
             if isinstance(outcome, ClientError) and not is_compacted and not is_optional:
-                raise ClientError(f"can't move the start of {key} on the target: {outcome}")
+                raise ClientError(
+                    f"can't move the start of {key} on the target: {outcome}"
+                ) from outcome
 
     def _on_target(self, key: TopicPartition) -> TopicPartition:
         return TopicPartition(self._options.target_name(key.topic), key.partition)
@@ -361,7 +363,7 @@ def end_offsets(target: Brokers, topics: Collection[TopicName]) -> dict[TopicNam
     ends: dict[TopicName, list[Offset]] = {name: [] for name in topics}
     for key, each in sorted(bounds.items()):
         if isinstance(each, ClientError):
-            raise ClientError(f"can't read the end of {key} on the target: {each}")
+            raise ClientError(f"can't read the end of {key} on the target: {each}") from each
         ends[key.topic].append(each.end)
     return ends
 

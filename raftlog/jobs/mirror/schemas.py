@@ -21,11 +21,12 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.ids import TopicName
-from raftlog.jobs.runtime.work import Alert
+from raftlog.pipeline.problems import Problem
 from raftlog.registry.contexts import ENDS
 from raftlog.registry.records import StoredSchema
 
 from .options import MirrorOptions
+from .reporting import not_copied
 from .schema_plan import Wanted, check_ids, differences, wanted_versions
 from .source import asking
 
@@ -67,7 +68,7 @@ class SchemaCopier:
             self._target = registry_of(target, options.target_registry)
         self._copied_for: set[TopicName] | None = None
         self._refreshed_s = time.monotonic()
-        self._warnings: list[str] = []
+        self._warnings: list[Problem] = []
         self._has_news = False
 
     def close(self) -> None:
@@ -99,7 +100,7 @@ class SchemaCopier:
             self._compare(wanted)
         return [] if self._source.versions() else [NO_SCHEMAS]
 
-    def copy(self, topics: Collection[TopicName]) -> list[str]:
+    def copy(self, topics: Collection[TopicName]) -> Sequence[str | Problem]:
         """Copy the schemas that the records of these topics may name, and return warnings."""
         if time.monotonic() - self._refreshed_s > REFRESH_S:
             self._source.forget()
@@ -120,7 +121,7 @@ class SchemaCopier:
         self._copied_for = set(topics)
         return self._warnings if self._source.versions() else [NO_SCHEMAS]
 
-    def _follow(self, wanted: Sequence[Wanted]) -> list[str]:
+    def _follow(self, wanted: Sequence[Wanted]) -> list[Problem]:
         """Change the target until it has the wanted versions, and return warnings."""
         with asking("source"):
             settings = {
@@ -144,7 +145,7 @@ class SchemaCopier:
             if plan.imports or plan.importing:
                 raise problem
         return (
-            [Alert(f"a setting or a deletion of a schema is not copied: {problem}")]
+            [not_copied(f"a setting or a deletion of a schema is not copied: {problem}")]
             if any(plan)
             else []
         )

@@ -30,6 +30,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
+from raftlog.jobs.runtime.failures import explained
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import is_definitions_topic, places_of
@@ -273,4 +274,5 @@ def asking(cluster: str) -> Iterator[None]:
     except ClientError as error:
         if not isinstance(error, PossibleLoss):
             error.args = (f"{cluster}: {error.args[-1]}",)
+            explained(error, side=cluster)
         raise

@@ -14,8 +14,10 @@ from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import ClientError, Transient
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.pipeline.positions import Continue, Loss, Position, Source, Timer, check
+from raftlog.pipeline.positions import Backlog, Continue, Loss, Position, Source, Timer, check
+from raftlog.pipeline.problems import Problem
 
 from .losses import Reason, Stop
 from .source import Bounds, SourceTopic
@@ -108,7 +110,7 @@ class MirroredPartition:
     complete_ms: int | None = None  # The target has all that was committed at this time.
     last_timestamp_ms: int = -1  # The time of the last copied record.
 
-    error: str | None = None
+    failure: Problem | None = None
     short_s: float | None = None  # Since when the source has ended before the target.
     retry_s: float = 0.0  # The monotonic time of the next attempt.
     retries: Retries = field(default_factory=Retries)
@@ -129,17 +131,35 @@ class MirroredPartition:
         `cluster` is "source" or "target", or None if the message already names the cluster.
         """
         if not isinstance(error, Overtaken):
-            self.error = str(error) if cluster is None else f"{cluster}: {self.key}: {error}"
+            self.failure = self._failure_of(error, cluster)
         # The other partitions continue, so this one waits even for the end of a lasting error.
         self.retry_s = time.monotonic() + (self.retries.pause_after(Transient(str(error))) or 0)
         self.is_copied = False
+
+    def _failure_of(self, error: ClientError, cluster: str | None) -> Problem:
+        found = failure_of(error)
+        if cluster is None:
+            return found
+        topic = self.key.topic if cluster == "source" else self.topic.target_name
+        figures: dict[str, int | str] = {"side": cluster, "topic": topic, **found.figures}
+        return Problem(found.code, detail=f"{cluster}: {self.key}: {error}", figures=figures)
+
+    def backlog(self) -> Backlog | None:
+        """Return what is not copied, including open transactions, or None if that is unknown."""
+        bounds = self.bounds
+        offset = self.offset
+        if bounds is None or offset is None:
+            return None
+        offset = max(offset, bounds.start)
+        held_at = bounds.stable_end if bounds.stable_end <= offset < bounds.end else None
+        return Backlog(max(bounds.end - offset, 0), held_at=held_at)
 
     def note_last_timestamp(self, time_ms: int) -> None:
         """Take the time of the last copied record. One in the future would hide any lag."""
         self.last_timestamp_ms = time_ms if time_ms <= wall_ms() else -1
 
     def succeed(self) -> None:
-        self.error = None
+        self.failure = None
         self.retries.note_progress()
 
     def observe(self, bounds: Bounds, *, time_ms: int) -> None:

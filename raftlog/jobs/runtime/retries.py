@@ -5,6 +5,7 @@
 | a loss, a rival, a wrong argument | never |
 | one that stale metadata could explain | for RETRY_S_MAX; after that it is a lasting one |
 | a transient one, such as an outage | for ever, but for RETRY_S_MAX with `until_end` |
+| a wait that was interrupted only to report it | for ever |
 | a lasting one, such as a missing right | only by persistent work, and with longer pauses |
 """
 
@@ -37,6 +38,10 @@ PAUSE_MS_FIRST: Final = 200
 TRANSIENT_PAUSE_S_MAX: Final = 2.0
 PAUSE_MS_MAX: Final = 30_000
 POLL_S: Final = 0.1
+
+
+class StillWaiting(Unreachable):
+    """Work has interrupted a wait, such as for a lock, only to report it."""
 
 
 def is_transient(error: Exception) -> bool:
@@ -76,7 +81,8 @@ class Retries:
         """Note an error. Return the seconds until the next attempt, or None to give up."""
         now_s = time.monotonic()
         self.failure = failure_of(error)
-        self._since_s = self._since_s or now_s
+        if self._since_s is None or isinstance(error, StillWaiting):
+            self._since_s = now_s
         if isinstance(error, PossiblyStale | NotFound):
             self._stale_since_s = self._stale_since_s or now_s
             may_end = now_s - self._stale_since_s <= RETRY_S_MAX

@@ -18,9 +18,12 @@ from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.extras import needed_for
 from raftlog.ids import TopicName, TopicPartition
+from raftlog.pipeline.problems import Cause
 from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
 from raftlog.records.sending.transaction_calls import STEP_S, finish, kafka_error_of
+
+from .failures import explained, failure_of
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
@@ -164,7 +167,10 @@ class TransactionalWriter:
             reason = why_refused(self._session, topic, error).reason.rstrip(".")
         found = error_of_kind(error, f"can't write into {topic}: {reason}")
         is_lasting = error.code() in LASTING_CODES or isinstance(found, NotAuthorized)
-        return found if is_lasting else Unreachable(str(found))
+        cause = failure_of(found).code
+        outcome = found if is_lasting else Unreachable(str(found))
+        code = None if cause is Cause.ERROR else cause
+        return explained(outcome, code, topic=topic, transactional_id=self._id)
 
 
 def _without_rebootstrap() -> dict[str, str]:

@@ -35,7 +35,7 @@ DEFAULT_SCHEMA: Final = "public"
 # A directory with such files is a Delta table or an Iceberg table.
 TABLE_FILES: Final = ("_delta_log/*.json", "metadata/*.metadata.json")
 UNDERSCORES_MAX: Final = 2  # A name that another table has gets an underscore.
-# The sink of a pattern waits this long for a lock, so that a locked table holds up no other.
+# After this wait for a lock, a sink reports it, and the other tables of a pattern get their turns.
 LOCK_WAIT_MS_MAX: Final = 5000
 
 
@@ -118,8 +118,9 @@ class Tables:
             _require_postgres()
             with needed_for("--postgres", extra="tables"):
                 from .postgres import store as postgres_store
-            lock_wait_ms = LOCK_WAIT_MS_MAX if self.is_pattern else None
-            self._database = postgres_store.Database(destination.place, lock_wait_ms=lock_wait_ms)
+            self._database = postgres_store.Database(
+                destination.place, lock_wait_ms=LOCK_WAIT_MS_MAX
+            )
 
     def close(self) -> None:
         """Close the connection of the calling thread."""
@@ -207,6 +208,7 @@ class Tables:
 
             store = PostgresStore(self._database, place)
             store.creates_schema = self.is_pattern
+            store.outwaits_locks = not self.is_pattern
             return store
         if self.destination.format == "delta":
             with needed_for("--delta", extra="delta"):

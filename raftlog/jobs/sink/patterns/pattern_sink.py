@@ -15,14 +15,17 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.codes import Code
+from raftlog.jobs.runtime.failures import explained, failure_of
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Alert, Difference, Link, OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Difference, Link, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline.owners import Pipeline
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import STUCK_AFTER_S, JobStatus
 from raftlog.pipeline.verdict import uncaptured
 from raftlog.tables.client import TableClient
@@ -58,6 +61,8 @@ class _Table:
         self.reported_s = time.monotonic()
         self.has_turn = False
         self.is_running = False  # False while its turn waits for a thread.
+        self.queued_s = 0.0  # When it got its last turn.
+        self.has_waited = False  # True if other tables have kept it from its current work.
         self.is_done = False  # It has reached the end, or has stopped for good.
         self.failure: ClientError | None = None
         self.copied_count = 0  # Without the records of the current `sink`.
@@ -70,10 +75,21 @@ class _Table:
 
     def note(self, report: WorkReport) -> None:
         self.report = report
-        self.link = report.links[0] if report.links else self.link
+        for link in report.links:
+            self.note_link(link, is_loaded=bool(link.offsets) or report.lag_records is not None)
         self.reported_s = time.monotonic()
         if report.lag_s is not None:
             self.delivered_s = max(self.delivered_s or -math.inf, self.reported_s - report.lag_s)
+
+    def note_link(self, link: Link, *, is_loaded: bool) -> None:
+        """Keep the last offsets until a new sink has loaded the table."""
+        if is_loaded or link != self.link:
+            self.link = link
+
+    def is_busy(self, now_s: float) -> bool:
+        """True if it only waits for a thread, or for a long turn."""
+        is_queued = self.has_turn and not self.is_running and now_s - self.queued_s > PAUSE_S
+        return (is_queued or self.has_waited) and not (self.failure or self.report.failure)
 
     def has_all(self, end: TopicEnd) -> bool:
         return self.read_end == end and self.report.lag_records == 0
@@ -84,19 +100,26 @@ class _Table:
             return lag
         return lag + max(0, sum(end.offsets.values()) - sum(self.read_end.offsets.values()))
 
-    def error(self) -> str | None:
+    def error(self) -> Problem | None:
         """Return the temporary error that is being retried."""
-        error = self.failure if isinstance(self.failure, Unreachable) else self.report.error
-        return None if error is None or self.is_done else f"{self.place}: {error}"
+        failure = self.failure
+        found = failure_of(failure) if isinstance(failure, Unreachable) else self.report.failure
+        if found is None or self.is_done:
+            return None
+        return replace(found, detail=f"{self.place}: {found.detail}")
 
-    def differences(self, now_s: float) -> list[Difference]:
-        found = list(self.report.differences)
-        if self.failure is not None and (self.is_done or self.error() is None):
-            found.insert(0, Difference(self.place, f"it gets no changes: {self.failure}"))
+    def problems(self, now_s: float) -> Iterator[Problem]:
         if self.is_running and (silent_s := now_s - self.reported_s) > STUCK_AFTER_S:
             reason = f"its sink has not responded for {duration_text(silent_s)}"
-            found.insert(0, Difference(self.place, reason))
-        return found
+            yield Problem(Cause.ERROR, self.place, reason)
+        failure = self.failure
+        reason = f"it gets no changes: {failure}"
+        if isinstance(failure, PossibleLoss):
+            yield Problem(Cause.POSSIBLE_LOSS, self.topic, str(failure))
+            yield Problem(Cause.DIFFERS, self.place, reason)
+        elif failure is not None and self.error() is None:
+            yield replace(failure_of(failure), subject=self.place, detail=reason)
+        yield from self.report.problems
 
 
 class PatternSink:
@@ -129,7 +152,7 @@ class PatternSink:
         self._topics = TopicEnds(client, pattern, self._tables)
         self._changed_s = -math.inf  # When a turn has last changed a table.
         self._forgotten_count = 0  # The copied records of topics that were deleted.
-        self._error: str | None = None  # Why the ends of the topics are not known.
+        self._error: Problem | None = None  # Why the ends of the topics are not known.
         self._waiting: SimpleQueue[_Turn | None] = SimpleQueue()
         self._finished: SimpleQueue[_Table] = SimpleQueue()
         self._must_stop = threading.Event()
@@ -142,8 +165,8 @@ class PatternSink:
         An error of one table is not raised. The reports have it.
         """
         reports = Pipeline(self._client.brokers).reports
-        for difference in uncaptured(reports, self._pattern):
-            self._warn(str(difference))
+        for problem in uncaptured(reports, self._pattern):
+            self._warn(str(Difference(problem.subject, problem.detail)))
         self._recall_tables(reports)
         self._find_topics()
         if not self._tables:
@@ -223,7 +246,7 @@ class PatternSink:
         except ClientError as error:
             if self._error is None:
                 self._warn(f"{error}; trying again")
-            self._error = str(error)
+            self._error = failure_of(error)
 
     def _give_turns(self) -> None:
         now_s = time.monotonic()
@@ -233,6 +256,7 @@ class PatternSink:
                 continue
             if self._until_end or not table.has_all(end) or now_s >= table.look_s:
                 table.has_turn = True
+                table.queued_s = now_s
                 self._waiting.put(_Turn(table, end, now_s))
 
     def _collect_turns(self, deadline_s: float) -> None:
@@ -250,28 +274,32 @@ class PatternSink:
         now_s = time.monotonic()
         tables = list(self._tables.values())
         working = [table for table in tables if table.failure is None]
-        lags = [table.lag_records(self._ends.get(table.topic)) for table in working]
+        lags = [table.lag_records(self._ends.get(table.topic)) for table in tables]
         known_lags = [lag for lag in lags if lag is not None]
         times_s = [table.delivered_s for table in tables if table.delivered_s is not None]
         is_lag_known = self._error is None and len(known_lags) == len(lags)
-        errors = [error for table in tables if (error := table.error()) is not None]
-        more = f"; {counted(len(errors), 'table')} in all have errors" if len(errors) > 1 else ""
         copied_counts = (table.copied_count + table.report.copied_count for table in tables)
-        warnings = [text for table in tables for text in table.report.warnings]
+        problems = [each for table in tables for each in table.problems(now_s)]
+        if not tables:
+            problems.append(Problem(Cause.NOT_COPIED, detail=self._no_match))
         return WorkReport(
             copied_count=self._forgotten_count + sum(copied_counts),
             staged_count=sum(table.report.staged_count for table in tables),
             lag_records=sum(known_lags) if is_lag_known else None,
             lag_s=now_s - min(times_s) if times_s and len(times_s) == len(tables) else None,
             is_idle=self._error is None and not any(table.has_turn for table in working),
-            error=self._error or (errors[0] + more if errors else None),
-            losses=tuple(
-                str(each.failure) for each in tables if isinstance(each.failure, PossibleLoss)
-            ),
-            warnings=tuple(warnings if tables else [Alert(self._no_match)]),
-            differences=tuple(each for table in tables for each in table.differences(now_s)),
+            failure=self._error or self._first_error(),
+            problems=tuple(problems),
+            notes=tuple(text for table in tables for text in table.report.notes),
             links=tuple(table.link for table in tables if table.link),
+            busy_sources=tuple(table.topic for table in tables if table.is_busy(now_s)),
+            ended_sources=tuple(each for table in tables for each in table.report.ended_sources),
         )
+
+    def _first_error(self) -> Problem | None:
+        errors = [error for table in self._tables.values() if (error := table.error()) is not None]
+        more = f"; {counted(len(errors), 'table')} in all have errors" if len(errors) > 1 else ""
+        return replace(errors[0], detail=errors[0].detail + more) if errors else None
 
     # --- the other threads ---
 
@@ -280,6 +308,7 @@ class PatternSink:
             while (turn := self._waiting.get()) is not None and not self._must_stop.is_set():
                 table = turn.table
                 table.reported_s = time.monotonic()
+                table.has_waited |= table.reported_s - turn.began_s > PAUSE_S
                 table.is_running = True
                 try:
                     self._take(turn)
@@ -287,7 +316,8 @@ class PatternSink:
                     self._fail(table, error)
                 except BaseException as error:  # A panic of a Rust library is not an Exception.
                     self._warn(traceback.format_exc())
-                    self._fail(table, ClientError(f"unexpected {type(error).__name__}: {error}"))
+                    unexpected = ClientError(f"unexpected {type(error).__name__}: {error}")
+                    self._fail(table, explained(unexpected, failure_of(error).code))
                 table.is_running = False
                 self._finished.put(table)
 
@@ -297,13 +327,14 @@ class PatternSink:
             store = self._stores.store_of(table.topic)
             table.place = store.place
             table.sink = self._new_sink(table.topic, store)
-            table.link = table.sink.output.progress.link
+            table.note_link(table.sink.output.progress.link, is_loaded=False)
         sink = table.sink
         copied_count = table.report.copied_count
         differences = table.report.differences
         is_at_end = sink.take_turn(
             self._must_stop.is_set, table.note, duration_s=TURN_S, long_turns=self._long_turns
         )
+        table.has_waited = False
         if table.report.error is not None:
             table.due_s = time.monotonic() + PAUSE_S
         else:
@@ -314,6 +345,7 @@ class PatternSink:
             table.due_s = turn.began_s + self._interval_s if table.report.is_idle else 0
             if not table.report.is_idle and table.report.copied_count == copied_count:
                 table.due_s = time.monotonic() + self._pause_s  # It waits for a long turn.
+                table.has_waited = True
         table.look_s = time.monotonic() + (DIFFERING_S if table.report.differences else QUIET_S)
         if (table.report.copied_count, table.report.differences) != (copied_count, differences):
             self._changed_s = time.monotonic()
@@ -343,8 +375,10 @@ class PatternSink:
             then = "this table has stopped" if stops else "trying again"
             self._warn(f"{table.topic}: {error}; {then}, and the other tables continue")
         table.copied_count += table.report.copied_count
-        table.report = WorkReport(differences=table.report.differences)
+        table.report = WorkReport(
+            problems=table.report.problems, ended_sources=table.report.ended_sources
+        )
         table.sink = None
-        table.failure = error
+        table.failure = explained(error, topic=table.topic)
         table.due_s = time.monotonic() + (pause_s or 0)
         table.is_done = stops

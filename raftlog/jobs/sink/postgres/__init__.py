@@ -10,6 +10,6 @@ conflicts.py    retries the changes that conflict with other rows or tables
 constraints.py  refuses constraints that the sink could not honour
 stage.py        builds a table again
 columns.py      alters the columns of a table
-locks.py        locks it for that, without holding up its readers behind a long one
+locks.py        locks it for that, without holding up its readers behind a long one; names blockers
 views.py        creates its views again when a type changes
 """

@@ -15,6 +15,8 @@ from typing import Final, NamedTuple
 import psycopg
 
 from raftlog.client.errors import Unreachable
+from raftlog.jobs.runtime.failures import explained
+from raftlog.pipeline.problems import Cause
 
 from .database import Database
 
@@ -29,6 +31,28 @@ WHERE relation IN (SELECT to_regclass(name)::oid FROM unnest($1::text[]) name)
 AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 AND granted AND mode <> 'SIReadLock' AND pid IS DISTINCT FROM pg_backend_pid()
 """
+# The locks that can keep a sink from writing. A lock of rows shows only as a weak lock of their
+# table. All sinks have such a lock on the table of states, so it does not count there.
+BLOCKERS_QUERY: Final = """
+SELECT pid, mode NOT LIKE 'Row%' AND mode <> 'ShareUpdateExclusiveLock' AS is_strong
+FROM pg_locks
+WHERE (relation IN (SELECT to_regclass(name)::oid FROM unnest($1::text[]) name)
+    OR relation = to_regclass($2)::oid AND mode NOT LIKE 'Row%')
+AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+AND locktype = 'relation' AND mode NOT IN ('AccessShareLock', 'SIReadLock')
+AND pid IS DISTINCT FROM pg_backend_pid()
+ORDER BY is_strong DESC, granted DESC
+"""
+
+
+def blocker_of(database: Database, tables: Sequence[str], states: str) -> int | None:
+    """Return the process that a write has just waited for, unless that is in doubt."""
+    with suppress(psycopg.Error):
+        locks = database.run(BLOCKERS_QUERY, list(tables), states)
+        pids: list[int | None] = [pid for pid, _ in locks]
+        if len(set(pids)) == 1 or any(is_strong for _, is_strong in locks):
+            return pids[0]
+    return None
 
 
 class ViewLock(NamedTuple):
@@ -74,7 +98,7 @@ class TableLock:
             if time.monotonic() >= deadline_s:
                 _, pid = holders.pop()
                 holder = f"the transaction of process {pid}" if pid else "a prepared transaction"
-                raise self._blocked(holder)
+                raise explained(self._blocked(holder), pid=pid or 0)
             time.sleep(POLL_S)
             holders &= self._holders()
         return time.monotonic() - started_s
@@ -95,4 +119,5 @@ class TableLock:
             run("SELECT set_config('lock_timeout', $1, true)", usual_timeout)
 
     def _blocked(self, holder: str) -> Unreachable:
-        return Unreachable(f"{self._table} must be altered, which waits for {holder} to end")
+        error = Unreachable(f"{self._table} must be altered, which waits for {holder} to end")
+        return explained(error, Cause.TABLE_LOCKED, system="postgres")

@@ -15,7 +15,7 @@ import tempfile
 import uuid
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
@@ -25,6 +25,8 @@ from psycopg.sql import Identifier
 
 from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.jobs.capture.connections import database_errors
+from raftlog.jobs.runtime.failures import explained
+from raftlog.jobs.runtime.retries import StillWaiting
 from raftlog.tables.changes.layout import Naming
 from raftlog.tables.columns import (
     ERROR,
@@ -42,7 +44,7 @@ from ..bad_records.rows import ERRORS
 from ..stores.layout import Layout
 from ..stores.store import ERRORS_SUFFIX, IDENTITY, TOPIC_ID, LastRecord, State, Store
 from .database import Database as Database
-from .locks import TableLock
+from .locks import TableLock, blocker_of
 
 VERSION: Final = 1
 STATES: Final = "raftlog_sinks"
@@ -95,6 +97,7 @@ class PostgresStore(Store):
     FORMAT = "postgres"
     CONFLICTS = ()
     creates_schema = False  # True for the tables of a pattern, whose schemas nobody has named.
+    outwaits_locks = False  # True if even a sink with `until_end` never gives up at a lock.
 
     def __init__(self, database: Database, table: str, main: PostgresStore | None = None) -> None:
         """`table` is NAME or SCHEMA.NAME, without quotes. Raises InvalidArgument."""
@@ -143,9 +146,12 @@ class PostgresStore(Store):
         try:
             with database_errors():
                 yield
-        except Unreachable:
-            if not self.database.is_in_transaction:
-                self.database.close()
+        except Unreachable as error:
+            if self.database.is_in_transaction:
+                raise
+            with closing(self.database):
+                if isinstance(error.__context__, psycopg.errors.LockNotAvailable):
+                    raise self._main._locked(error) from error
             raise
         except ClientError as error:
             if not isinstance(error.__context__, SET_UP_ERRORS):
@@ -155,7 +161,29 @@ class PostgresStore(Store):
                 raise
             with database_errors():
                 problems = self._problems()
-            raise ClientError("; ".join([str(error), *problems])) from None
+                names = self._main._existing_names()
+            raise explained(ClientError("; ".join([str(error), *problems])), **names) from None
+
+    def _locked(self, timeout: Unreachable) -> Unreachable:
+        """Return the error of a lock timeout, with the process that has the lock."""
+        kind = StillWaiting if self.outwaits_locks else Unreachable
+        pid = None
+        if self._schema_name is not None:
+            tables = [self.sql_name, quote(self.schema_name, self.for_errors().name)]
+            pid = blocker_of(self.database, tables, self._states)
+        if pid is None:
+            return kind(str(timeout))
+        text = f"{timeout}; {self.place} waits for the transaction of process {pid} to end"
+        return explained(kind(text), pid=pid)
+
+    def _existing_names(self) -> dict[str, str]:
+        """Return the names for a GRANT of all that the sink needs."""
+        tables = {"table": self.name, "errors_table": self.for_errors().name, "state_table": STATES}
+        query = "SELECT tablename::text FROM pg_tables WHERE schemaname = $1::text"
+        existing = self.database.run(query, self.schema_name)
+        ((role,),) = self.database.run("SELECT current_user::text")
+        names = {figure: name for figure, name in tables.items() if (name,) in existing}
+        return {"role": role, "schema": self.schema_name, **names}
 
     @contextmanager
     def transaction(self) -> Iterator[None]:

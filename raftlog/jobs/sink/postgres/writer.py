@@ -59,6 +59,14 @@ class StillReferenced(Transient):
         self.change = change
 
 
+class _Reason(NamedTuple):
+    """Why a row is refused."""
+
+    text: str
+    is_conflict: bool = False
+    is_unmatched: bool = False  # True if a foreign key refuses it.
+
+
 class _Rows(NamedTuple):
     """A query for rows with the sink's columns, and its parameters."""
 
@@ -98,7 +106,7 @@ class Writer:
 
     def apply_in_order(self, changes: Sequence[Change]) -> None:
         reason = self._refusal_of(lambda: self._apply(changes))
-        if reason is not None and reason.startswith(UNMATCHED) and _removals(changes):
+        if reason is not None and reason.is_unmatched and _removals(changes):
             reason = self._refusal_of(lambda: self._apply(changes, spares_newer=True))
         if reason is None:
             return
@@ -112,12 +120,12 @@ class Writer:
             # To skip this would leave a row that looks current.
             problem = (
                 f"{self._place}: can't remove the row for partition {change.partition}, "
-                f"offset {change.offset}: {reason}"
+                f"offset {change.offset}: {reason.text}"
             )
-            if reason.startswith(UNMATCHED) and (advice := advice_for_references(self._store)):
+            if reason.is_unmatched and (advice := advice_for_references(self._store)):
                 raise StillReferenced(f"{problem}. {advice}", change)
             raise ClientError(problem)
-        refusal = Refusal(reason)
+        refusal = Refusal(reason.text)
         if self._layout.is_upsert and not change.misfits:
             refusal = self._misfits_of(change) or refusal
         self.refused[change.record_id] = refusal
@@ -149,7 +157,7 @@ class Writer:
         )
         reason = self._refusal_of(lambda: self._merge(chosen))
         if reason is not None and len(offsets) == 1:
-            self.refused[partition, offsets.start] = Refusal(reason)
+            self.refused[partition, offsets.start] = Refusal(reason.text)
         elif reason is not None:
             half = len(offsets) // 2
             self._merge_in_order(rows, partition, offsets[:half])
@@ -161,7 +169,9 @@ class Writer:
         for column in self._layout.columns:
             value = change.row.get(column.field)
             if value is not None and (why := self._refusal_of(partial(self._cast, column, value))):
-                reasons[column.field] = misfit_reason(column, self.types[column.name], value, why)
+                reasons[column.field] = misfit_reason(
+                    column, self.types[column.name], value, why.text
+                )
         return Refusal("; ".join(reasons.values()), tuple(reasons)) if reasons else None
 
     def _cast(self, column: Column, value: Any) -> None:
@@ -175,22 +185,22 @@ class Writer:
         except (psycopg.DataError, psycopg.errors.SyntaxError) as error:
             raise Unfit(reason_of(error)) from None
 
-    def _refusal_of(self, write: Callable[[], None]) -> str | None:
+    def _refusal_of(self, write: Callable[[], None]) -> _Reason | None:
         """Call `write`. If a row is refused, undo all that it has written, and return why."""
         reason = self._attempt(write)
-        is_conflict = reason is not None and reason.startswith(CONFLICTING)
+        is_conflict = reason is not None and reason.is_conflict
         if is_conflict and self._layout.is_upsert and not has_cascades(self._store):
             return self._attempt(write, reinserts=True) and reason
         return reason
 
-    def _attempt(self, write: Callable[[], None], *, reinserts: bool = False) -> str | None:
+    def _attempt(self, write: Callable[[], None], *, reinserts: bool = False) -> _Reason | None:
         self._reinserts = reinserts
         self._is_parsing = False
         try:
             with self._database.connection.transaction():
                 write()
         except Unfit as problem:
-            return str(problem)
+            return _Reason(str(problem))
         except psycopg.Error as error:
             state = error.sqlstate or ""
             context = error.diag.context or ""
@@ -198,8 +208,10 @@ class Writer:
             if not state.startswith(ROW_STATES) and not (state == SYNTAX_ERROR and is_of_value):
                 raise
             if isinstance(error, REFERENCES):
-                return f"{UNMATCHED}: {reason_of(error)}"
-            return f"{CONFLICTING if isinstance(error, CONFLICTS) else REFUSED}: {reason_of(error)}"
+                return _Reason(f"{UNMATCHED}: {reason_of(error)}", is_unmatched=True)
+            if isinstance(error, CONFLICTS):
+                return _Reason(f"{CONFLICTING}: {reason_of(error)}", is_conflict=True)
+            return _Reason(f"{REFUSED}: {reason_of(error)}")
         return None
 
     def _apply(self, changes: Sequence[Change], *, spares_newer: bool = False) -> None:

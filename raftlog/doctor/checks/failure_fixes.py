@@ -1,0 +1,232 @@
+"""PURE: the commands that remove the cause of a job's error. jobs/runtime/failures.py finds it.
+
+All values come from a stored report, which is not trusted. So each is quoted, and none may be a
+wildcard or an option. Without its values, a command is left out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from raftlog.ids import CAPTURE_TOPIC_PREFIX, SQL_ERRORS_SUFFIX
+from raftlog.pipeline.links import database_of
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import JobStatus
+from raftlog.text.shell import shell_command, with_options
+
+from ..facts import Facts
+from ..findings import Fix
+
+NAME: Final = re.compile(r"\w[\w.@/-]*")
+VARIABLE: Final = re.compile(r"\$\{\w+\}")
+PATH_WITH_VARIABLES: Final = re.compile(rf"(/|{VARIABLE.pattern})([\w./-]|{VARIABLE.pattern})*")
+ADVISED_RECORD_BYTES: Final = 16 * 1024 * 1024
+READING: Final = ("read", "describe-configs")
+WRITING: Final = (*READING, "write", "create")
+TARGET_RIGHTS: Final = {
+    "sql": WRITING,
+    "capture": (*WRITING, "alter-configs"),
+    "mirror": (*WRITING, "alter-configs", "alter"),
+}
+SESSIONS: Final = "SELECT pid, usename, state, xact_start FROM pg_stat_activity ORDER BY xact_start"
+
+
+def failure_fixes(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    if "system" in problem.figures:  # Its value is hidden if "postgres" is also a password.
+        yield from _database_fixes(job, problem)
+    else:
+        yield from _cluster_fixes(facts, job, problem)
+        yield from _file_fixes(job, problem)
+
+
+def _figure(problem: Problem, name: str) -> str:
+    value = problem.figures.get(name)
+    # A report has the names of variables in place of their values.
+    is_usable = isinstance(value, str) and value.isprintable() and not VARIABLE.search(value)
+    return str(value) if is_usable else ""
+
+
+def _names(names: Iterable[str | None]) -> list[str]:
+    return sorted({name for name in names if name and NAME.fullmatch(name)})
+
+
+# --- clusters ---
+
+
+def _cluster_fixes(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    is_of_source = _figure(problem, "side") == "source"
+    address = job.origin if is_of_source else job.run.cluster
+    if (is_of_source or address) and not re.fullmatch(r"[\w\[][\w.:,\[\]-]*", address or ""):
+        return
+    cluster = ("-b", address) if address else ()
+
+    def of_topic(verb: str, topic: str, *options: str) -> str:
+        return shell_command("raftlog", "topics", verb, *with_options([topic], *options, *cluster))
+
+    topics = _names([_figure(problem, "topic")])
+    match problem.code:
+        case Cause.RIGHT_MISSING:
+            user = _figure(problem, "user") if is_of_source else job.run.user
+            for words in _needed_rights(job, problem) if _names([user]) else ():
+                allow = shell_command("raftlog", "acls", "allow", user, *words, *cluster)
+                yield Fix(allow, "as an administrator, if this user may have these rights")
+            when = "shows the rights; an ACL that denies goes before all that allow"
+            yield Fix(shell_command("raftlog", "acls", "list", *cluster), when)
+        case Cause.TOPIC_MISSING:
+            if not topics and not cluster and facts.partitions is not None:
+                existing = {each.name.topic for each in facts.partitions}
+                topics = [topic for topic in _sources(job) if topic not in existing]
+            for topic in topics:
+                yield Fix(of_topic("create", topic), "if the name is right: creates it empty")
+            yield Fix(shell_command("raftlog", "topics", "list", *cluster), "shows the topics")
+        case Cause.TOO_LARGE if topics:
+            present = int(facts.topic_setting(topics[0], "max.message.bytes") or 0)
+            limit = f"max.message.bytes={max(2 * present, ADVISED_RECORD_BYTES)}"
+            when = "allows larger records"
+            if job.kind == "mirror":
+                when += "; give the mirror the same --topic-config"
+            yield Fix(of_topic("alter", topics[0], "--config", limit), when)
+        case Cause.TOPIC_REFUSES if topics:
+            yield Fix(of_topic("describe", topics[0]), "shows its configs")
+        case Cause.UNAVAILABLE:
+            yield Fix(
+                shell_command("raftlog", "doctor", *cluster), "names the broker or the config"
+            )
+        case Cause.UNREACHABLE if cluster:
+            yield Fix(
+                shell_command("raftlog", "doctor", *cluster), f"on {job.host}: tests the link"
+            )
+
+
+def _sources(job: JobStatus) -> list[str]:
+    """Return the topics that a sink or a query reads."""
+    named = job.destination.topics if job.destination else None
+    return _names([named, *(link.source for link in job.links if link.group is not None)])
+
+
+def _needed_rights(job: JobStatus, problem: Problem) -> Iterator[tuple[str, ...]]:
+    """Yield the job's rights on the refused kind of resource. A broker does not name the right."""
+    resource = _figure(problem, "resource")
+    groups = _names(link.group for link in job.links)
+    needed: list[tuple[tuple[str, ...], list[str]]] = []
+    if resource == "group":
+        needed = [(("read",), groups)]
+    elif resource == "transactional-id":
+        needed = [(("write",), _names([_figure(problem, "transactional_id")]) or groups)]
+    elif resource == "topic":
+        refused = _names([_figure(problem, "topic")])
+        if job.kind == "sink" or _figure(problem, "side") == "source":
+            sources = _sources(job) or _names(link.source for link in job.links)
+            needed = [(READING, refused or sources)]
+        else:
+            targets = [link.target for link in job.links]
+            if job.kind == "sql":
+                targets += [topic + SQL_ERRORS_SUFFIX for topic in targets]
+            elif job.kind == "capture":
+                targets.append(CAPTURE_TOPIC_PREFIX + job.name)
+            rights = TARGET_RIGHTS.get(job.kind, WRITING)
+            needed = [(READING, _sources(job)), (rights, _names([*refused, *targets]))]
+    for operations, names in needed:
+        if names:
+            yield (*operations, *(word for name in names for word in (f"--{resource}", name)))
+
+
+# --- files ---
+
+
+def _file_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    lake = _lake_of(job)
+    path = _figure(problem, "path")
+    file = shell_command(path) if path.startswith("/") else None
+    where = f"on {job.host}"
+    match problem.code:
+        case Cause.NOT_WRITABLE if lake:
+            yield Fix(f"chmod -R u+rwX {lake}", f"{where}, if the job's user owns the files")
+            yield Fix(f"ls -ld {lake}", f"{where}: shows the owner")
+        case Cause.NOT_WRITABLE if file:
+            yield Fix(f"chmod u+rwX {file}", f"{where}, if the job's user owns it")
+        case Cause.TARGET_FULL:
+            yield Fix(f"df -h {lake}" if lake else "df -h", f"{where}: shows the full disk")
+        case Cause.FILE_MISSING | Cause.FILE_DAMAGED if lake or file:
+            yield Fix(f"ls -l {lake or file}", f"{where}: shows what is there now")
+        case Cause.TABLE_LOCKED if lake:
+            yield Fix(f"lsof +D {lake}", f"{where}: shows the program that has the catalog open")
+
+
+def _lake_of(job: JobStatus) -> str | None:
+    """Return the local directory of a sink, quoted for a shell."""
+    destination = job.destination
+    if destination is None or destination.format == "postgres" or destination.catalog:
+        return None
+    if job.target is not None:  # The shell fills in the variables, whose values may be secret.
+        is_local = "://" not in destination.place
+        return f'"{job.target}"' if is_local and PATH_WITH_VARIABLES.fullmatch(job.target) else None
+    path = destination.place.removeprefix("file://").rstrip("/")
+    return shell_command(path) if path.startswith("/") and path.isprintable() else None
+
+
+# --- PostgreSQL ---
+
+
+def _database_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    server = _server_of(job)
+    if server is None:
+        return
+
+    def psql(*statements: str) -> str:
+        words = (word for each in statements for word in ("-c", each))
+        return f"{shell_command('psql', *words)} {server}"
+
+    match problem.code:
+        case Cause.TABLE_LOCKED:
+            if (pid := problem.figures.get("pid")) and isinstance(pid, int):
+                when = "only if that transaction may be undone; this may need an administrator"
+                yield Fix(psql(f"SELECT pg_terminate_backend({pid})"), when)
+            yield Fix(psql(SESSIONS), "shows the open transactions")
+        case Cause.RIGHT_MISSING if grants := _grants(problem):
+            yield Fix(psql(*grants), "with the login of the owner or an administrator")
+        case Cause.NOT_WRITABLE:
+            off = "SET default_transaction_read_only = off"
+            when = "lets the job's user write again, unless the server is a standby"
+            yield Fix(psql(off, f"ALTER ROLE CURRENT_USER {off}"), when)
+        case Cause.LIMIT_REACHED:
+            yield Fix(psql(SESSIONS), "with the login of an administrator: shows the connections")
+        case Cause.TARGET_FULL:
+            yield Fix("df -h", "on the database's machine: shows the full disk")
+        case Cause.UNREACHABLE:
+            yield Fix(f"pg_isready {server}", f"on {job.host}: says whether PostgreSQL answers")
+
+
+def _grants(problem: Problem) -> list[str]:
+    def identifier(figure: str) -> str:
+        name = _figure(problem, figure).replace('"', '""')
+        return name and f'"{name}"'
+
+    role = identifier("role")
+    schema = identifier("schema")
+    if not (role and schema):
+        return []
+    grants = [f"GRANT USAGE, CREATE ON SCHEMA {schema} TO {role}"]
+    names = filter(None, map(identifier, ("table", "errors_table", "state_table")))
+    if tables := ", ".join(f"{schema}.{name}" for name in names):
+        grants.append(f"GRANT ALL ON {tables} TO {role}")
+    return grants
+
+
+def _server_of(job: JobStatus) -> str | None:
+    """Return the options of PostgreSQL's tools for a job's database, quoted for a shell."""
+    if job.destination is None:
+        is_known = job.origin and re.fullmatch(r"[\w.:,/\[\]-]+", job.origin)
+        return shell_command("-d", f"postgresql://{job.origin}") if is_known else None
+    if job.target is not None and VARIABLE.fullmatch(job.target):
+        return f'-d "{job.target}"'
+    parts = database_of(job.destination.place)
+    options = {"host": "-h", "port": "-p", "user": "-U", "dbname": "-d"}
+    values = {option: parts[name] for name, option in options.items() if name in parts}
+    is_plain = all(re.fullmatch(r"[\w/:][\w.:,/@ -]*", each) for each in values.values())
+    is_secret = job.target is not None and any(each not in job.target for each in values.values())
+    if "-d" not in values or "/" in values["-d"] or not is_plain or is_secret:
+        return None
+    return shell_command(*(word for pair in values.items() for word in pair))
