@@ -28,7 +28,7 @@ from raftlog.pipeline.status import (
 )
 from raftlog.pipeline.waits import WaitWatch
 
-from .failures import failure_of
+from .failures import failure_of, user_of
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction, without_strings
@@ -288,6 +288,7 @@ class _Reporter:
             if failed_s is None
             else now_ms - int((time.monotonic() - failed_s) * 1000),
             run=Run(
+                user=user_of(self._task.session),
                 interval_s=self._task.interval_s,
                 busy_sources=report.busy_sources,
                 ended_sources=report.ended_sources,
