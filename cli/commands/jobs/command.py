@@ -17,6 +17,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
 from raftlog.pipeline.assessment import list_jobs
+from raftlog.pipeline.links import label_of
 from raftlog.pipeline.reports import JobStatus
 from raftlog.system.signals import STOP_SIGNALS
 from raftlog.text.display import duration_text, iso_time, size_text
@@ -107,7 +108,7 @@ def describe(
         "kind": job.kind,
         "state": job.state,
         "source": job.destination.topics if job.destination else job.origin,
-        "target": job.destination and f"{job.destination.place} ({job.destination.format})",
+        "target": job.destination and f"{label_of(job.destination)} ({job.destination.format})",
         "lag_records": job.lag_records,
         "behind_by": _duration(job.lag_s),
         "margin": _duration(job.retention_left_s)

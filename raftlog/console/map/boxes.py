@@ -11,6 +11,7 @@ from typing import Final
 
 from raftlog.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.doctor.findings import Finding, Level
+from raftlog.pipeline.links import label_of
 from raftlog.pipeline.owners import is_bookkeeping
 from raftlog.pipeline.reports import JobStatus
 from raftlog.text.display import counted, duration_text
@@ -133,7 +134,7 @@ class _Builder:
         topics = {link.source for link in job.links}
         if destination := job.destination:
             target = self._add("target", destination.format, job.name)
-            target.label = destination.table or job.target or destination.place
+            target.label = destination.table or job.target or label_of(destination)
             box.feed(target)
             # A sink that fails at its first start has no links.
             topics = topics or set(matching(self._survey.topics, destination.topics))
