@@ -5,6 +5,7 @@ capture/   captures the rows and changes of PostgreSQL tables into topics
 mirror/    copies topics from another cluster
 sink/      copies topics into Delta Lake, Iceberg or PostgreSQL
 query/     SQL that keeps running
+fields/    warns sinks and queries of a field that has stopped arriving
 verify/    compares the tables of a sink with their sources in PostgreSQL
 
 The first three work without Arrow.

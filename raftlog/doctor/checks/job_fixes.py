@@ -65,6 +65,8 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix("raftlog jobs", "shows the job before it: correct that one first")
         case Cause.OPEN_TRANSACTION:
             yield _transaction_fix(job, problem)
+        case Cause.FIELD_MISSING:
+            yield from _field_fixes(job, problem)
         case Cause.SIZE_NEAR if isinstance(size := problem.figures.get("advised_bytes"), int):
             yield raise_size(subject, size)
         case Cause.CHANGES_NEAR:
@@ -84,6 +86,19 @@ def _bad_record_fixes(job: JobStatus) -> Iterator[Fix]:
     if job.kind == "sql" and job.links:
         topic = job.links[0].target + SQL_ERRORS_SUFFIX
         yield Fix(shell_command("raftlog", "consume", names=[topic]), "shows the bad records")
+
+
+def _field_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    partition = problem.figures.get("partition")
+    offset = problem.figures.get("offset")
+    if isinstance(partition, int) and isinstance(offset, int):
+        options = ("--partition", partition, "--offset", offset, "--count", 1)
+        show = shell_command("raftlog", "consume", *with_options([problem.subject], *options))
+        yield Fix(show, "shows the first record without the field: correct its producer")
+    if job.kind == "sql":
+        yield Fix("raftlog docs continuous-sql", "if it is intended: says how to adapt the query")
+    else:
+        yield Fix("raftlog docs sink-reference", "if it is intended: says when this warning ends")
 
 
 def _transaction_fix(job: JobStatus, problem: Problem) -> Fix:

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import NotAuthorized
+from raftlog.jobs.fields.watch import places_of
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition, places_text
@@ -26,6 +27,7 @@ from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.tables.changes.newer_records import has_captured_records, has_newer_records
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, KEY, OF_RECORD, OFFSET, PARTITION
+from raftlog.tables.formats.places import Places
 from raftlog.tables.last_records import last_records_of
 from raftlog.tables.late_values import ReadAgain
 from raftlog.tables.scan import Scanner, Topic, count_of
@@ -100,6 +102,13 @@ class LiveTable:
         if not definition.snapshot.is_read_at(self.position.offsets):
             return f"the snapshot of {definition.name}"
         return f"the new columns of {definition.name}" if self._newer else None
+
+    def needed_places(self) -> Places:
+        """Return the fields that the query may name, unless a definition describes them."""
+        if self.definition:
+            return frozenset()
+        fields = pa.struct(each for each in self.rows.schema if each.name not in OF_RECORD)
+        return self._query.needed_among(places_of(fields))
 
     def find_problem(self) -> str | None:
         """Return why the rows differ from their captured table, or which values can't be read."""

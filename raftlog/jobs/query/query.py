@@ -175,6 +175,13 @@ class Query:
             self._tables.nodes
         )
 
+    def needed_among(self, places: frozenset[Place]) -> frozenset[Place]:
+        """Return the innermost fields that the query may name, unless others stand in for them."""
+        named = {at for at in places if self.has_word(at[0]) and self.has_word(at[-1])}
+        outer = {at[:end] for at in named for end in range(len(at))}
+        replaceable = syntax.names_within_coalesce(self._tables.nodes)
+        return frozenset(at for at in named - outer if at[-1].lower() not in replaceable)
+
     def has_word(self, name: str) -> bool:
         """False if the query surely does not ask for a field by this name."""
         return name.lower() in self._names or name in self._options.key

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
+from raftlog.jobs.fields.watch import places_of
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
@@ -20,7 +21,7 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION
 from raftlog.tables.decoding import Decoder, null_word_warner
 from raftlog.tables.formats.misfits import declaration_of
-from raftlog.tables.formats.places import simple_types, type_at, values_at
+from raftlog.tables.formats.places import Places, covers, simple_types, type_at, values_at
 from raftlog.tables.formats.shapes import NO_SKIPS
 from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 from raftlog.tables.origin import Origin, binary_format
@@ -108,6 +109,19 @@ class Source:
         passed_on = {place for place in as_json if not self._uses.names(fields, place)}
         # The target's readers must guess the types of these fields.
         self.untyped = frozenset(map(name_in_query, passed_on | self.types.undecided))
+
+    @cached_property
+    def needed_places(self) -> Places:
+        """The fields of plain JSON that the query names, unless their loss is accepted."""
+        if self.is_text or self.types.forms["value"].has_schemas:
+            return frozenset()
+        fields = self.types.fields
+        accepted = self.types.gone or frozenset()
+        return frozenset(
+            place
+            for place in self._query.needed_among(places_of(fields))
+            if not covers(accepted, place) and self._uses.names(fields, place)
+        )
 
     def _warn_of_text(self) -> None:
         """A field stays text even if only its first value was a word."""

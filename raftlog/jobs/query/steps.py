@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import secrets
 import time
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, closing
 from typing import Final
@@ -16,6 +17,7 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import NotAuthorized
+from raftlog.jobs.fields.watch import FieldWatch
 from raftlog.jobs.runtime.retries import Retries, pause
 from raftlog.jobs.runtime.work import (
     Link,
@@ -97,6 +99,10 @@ class ContinuousQuery:
         self._retries = Retries(until_end=options.until_end)
         self._report_s = 0.0
         self._warning_s = 0.0
+        # By topic. They outlast an attempt, so that each warning is printed once.
+        self._fields: defaultdict[str, FieldWatch] = defaultdict(
+            lambda: FieldWatch(client, signals)
+        )
         self._versions = VersionsWarning(
             "This query reads them all. For only the latest rows, give --latest {topic}",
             signals.warn,
@@ -156,6 +162,7 @@ class ContinuousQuery:
         if self._view and self._view.problem:
             reasons.append(self._view.problem)
         problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
+        problems += [each for watch in self._fields.values() for each in watch.problems]
         return WorkReport(
             copied_count=self._read_count,
             lag_records=None if self._retries.failure else self._lag,
@@ -295,6 +302,10 @@ class ContinuousQuery:
             if not self._lag:
                 self._done_s = began_s
                 self._position = self._with_time(self._position)
+                self._fields[topic.name].check(
+                    topic, self._position.offsets, lambda: self._source.needed_places
+                )
+                self._check_fields_of_tables()
                 if self._options.until_end:
                     return
                 # The larger a window, the longer it takes. This leaves half of a core to others.
@@ -318,9 +329,15 @@ class ContinuousQuery:
             self._read_count = sum(table.read_count for table in lookups.tables)
             self._lag = 0
             self._done_s = began_s
+            self._check_fields_of_tables()
             if self._options.until_end:
                 return
             pause(PAUSE_S, self._signals.polling)
+
+    def _check_fields_of_tables(self) -> None:
+        for table in self._lookups.tables if self._lookups else ():
+            watch = self._fields[table.topic.name]
+            watch.check(table.topic, table.position.offsets, table.needed_places)
 
     def _find(self) -> Topic:
         """Look at the source, and move the goal to its end."""
@@ -404,6 +421,7 @@ class ContinuousQuery:
     def _take(self, raw: pa.RecordBatch, reasons: Reasons) -> int:
         """Decode records and pass them on. Add to the reasons, and return the count of rows."""
         self._versions.check(self._query.topic, raw)
+        self._fields[self._query.topic].note(raw)
         records, times_ms, misfits = self._source.decode(raw)
         reasons |= misfits
         if self._windows is not None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.tables.sql_tree import expressions_in
 from raftlog.tables.sql_uses import Node, select_lists
 
 Nodes: TypeAlias = Sequence[Node]
@@ -58,13 +59,28 @@ def _names_in(lists: Iterable[Nodes]) -> set[str]:
 
 def coalesced_names(nodes: Nodes) -> set[str]:
     """Return the columns that stand in for each other in a `coalesce`, in lower case."""
-    return {
-        each.get("column_names", [""])[-1].lower()
+    return {each.get("column_names", [""])[-1].lower() for each in _alternatives(nodes)}
+
+
+def names_within_coalesce(nodes: Nodes) -> set[str]:
+    """Like `coalesced_names`, but also within expressions, as in `coalesce(eur, cents / 100)`."""
+    return {name for each in _alternatives(nodes) for name in _columns_in(each)}
+
+
+def _columns_in(node: Node) -> Iterator[str]:
+    yield from map(str.lower, node.get("column_names", [])[-1:])
+    for inner in expressions_in(node):
+        yield from _columns_in(inner)
+
+
+def _alternatives(nodes: Nodes) -> list[Node]:
+    return [
+        each
         for node in nodes
         if node.get("type") == "OPERATOR_COALESCE"
         if sum(each["class"] != "CONSTANT" for each in node["children"]) > 1
         for each in node["children"]
-    }
+    ]
 
 
 def aliases_of(nodes: Nodes, table: str) -> list[str]:

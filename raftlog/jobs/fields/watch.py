@@ -1,0 +1,208 @@
+"""Watches the fields that a job uses of one topic. It never makes the job fail."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from raftlog.client.errors import ClientError
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.declared_types import ITEM, Place, text_of_place
+from raftlog.tables.client import TableClient
+from raftlog.tables.formats.places import Places, simple_types
+from raftlog.tables.formats.types import UNKNOWN, Type
+from raftlog.tables.scan import Scanner, Topic, count_of
+
+from .rule import SHORT_RUN, VALUE_BYTES_MAX, Absence, absence_of, outermost, outline_of
+from .sample import Runs, Sample
+
+PAUSE_S_MIN: Final = 5.0  # Between two samples.
+PAUSE_FACTOR: Final = 30  # The pause is at least so many times as long as the last sample took.
+SAMPLE_S_MAX: Final = 15.0
+FIELDS_SHOWN_MAX: Final = 5
+NAME_CHARACTERS_MAX: Final = 100
+
+
+class Missing(NamedTuple):
+    problem: Problem
+    ends: Mapping[int, int]  # The field has returned if a record from these offsets on has it.
+
+
+class SampleEvents(Events):
+    """Lets the job report and stop during a sample, and limits its time."""
+
+    def __init__(self, of_job: Events) -> None:
+        self._of_job = of_job
+        self._end_s = time.monotonic() + SAMPLE_S_MAX
+
+    def polling(self) -> None:
+        self._of_job.polling()
+        if time.monotonic() > self._end_s:
+            raise ClientError("the sample takes too long")
+
+    def warn(self, problem: str) -> None:
+        """Say nothing, because the job's own reader reports the problems of the topic."""
+
+
+class FieldWatch:
+    """Call `note` with the records that the job reads, and `check` when it has caught up."""
+
+    def __init__(self, client: TableClient, events: Events, *, lasts_s: float = math.inf) -> None:
+        """A warning ends `lasts_s` after the first record without the field."""
+        self._client = client
+        self._events = events
+        self._lasts_s = lasts_s
+        self._last_values: dict[int, bytes | None] = {}  # By partition, since the last check.
+        self._checked: Topic | None = None
+        self._due_s = 0.0
+        self._runs: Runs = {}
+        self._missing: dict[Place, Missing] = {}
+        self._renamed: dict[Place, Problem] = {}
+        self._printed: list[Problem] = []
+
+    @property
+    def problems(self) -> list[Problem]:
+        return self._missing_problems() + list(filter(self._is_recent, self._renamed.values()))
+
+    def _missing_problems(self) -> list[Problem]:
+        found = (self._missing[place].problem for place in outermost(self._missing))
+        return list(filter(self._is_recent, found))[:FIELDS_SHOWN_MAX]
+
+    def _is_recent(self, problem: Problem) -> bool:
+        return time.time() - (problem.since_ms or 0) / 1000 < self._lasts_s
+
+    def note(self, raw: pa.RecordBatch) -> None:
+        """Keep the last value of each partition. If these are complete, no sample is needed."""
+        partitions = raw["partition"].to_numpy()
+        indexes = np.flatnonzero(np.diff(partitions, append=-1))
+        lasts = dict(zip(partitions[indexes].tolist(), indexes.tolist(), strict=True))
+        for number, index in lasts.items():
+            value = raw["value"][index].as_py()
+            self._last_values[number] = value if value and len(value) <= VALUE_BYTES_MAX else None
+
+    def note_renaming(self, topic: str, old: Place, new: Place, detail: str) -> None:
+        """Report that a schema has renamed a field. The caller prints the detail."""
+        figures = {"field": _names([old]), "new_fields": _names([new])}
+        now_ms = int(time.time() * 1000)
+        self._renamed.setdefault(old, Problem(Cause.FIELD_MISSING, topic, detail, figures, now_ms))
+
+    def check(
+        self,
+        topic: Topic,
+        ends: Mapping[int, int],
+        find_used: Callable[[], Places],
+        *,
+        may_wait: bool = True,
+    ) -> None:
+        """Judge the records before `ends`, and print each new problem.
+
+        With `may_wait`, this is left to a later call if the last sample was a moment ago.
+        """
+        if self._checked is not None and self._checked.id != topic.id:
+            self._checked = None
+            self._missing = {}
+            self._runs = {}
+        offsets = {
+            number: range(kept.start, min(kept.stop, ends.get(number, 0)))
+            for number, kept in topic.offsets.items()
+        }
+        read = topic._replace(offsets=offsets)
+        is_early = may_wait and time.monotonic() < self._due_s
+        count_min = 1 if self._missing else 2 * SHORT_RUN
+        if is_early or read == self._checked or count_of(offsets) < count_min:
+            return
+
+        began_s = time.monotonic()
+        with suppress(ClientError):  # A later check tries again.
+            self._update(read, find_used())
+            self._checked = read
+        now_s = time.monotonic()
+        self._due_s = now_s + max(PAUSE_S_MIN, PAUSE_FACTOR * (now_s - began_s))
+
+        problems = self._missing_problems()
+        for problem in problems:
+            if problem not in self._printed:
+                self._events.warn(problem.detail)
+        self._printed = problems
+
+    def _update(self, read: Topic, used: Places) -> None:
+        lasts = [outline_of(value) for value in self._last_values.values()]
+        self._last_values = {}
+        if not used or (lasts and all(each and used <= each.places for each in lasts)):
+            self._missing = {}
+            return
+        with closing(Scanner(self._client.session(), read, SampleEvents(self._events))) as scanner:
+            sample = Sample(scanner, read.offsets, self._runs)
+            try:
+                self._examine(sample, read, used)
+            finally:
+                self._runs = sample.runs  # After an error, the next sample continues with these.
+
+    def _examine(self, sample: Sample, read: Topic, used: Places) -> None:
+        sample.read_newest()
+        newest = sample.history()
+        for place, missing in list(self._missing.items()):
+            later = (each for each in newest if each.offset >= missing.ends.get(each.partition, 0))
+            if place not in used or any(place in each.outline.places for each in later):
+                del self._missing[place]
+
+        arriving = {place for each in newest[-SHORT_RUN:] for place in each.outline.places}
+        suspects = used.difference(arriving, self._missing)
+        if newest and suspects:
+            ends = {number: each.stop for number, each in read.offsets.items()}
+            for place, absence in _absences(sample, suspects):
+                self._missing[place] = Missing(_problem_of(read.name, place, absence), ends)
+
+
+def places_of(kind: Type) -> Places:
+    """Return the fields of a struct at all depths, without those that have had no value."""
+    leaves = (place for place, each in simple_types(kind) if each != UNKNOWN)
+    return frozenset(
+        leaf[: index + 1] for leaf in leaves for index, step in enumerate(leaf) if step != ITEM
+    )
+
+
+def _absences(sample: Sample, suspects: Places) -> Iterator[tuple[Place, Absence]]:
+    sample.read_earlier()
+    history = sample.history()
+    for place in sorted(suspects):
+        if absence_of(place, history) is None:
+            continue
+        sample.read_end_of(place)
+        if absence := absence_of(place, sample.history()):
+            yield place, absence
+
+
+def _problem_of(topic: str, place: Place, absence: Absence) -> Problem:
+    first = absence.first
+    field = _names([place])
+    new_fields = _names(absence.new_places)
+    detail = (
+        f"the field {field} has stopped arriving, so it is null since {topic}-{first.partition} "
+        f"at offset {first.offset}"
+    )
+    if new_fields:
+        detail += f"; new in these records: {new_fields}"
+    figures: dict[str, int | str] = {
+        "field": field,
+        "partition": first.partition,
+        "offset": first.offset,
+        "new_fields": new_fields,
+    }
+    # A producer may give its records no time, or one in the future.
+    now_ms = int(time.time() * 1000)
+    since_ms = first.timestamp_ms if 0 < first.timestamp_ms < now_ms else now_ms
+    return Problem(Cause.FIELD_MISSING, topic, detail, figures, since_ms)
+
+
+def _names(places: Sequence[Place]) -> str:
+    return ", ".join(
+        text_of_place(each)[:NAME_CHARACTERS_MAX] for each in places[:FIELDS_SHOWN_MAX]
+    )
