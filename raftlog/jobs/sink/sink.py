@@ -20,11 +20,13 @@ from threading import Semaphore
 from typing import Final
 
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.jobs.fields.watch import FieldWatch, places_of
 from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import OnReport, Stopped
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.tables.client import TableClient
+from raftlog.tables.formats.places import Places
 from raftlog.tables.scan import count_of
 from raftlog.tables.versions import VersionsWarning
 
@@ -44,6 +46,8 @@ from .stores.store import Overtaken, RowsRefused, Store
 from .turns import Turn, TurnOver
 
 PAUSE_S: Final = 1.0  # The pause before the sink looks for new records.
+# A table keeps the column of a field that was dropped on purpose, so only time ends that warning.
+FIELD_WARNING_S: Final = 7 * 24 * 3600
 
 
 class Sink:
@@ -62,6 +66,7 @@ class Sink:
         events = ScanEvents(warn, self._report_lag_if_due)
         self._cursor = Cursor(client, topic, events, until_end=options.until_end)
         self.output = output = Output(self._cursor, store, options, report)
+        self._fields = FieldWatch(client, events, lasts_s=FIELD_WARNING_S)
         self._builder: AppendBuilder | ChangeBuilder
         self._copy = self._conflicts = self._lake = None
         if store.FORMAT == "postgres":
@@ -79,7 +84,7 @@ class Sink:
             self._builder = ChangeBuilder(output, self._lake)
             self._copy = Copy(output, self._builder)
         else:
-            self._builder = AppendBuilder(output)
+            self._builder = AppendBuilder(output, self._fields)
         self._intake = self._copy or self._builder  # A copy passes records on to the builder.
         self._guard = LossGuard(output, self._copy)
         self._retries = Retries(until_end=options.until_end)
@@ -217,7 +222,23 @@ class Sink:
         self._review()
         if self._copy:
             self._copy.erase_if_due()
+        # A table of a pattern may not get another turn soon.
+        self._fields.check(
+            self._cursor.topic,
+            self._cursor.offsets,
+            self._used_places,
+            may_wait=not self._turn.is_limited,
+        )
         return True
+
+    def _used_places(self) -> Places:
+        """Return the fields that have a column, unless a definition or a schema describes them."""
+        layout = self.output.layout
+        if layout.origin is not None or layout.values.is_whole or layout.values.has_schemas:
+            return frozenset()
+        if layout.changes is not None:
+            return frozenset((column.field,) for column in layout.changes.columns)
+        return places_of(layout.values.type)
 
     def _create(self) -> bool:
         """Create the main table. Return False if the topic has no record yet."""
@@ -282,6 +303,7 @@ class Sink:
                 if not self.output.options.upserts:
                     self._versions.check(self._cursor.topic.name, raw)
                 self._cursor.advance(raw, covered)
+                self._fields.note(raw)
                 if self._lake:
                     self._lake.note_chunk(len(raw))
                 self.output.commit_if_full()
@@ -322,6 +344,7 @@ class Sink:
         )
 
     def _problems(self) -> Iterator[Problem]:
+        yield from self._fields.problems
         if self._copy:
             for reason in self._copy.reasons():
                 yield Problem(Cause.DIFFERS, self.output.store.place, reason)

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
+from raftlog.jobs.fields.watch import FieldWatch
 from raftlog.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.tables.lake_partitions import check_partitions
 
@@ -27,7 +28,7 @@ from .retyping import changes_between, retyped_rows
 
 
 class AppendBuilder:
-    def __init__(self, output: Output) -> None:
+    def __init__(self, output: Output, fields: FieldWatch) -> None:
         self._output = output
         self._cursor = output.cursor
         # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
@@ -40,7 +41,12 @@ class AppendBuilder:
             output.warn,
         )
         self._columns = ColumnChoice(
-            self._reader, output.store, change=self._change, commit=output.commit, warn=output.warn
+            self._reader,
+            output.store,
+            change=self._change,
+            commit=output.commit,
+            warn=output.warn,
+            on_renaming=partial(fields.note_renaming, self._cursor.topic.name),
         )
         output.write_parts = self._commit_rows
 

@@ -15,13 +15,13 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
-from raftlog.records.schemas.declared_types import text_of_place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.tables import SAMPLE_DEFAULT
 from raftlog.tables.columns import HEADERS
 from raftlog.tables.declared import Wanted, as_option
 from raftlog.tables.formats.misfits import declaration_of
 from raftlog.tables.formats.places import simple_types, type_at
-from raftlog.tables.formats.types import JSON, MIXED, VALUE
+from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 
 from ..stores.layout import Layout
 from ..stores.store import Store
@@ -64,6 +64,7 @@ class ColumnChoice:
         change: Callable[[Layout], None],
         commit: Callable[[], None],
         warn: Callable[[str], None],
+        on_renaming: Callable[[Place, Place, str], None],
     ) -> None:
         """`change` commits a layout and passes it to the reader. `commit` commits buffered rows."""
         self._reader = reader
@@ -71,6 +72,7 @@ class ColumnChoice:
         self._change = change
         self._commit = commit
         self._warn = warn
+        self._on_renaming = on_renaming
         self._warn_once = cache(warn)
         self._is_large = False
         self._has_warned_of_fields = False
@@ -165,6 +167,7 @@ class ColumnChoice:
 
         Otherwise, only add columns.
         """
+        fields_before = self._reader.layout.values.type
         needs_rewrite = growth.best != growth.additive
         if not needs_rewrite or (self._is_young() and self._obstacle(growth.best) is None):
             self._adopt(growth.best)
@@ -173,10 +176,14 @@ class ColumnChoice:
             self._adopt(growth.additive)
             not_renamed = growth.declared_renamings + growth.renamings
         for outer, old, new in not_renamed:
-            self._warn_once(
+            warning = (
                 f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
                 f"{new}; the old column stays, but gets no new values"
             )
+            self._warn_once(warning)
+            # Later starts see the same schemas, and must not renew the problem for ever.
+            if type_at(fields_before, (*outer, new)) == UNKNOWN:
+                self._on_renaming((*outer, old), (*outer, new), warning)
 
     def _widen(self, misfits: list[RowMisfit]) -> bool:
         """Widen each column at most once, for its first misfit that a wider type would hold.
