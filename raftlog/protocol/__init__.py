@@ -15,6 +15,7 @@ API messages
     newer.py              lists the APIs and versions that kio lacks
     newer_schemas.py      their schemas, with api_versions_schema.py and share_offset_schemas.py
     share_failure_schemas.py  acknowledgements that say why a job has failed
+    commit_failure_schema.py  commits that say the same for an ordered worker
 
 Record batches
     batches.py            reads, validates and writes batches
@@ -46,6 +47,7 @@ raftlog's private requests
 Hidden broker configs, through which the tools query a broker
     json_report.py        the base of the reports
     health_report.py      hung disks, unreachable leaders and failed compactions
+    work_report.py        the progress and the last exceptions of a group's workers
     aside_report.py       set-aside records
     scrub_report.py       damage and repairs
     archive_report.py     the state of the archive

@@ -24,6 +24,7 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "api_versions": 5,
     "delete_groups": 3,
     "describe_share_group_offsets": 1,
+    "offset_commit": 10,
     "raftlog_compare_clocks": 0,
     "raftlog_report_log_ends": 0,
     "raftlog_preview_elections": 0,
@@ -43,6 +44,7 @@ _MODULES: Final[Mapping[str, str]] = {
     "alter_share_group_offsets": "share_offset_schemas",
     "api_versions": "api_versions_schema",
     "describe_share_group_offsets": "share_offset_schemas",
+    "offset_commit": "commit_failure_schema",
     "share_acknowledge": "share_failure_schemas",
     "share_fetch": "share_failure_schemas",
 }

@@ -10,6 +10,7 @@ first_users.py               the users and ACLs with which a new cluster starts
 own_certificate.py           checks the node's TLS certificates: host names and expiry
 answers.py                   the types of request handlers, and generic error responses
 otlp.py                      decodes the metrics that clients push
+work_reports.py              what a user may see of the progress and exceptions of workers
 
 run.py                       the process: settings, signals, logging, exit status
 __main__.py                  the entry point `python -m raftlog.server`

@@ -104,6 +104,7 @@ from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.router import Router
 from raftlog.server.dispatch.serving import make_listeners, make_router, reachable
 from raftlog.server.features import NODE_FEATURES
+from raftlog.server.work_reports import WorkReports
 from raftlog.slices import in_slices
 from raftlog.storage.manager import LogManager
 
@@ -385,6 +386,7 @@ class BrokerRole:
             metadata=metadata,
             replicas=self.replicas,
         )
+        work_reports = WorkReports(self.share_groups.work_of, access)
         families = (
             AclHandlers(settings, metadata),
             AlterConfigHandlers(
@@ -405,6 +407,7 @@ class BrokerRole:
                 archive=self._archive_report if archive_manager else None,
                 ask_archive=archive_manager.requests.answer if archive_manager else None,
                 moment_step=partial(self._moment_step, access) if archive_manager else None,
+                work=work_reports.report,
             ),
             ConsumerGroupHandlers(
                 settings, coordinators=self.coordinators, metadata=metadata, access=access
@@ -427,7 +430,11 @@ class BrokerRole:
             ),
             LogQueryHandlers(replicas=self.replicas),
             OffsetHandlers(
-                self.coordinators, metadata=metadata, replicas=self.replicas, verifier=self.verifier
+                self.coordinators,
+                metadata=metadata,
+                replicas=self.replicas,
+                verifier=self.verifier,
+                on_raised=work_reports.note_raised,
             ),
             self._produce,
             ProducerIdHandlers(self._producer_ids, self.transactions),

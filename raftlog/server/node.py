@@ -69,6 +69,7 @@ logger = logging.getLogger(__name__)
 # Load these schemas at import. Loading them for the first request would block the event loop.
 schema_module("raftlog.protocol.newer_schemas")
 schema_module("raftlog.protocol.share_failure_schemas")
+schema_module("raftlog.protocol.commit_failure_schema")
 schema_module("raftlog.protocol.share_offset_schemas")
 
 

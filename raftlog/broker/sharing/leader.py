@@ -56,6 +56,7 @@ from raftlog.errors import (
 )
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
+from raftlog.protocol.work_report import EXCEPTION_CHARS_MAX, Raised, TopicWork
 
 WATCH_MS_MAX: Final = 60_000  # The longest wait for new data. A waiting fetch ends long before.
 RECORD_BYTES_MIN: Final = 64  # At least this much is read for each record that a member wants.
@@ -88,6 +89,9 @@ class ShareCounts(Struct):
     letter_error: str = ""
     deleted: int = 0
     deleted_at_ms: int = 0
+    # For `GroupWork`.
+    ended_ms: int | None = None
+    longest_ms: int | None = None
 
     def add_lost(self, count: int, *, wall_ms: int) -> None:
         self.given_up += count
@@ -180,6 +184,8 @@ class SharePartitionLeader:
         self._background.spawn(self._load(), name=f"loading the state of {key}")
         self.counts = counts
         self.letter_error = ""  # Why its dead letters have to wait.
+        self._moved_ms = clock.expiry_ms()  # See `TopicWork.still_ms`.
+        self._raised: Raised | None = None
 
     # --- Lifetime ---
 
@@ -498,6 +504,39 @@ class SharePartitionLeader:
             return 0
         return max(self._clock.wall_ms() - parse_header(found).largest_known_ms, 0) if found else 0
 
+    # --- Progress ---
+
+    def note_fetch(self, *, now_ms: int) -> None:
+        """Note that a member is ready for records. That says nothing about those that run."""
+        if self.records is None or not self.records.busy_count:
+            self._moved_ms = now_ms
+
+    def _note_ended(self, ended: Acknowledged, *, now_ms: int) -> None:
+        counts = self.counts
+        counts.longest_ms = max(counts.longest_ms or 0, now_ms - self._moved_ms)
+        counts.ended_ms = now_ms
+        self._moved_ms = now_ms
+        if ended.kind is Acknowledgement.RELEASE and (text := ended.failure.exception):
+            self._raised = Raised(self.key.partition, ended.first, text[:EXCEPTION_CHARS_MAX])
+
+    def work(self, *, now_ms: int) -> TopicWork | None:
+        """Describe the unfinished records, if there are any."""
+        records = self.records
+        if records is None or not self.is_current:
+            return None
+        undelivered_count = max(0, self.partition.last_stable_offset - records.end)
+        if not records.unfinished_count and not undelivered_count:
+            return None
+        raised = self._raised
+        return TopicWork(
+            self.partition.name.topic,
+            jobs=records.unfinished_count + undelivered_count,
+            running=records.busy_count,
+            waiting=records.waiting_count,
+            still_ms=now_ms - self._moved_ms,
+            raised=raised if raised is not None and raised.offset >= records.start else None,
+        )
+
     # --- Acknowledging ---
 
     def acknowledge(
@@ -512,11 +551,12 @@ class SharePartitionLeader:
         """
         if self.records is None or not self.is_current:
             raise self.not_current()
-        changed = self.records.acknowledge(
-            member, acknowledged, self.config().rules, now_ms=self._clock.expiry_ms()
-        )
-        for first, end, kind, _ in acknowledged:
-            self.counts.acknowledgements[kind] += end - first
+        now_ms = self._clock.expiry_ms()
+        changed = self.records.acknowledge(member, acknowledged, self.config().rules, now_ms=now_ms)
+        for each in acknowledged:
+            self.counts.acknowledgements[each.kind] += each.end - each.first
+            if each.kind is not Acknowledgement.RENEW:
+                self._note_ended(each, now_ms=now_ms)
         if not changed:
             return None
         future: asyncio.Future[ApiError | None] = asyncio.get_running_loop().create_future()

@@ -36,8 +36,10 @@ from raftlog.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
+from raftlog.grouping import grouped
 from raftlog.ids import GroupId, LeaderEpoch
 from raftlog.protocol.health_report import QueueReport
+from raftlog.protocol.work_report import GroupWork, TopicWork
 
 GROUPS_COUNTED_MAX: Final = 10_000  # Beyond this, the counters of the oldest group are evicted.
 WAITED_MAX: Final = 10_000  # Beyond this, the oldest share partition repeats its back-offs.
@@ -138,6 +140,31 @@ class ShareGroups:
             if waiting[group] or counts.given_up or counts.deleted or group in errors
         )
 
+    def work_of(self, group: GroupId) -> GroupWork:
+        """Return the progress of a group in the partitions that this broker leads."""
+        counts = self.counts.get(group)
+        if counts is None:
+            return GroupWork()
+        now_ms = self._clock.expiry_ms()
+        by_topic = grouped(
+            (work.topic, work)
+            for key, partition in self._partitions.items()
+            if key.group_id == group and (work := partition.work(now_ms=now_ms))
+        )
+        topics = tuple(
+            TopicWork(
+                topic,
+                jobs=sum(each.jobs for each in parts),
+                running=sum(each.running for each in parts),
+                waiting=sum(each.waiting for each in parts),
+                still_ms=max(each.still_ms for each in parts),
+                raised=next((each.raised for each in parts if each.raised), None),
+            )
+            for topic, parts in by_topic.items()
+        )
+        ended_ago_ms = None if counts.ended_ms is None else now_ms - counts.ended_ms
+        return GroupWork(topics, ended_ago_ms, counts.longest_ms)
+
     def lock_ms(self, group: GroupId) -> int:
         """Return how long a member holds the lock on its records."""
         return self._config(group).rules.lock_ms
@@ -217,6 +244,8 @@ class ShareGroups:
                 partitions.append(self._open(SharePartition(session.group, *place)))
             except ApiError as error:
                 results[place] = Delivered(None, error)
+        for opened in partitions:
+            opened.note_fetch(now_ms=session.fetched_ms)
         if partitions:
             delivered = await share_fetch.serve(fetch, partitions, self._replicas, self._opened)
             results |= {

@@ -253,9 +253,14 @@ class RecordsInFlight:
         return self._spans.counts[_WAITING]
 
     @property
+    def busy_count(self) -> int:
+        """The number of records that are with a member, or whose dead letter is due."""
+        return self._spans.counts[_BUSY]
+
+    @property
     def is_quiet(self) -> bool:
         """True if no record is with a member or in its back-off, and no dead letter is due."""
-        return not self._spans.counts[_BUSY] and not self.waiting_count
+        return not self.busy_count and not self.waiting_count
 
     # --- Delivering ---
 

@@ -68,6 +68,7 @@ from raftlog.protocol import (
     aside_report,
     health_report,
     scrub_report,
+    work_report,
 )
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
@@ -115,7 +116,9 @@ class ConfigHandlers:
         archive: Callable[[], Awaitable[ArchiveReport]] | None = None,
         ask_archive: Callable[[str], Awaitable[Answer]] | None = None,
         moment_step: Callable[[RequestContext, str], Awaitable[list[str]]] | None = None,
+        work: Callable[[RequestContext, str], work_report.GroupWork] | None = None,
     ) -> None:
+        self._work = work
         self._archive = archive
         self._ask_archive = ask_archive
         self._moment_step = moment_step
@@ -190,12 +193,20 @@ class ConfigHandlers:
                     result["configs"] += await self._answers(wanted, archive_texts)
                 if wanted and resource.resource_type == RESOURCE_BROKER:
                     result["configs"] += description.machines(wanted)
+                if resource.resource_type == RESOURCE_GROUP and work_report.CONFIG_NAME in wanted:
+                    result["configs"] += await self._work_reports(context, resource.resource_name)
             except ApiError as error:
                 result |= {"error_code": error.code, "error_message": str(error)}
             results.append(result)
             if count % RESOURCES_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"results": results}
+
+    async def _work_reports(self, context: RequestContext, group: str) -> list[dict[str, Any]]:
+        if self._work is None:
+            return []
+        await asyncio.sleep(0)  # Each report searches all share partitions of this broker.
+        return [_report(work_report.CONFIG_NAME, self._work(context, group).format())]
 
     async def _add_reports(
         self, entries: list[dict[str, Any]], wanted: set[str], archive_texts: dict[str, str]

@@ -31,6 +31,7 @@ from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import NO_SEQUENCE
 from raftlog.protocol.messages import Fields
+from raftlog.protocol.work_report import Raised
 from raftlog.server.apis.groups import check_group_id
 from raftlog.server.authorization import guards
 from raftlog.server.authorization.items import Items
@@ -60,7 +61,9 @@ class OffsetHandlers:
         metadata: MetadataFollower,
         replicas: ReplicaManager,
         verifier: TransactionVerifier,
+        on_raised: Callable[[str, str, Raised], None] = lambda group, topic, raised: None,
     ) -> None:
+        self._on_raised = on_raised
         self._coordinators = coordinators
         self._metadata = metadata
         self._replicas = replicas
@@ -96,7 +99,18 @@ class OffsetHandlers:
                 is_pipelined=True,
             )
 
+        if version >= BY_ID_FROM:
+            self._note_exceptions(request)
         return await self._commit(request.topics, commit, by_id=version >= BY_ID_FROM)
+
+    def _note_exceptions(self, request: Fields) -> None:
+        """Pass on raftlog's tagged field `exception`, which only ordered workers send."""
+        names = self._metadata.image.topic_names
+        for topic in request.topics:
+            for item in topic.partitions:
+                if item.exception and (name := names.get(topic.topic_id)):
+                    raised = Raised(item.partition_index, item.committed_offset, item.exception)
+                    self._on_raised(request.group_id, name, raised)
 
     @answers(
         Api(

@@ -1,0 +1,51 @@
+"""A broker's report to `raftlog doctor` about the workers of one group.
+
+The report is JSON in a read-only config of the group, which DescribeConfigs returns only to a
+request that names it. Kafka and earlier releases leave it out. Nothing of it is stored.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from raftlog.protocol.json_report import JsonReport
+
+CONFIG_NAME: Final = "raftlog.work"
+# With these limits, the report fits into a string of Kafka's protocol.
+TOPICS_MAX: Final = 14
+EXCEPTION_CHARS_MAX: Final = 300
+
+
+class Raised(msgspec.Struct, frozen=True):
+    """A job whose handler has raised. `exception` is empty for a user who may not read the job."""
+
+    partition: int
+    offset: int
+    exception: str = ""
+
+
+class TopicWork(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The unfinished jobs of a topic. For ordered workers, only `raised` is known."""
+
+    topic: str
+    jobs: int = 0
+    running: int = 0  # With a worker.
+    waiting: int = 0  # In their back-off.
+    # The longest time since a partition with jobs has ended one, or was fetched while none ran.
+    still_ms: int = 0
+    raised: Raised | None = None
+
+
+class GroupWork(JsonReport, frozen=True):
+    """The times are None if the group has ended no job since the broker's start."""
+
+    topics: tuple[TopicWork, ...] = ()
+    ended_ago_ms: int | None = None
+    longest_ms: int | None = None  # The longest time that a partition has needed to end a job.
+
+    def format(self) -> str:
+        topics = sorted(self.topics, key=lambda each: (each.raised is None, -each.still_ms))
+        return msgspec.json.encode(replace(self, topics=tuple(topics[:TOPICS_MAX]))).decode()
