@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.core.coordinators.groups import codec
+from raftlog.core.coordinators.groups.records import OffsetKey, OffsetValue
 from raftlog.core.coordinators.groups.streams.records import TargetEpochValue
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import (
@@ -27,7 +28,7 @@ from raftlog.core.metadata.records import (
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, RaftlogError
-from raftlog.ids import METADATA_TOPIC, NodeId, TopicName
+from raftlog.ids import METADATA_TOPIC, NodeId, TopicName, TopicPartition
 from raftlog.protocol.batches import PREFIX_BYTES, decode_batch, size_at
 from raftlog.quorum.disk.snapshots import decode_snapshot
 from raftlog.quorum.membership.identity import FILE as VOTERS_FILE
@@ -51,6 +52,7 @@ INDEX_ENTRY_BYTES: Final = 8
 TAIL_BYTES_MAX: Final = 1 << 20
 # The key prefixes of the records that a group coordinator writes after a rebalance.
 GENERATION_KEYS: Final = (b"\0\2", b"\0\3", b"\0\x14")
+COMMIT_KEY: Final = b"\0\1"
 
 
 class Segment(NamedTuple):
@@ -331,6 +333,20 @@ def _is_unfinished(path: Path, scan: Scan) -> bool:
         return len(prefix) < PREFIX_BYTES or size_at(prefix) > left_bytes
     except CorruptMessage:
         return False
+
+
+def commits_in(batch: Buffer) -> Iterator[tuple[str, TopicPartition, int, int]]:
+    """Yield the group, partition, offset and time in ms of each commit in a batch."""
+    for record in decode_batch(batch):
+        if record.key is None or record.value is None or record.key[:2] != COMMIT_KEY:
+            continue
+        decoded = codec.decode(record.key, record.value)
+        if decoded is None:
+            continue
+        key = decoded.key
+        if isinstance(key, OffsetKey) and isinstance(decoded.value, OffsetValue):
+            partition = TopicPartition(key.topic, key.partition)
+            yield key.group_id, partition, decoded.value.offset, record.timestamp_ms
 
 
 def generations_in(batch: Buffer) -> Iterator[tuple[str, int, int]]:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.admin.acls import Acl
 from raftlog.admin.dead_letter_topics import DeadLetterProblem
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.holdups import Presence
 from raftlog.pipeline.positions import Loss, Position, Reason, Source, check
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport
@@ -23,6 +24,7 @@ from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.scrub_report import ScrubReport
+from raftlog.protocol.work_report import GroupWork
 from raftlog.records.captured.erasure import CapturedTopic
 
 from .findings import Fix
@@ -179,6 +181,7 @@ class Queue:
     topic_problem: DeadLetterProblem | None = None
     letter_count: int = 0  # Dead letters that were neither retried nor dismissed.
     is_count_complete: bool = True
+    letter_exception: str = ""  # Of the last counted letter that has one.
     deleted_letter_count: int = 0  # Open letters that were deleted from their topic.
     # The jobs in each topic that no worker reads, and the age of the oldest.
     unattended: Counter[str] = field(default_factory=Counter)
@@ -187,6 +190,10 @@ class Queue:
     deleted: Counter[str] = field(default_factory=Counter)
     # The offset and the problem of each record that holds up an ordered worker's partition.
     holdups: Mapping[TopicPartition, tuple[int, str]] = field(default_factory=dict)
+    # What the ordered workers that run say about their other partitions.
+    presences: Mapping[TopicPartition, Presence] = field(default_factory=dict)
+    subscribed: Collection[str] = ()  # The topics that the members of a share group read.
+    work: Sequence[GroupWork] = ()  # By the brokers that report it.
 
 
 class OpenTransaction(NamedTuple):
@@ -259,7 +266,7 @@ class Facts:
     beyond_end: Sequence[Reading] | None = None
     # The growing backlog of each consumer group without members, in records.
     backlogs: Mapping[str, int] | None = None
-    # When each group has rebalanced lately, oldest first.
+    # When each group has rebalanced lately, oldest first. See `rebalances_of`.
     rebalances: Mapping[str, Sequence[int]] | None = None
     clocks: Sequence[Clock] | None = None
     # By the brokers that compare their clocks.

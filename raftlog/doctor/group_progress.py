@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
@@ -13,13 +14,16 @@ from raftlog.admin.group_results import GroupDescription, GroupPartition
 from raftlog.admin.queries.groups import SHARE, Commit, commits_of
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
+from raftlog.protocol.work_report import TopicWork
 from raftlog.text.display import counted, duration_text
 
 from .findings import listed, some
-from .pace import Pace, PaceMeter
+from .health import work_reports
+from .pace import Pace, PaceMeter, rate_text
 
 STUCK_S: Final = 15.0  # Longer than consumers need between two commits.
 REBALANCING: Final = frozenset(
@@ -72,7 +76,7 @@ class GroupProgress:
 
 
 class Still(NamedTuple):
-    """How long a group has committed nothing in a partition, and its restarts in that time."""
+    """How long records have waited in a partition without progress, and the restarts meanwhile."""
 
     seconds: float
     restarts: int
@@ -101,7 +105,7 @@ class GroupWatch:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._pace = PaceMeter(clock)
-        # The committed offset, and since when it has not changed.
+        # The position in each partition with a lag, and since when it has not changed.
         self._since: dict[TopicPartition, tuple[int | None, float]] = {}
         self._started_s = clock()
         self._members: frozenset[str] | None = None
@@ -112,10 +116,19 @@ class GroupWatch:
         """Call `sample` with what the cluster says about the group. Raises ClientError."""
         is_needed = group.lag_max and group.type != SHARE
         commits = commits_of(brokers, group.name) if is_needed else {}
-        return self.sample(group, partial(stable_ends, brokers), commits)
+        work: list[TopicWork] = []
+        if group.lag_max and group.type == SHARE:
+            with suppress(ClientError):  # It only refines the advice.
+                reports = work_reports(brokers, [group.name])[group.name]
+                work = [each for report in reports for each in report.topics]
+        return self.sample(group, partial(stable_ends, brokers), commits, work)
 
     def sample(
-        self, group: GroupDescription, ends_of: StableEnds, commits: Commits | None = None
+        self,
+        group: GroupDescription,
+        ends_of: StableEnds,
+        commits: Commits | None = None,
+        work: Sequence[TopicWork] = (),
     ) -> GroupProgress:
         """Add a description of the group.
 
@@ -137,16 +150,20 @@ class GroupWatch:
         if not group.members and kind in NO_MEMBERS:
             return GroupProgress(group, pace, (NO_MEMBERS[kind],))
         is_pace_reliable = now_s - self._started_s >= STUCK_S
-        found = reasons(group, pace if is_pace_reliable else Pace(), still, ends_of, commits)
+        found = reasons(group, pace if is_pace_reliable else Pace(), still, ends_of, commits, work)
         return GroupProgress(group, pace, tuple(found))
 
     def _note_commits(self, group: GroupDescription, now_s: float) -> None:
-        """Record since when each partition has had its current committed offset."""
+        """Record since when records have waited at the current position of each partition."""
         since = {}
         for row in group.partitions:
+            if row.lag_max == 0:
+                continue
             key = TopicPartition(row.topic, row.partition)
-            committed, since_s = self._since.get(key, (row.committed, now_s))
-            since[key] = (row.committed, since_s if committed == row.committed else now_s)
+            # A queue also moves by finishing jobs after its first unfinished one.
+            position = next_offset(row) if group.type == SHARE else row.committed
+            before, since_s = self._since.get(key, (position, now_s))
+            since[key] = (position, since_s if before == position else now_s)
         self._since = since
 
     def _count_restarts(self, group: GroupDescription, now_s: float) -> None:
@@ -170,20 +187,29 @@ def reasons(
     still: Mapping[TopicPartition, Still],
     ends_of: StableEnds,
     commits: Commits,
+    work: Sequence[TopicWork],
 ) -> Iterator[LagReason]:
     """Yield why a group lags.
 
-    `still` says for how long the committed offset of each partition has not changed.
+    `still` says for how long the position in each partition has not changed.
     """
     behind = {
         TopicPartition(row.topic, row.partition): row for row in group.partitions if row.lag_max
     }
     # A queue finishes jobs in any order, and its offset stays while one job waits for a retry.
     is_queue = group.type == SHARE
-    times = max((still[key].restarts for key in behind), default=0)
+    held = dict(_held_up(commits))
+    # A worker that reports an exception has not crashed, and that explains why its jobs wait.
+    raising = {each.topic for each in work if each.raised}
+    unexplained = [
+        key
+        for key in behind
+        if still[key].seconds >= STUCK_S and key not in held and key.topic not in raising
+    ]
+    times = max((still[key].restarts for key in unexplained), default=0)
     if times >= RESTARTS_MIN:
         # In the other partitions, the group has committed after one of these restarts.
-        failing = [key for key in behind if still[key].restarts == times]
+        failing = [key for key in unexplained if still[key].restarts == times]
         blamed = [] if is_queue else failing[:NAMES_SHOWN_MAX]
         clients = {member.client_id for member in group.members}
         for_s = max(still[key].seconds for key in failing)
@@ -206,11 +232,10 @@ def reasons(
             f"Its members are sharing out the partitions (state: {group.state}).",
             "This takes seconds after a member has joined or left, "
             "and up to its session time-out (45 s by default) after one was killed. "
-            "If it continues, a member crashes again and again.",
+            "If it continues, look at the logs of its members.",
         )
         return
 
-    held = dict(_held_up(commits))
     yield from list(held.values())[:NAMES_SHOWN_MAX]
     ownerless = [key for key, row in behind.items() if not row.members]
     if ownerless:
@@ -234,7 +259,8 @@ def reasons(
     }
     # If most of the lag is in partitions that are stuck or have no member, speed is not the cause.
     if 2 * sum(moving.values()) >= sum(row.lag_max or 0 for row in behind.values()):
-        yield from _too_slow(group, pace, moving)
+        is_failing = any(each.waiting or each.raised for each in work)
+        yield from _too_slow(group, pace, moving, is_failing=is_failing)
 
 
 def _held_up(commits: Commits) -> Iterator[tuple[TopicPartition, LagReason]]:
@@ -251,7 +277,7 @@ def _held_up(commits: Commits) -> Iterator[tuple[TopicPartition, LagReason]]:
 
 
 def _too_slow(
-    group: GroupDescription, pace: Pace, moving: Mapping[TopicPartition, int]
+    group: GroupDescription, pace: Pace, moving: Mapping[TopicPartition, int], *, is_failing: bool
 ) -> Iterator[LagReason]:
     """Yield why a group that reads does not catch up. `moving` has the lag of those partitions."""
     read = pace.read_per_s
@@ -271,11 +297,13 @@ def _too_slow(
         if free > 0
         else "Each member has one partition: only faster members help."
     )
-    if group.type == SHARE:
+    if is_failing:
+        more = "Jobs wait after a failure. `raftlog doctor` says more."
+    elif group.type == SHARE:
         more = "More members can share the work."
     yield LagReason(
-        f"It reads {counted(max(round(read), 0), 'record')} a second, "
-        f"but {written:,.0f} are written.",
+        f"It reads {rate_text(read)} {'record' if read == 1 else 'records'} a second, "
+        f"but {rate_text(written)} are written.",
         more,
     )
 

@@ -1,11 +1,16 @@
-"""Asks the brokers for disks that hang, and for leaders that they can't reach."""
+"""Asks the brokers for disks that hang, leaders that they can't reach, and workers' progress."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from raftlog.admin.queries.configs import broker_report
+from raftlog.admin.queries.configs import RESOURCE_TYPES, broker_report
+from raftlog.codes import ApiKey
+from raftlog.protocol import work_report
 from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
+from raftlog.protocol.work_report import GroupWork
 
 if TYPE_CHECKING:
     from raftlog.client.brokers import Brokers
@@ -20,4 +25,28 @@ def health_reports(brokers: Brokers) -> dict[int, HealthReport]:
     for node in brokers.node_ids():
         report = broker_report(brokers, node, CONFIG_NAME, HealthReport.parse, about="its health")
         reports[node] = report or HealthReport()
+    return reports
+
+
+def work_reports(brokers: Brokers, groups: Sequence[str]) -> dict[str, list[GroupWork]]:
+    """Return what the brokers know about the workers of each group. Raises ClientError.
+
+    Apache Kafka and earlier releases report nothing. Nor does any broker if the user may not
+    describe the group's configs.
+    """
+    resources = [
+        {
+            "resource_type": RESOURCE_TYPES["group"],
+            "resource_name": group,
+            "configuration_keys": [work_report.CONFIG_NAME],
+        }
+        for group in groups
+    ]
+    reports: dict[str, list[GroupWork]] = {group: [] for group in groups}
+    for node in brokers.node_ids() if groups else ():
+        answer = brokers.ask(ApiKey.DESCRIBE_CONFIGS, {"resources": resources}, node_id=node)
+        for result in answer.results:
+            for config in result.configs:
+                with suppress(ValueError):
+                    reports[result.resource_name].append(GroupWork.parse(config.value or ""))
     return reports

@@ -16,6 +16,12 @@ SAMPLES_MAX: Final = 10  # The rates are averages over this many samples.
 COMMIT_S: Final = 5.0
 
 
+def rate_text(per_s: float) -> str:
+    """Return a rate such as `1,200`, `3` or `0.2`."""
+    per_s = max(0.0, per_s)
+    return f"{per_s:,.0f}" if per_s >= 10 else f"{per_s:.1f}".removesuffix(".0")
+
+
 @dataclass(frozen=True)
 class Pace:
     """How many records a second a group reads, and how many are written to its partitions.
@@ -37,7 +43,8 @@ class Pace:
             end = f"will have caught up in {duration_text(self.catch_up_s)}"
         else:
             end = "has caught up"
-        return f"reads {self.read_per_s:,.0f}/s, written {self.written_per_s:,.0f}/s, {end}"
+        read = rate_text(self.read_per_s)
+        return f"reads {read}/s, written {rate_text(self.written_per_s)}/s, {end}"
 
 
 class Sample(NamedTuple):

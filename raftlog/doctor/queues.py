@@ -1,8 +1,8 @@
-"""Finds the jobs that workers have given up, and those that no worker takes."""
+"""Finds the jobs that workers have given up, and those that no worker takes or finishes."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -10,20 +10,29 @@ from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.admin.queries.configs import visible_configs
-from raftlog.admin.queries.groups import SHARE, WITHOUT_MEMBERS, describe_groups, list_groups
+from raftlog.admin.queries.groups import (
+    SHARE,
+    WITHOUT_MEMBERS,
+    Commit,
+    describe_groups,
+    list_groups,
+)
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition
-from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline, has_ordered_workers
+from raftlog.protocol.letter_headers import failure_in
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.fetching.single_fetch import read_windows
+from raftlog.records.text.lines import Consumed
 
 from .facts import Facts, Queue
+from .health import work_reports
 
 COUNT_S: Final = 2.0  # For the dead letters of one group.
 
@@ -53,7 +62,7 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
             with _if_possible(facts, name):
                 _count_letters(brokers, queue, topic)
 
-        subscribed = {topic for member in group.members for topic in member.subscribed or ()}
+        queue.subscribed = {topic for each in group.members for topic in each.subscribed or ()}
         # The group has no offset in a retry topic until a worker subscribes to it.
         prefix = retry_prefix(name)
         retries = {
@@ -61,8 +70,9 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
         }
         with _if_possible(facts, name):
             for key, offset in (retries | offsets[name]).items():
-                if key.topic not in subscribed and offset.lag != 0:
+                if key.topic not in queue.subscribed and offset.lag != 0:
                     _add_unattended(brokers, facts, queue, key, offset)
+    _add_work(brokers, facts, queues)
     return queues
 
 
@@ -81,16 +91,48 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
         is_stopped = pipeline.listed[name].state in WITHOUT_MEMBERS
         if is_stopped and _are_mirrors(facts, pipeline.groups[name].reads):
             continue
+        commits = pipeline.commits.get(name, {})
+        states = {key: Holdup.parse(each.metadata) or Holdup() for key, each in commits.items()}
         holdups = {
-            key: (commit.offset, holdup.problem)
-            for key, commit in pipeline.commits.get(name, {}).items()
-            if (holdup := Holdup.parse(commit.metadata)) and holdup.problem
+            key: (commits[key].offset, each.problem) for key, each in states.items() if each.problem
         }
         queue = Queue(group=name, now_ms=now_ms, configs=configs, holdups=holdups)
+        if holdups:
+            _add_work(pipeline.brokers, facts, [queue])
+        if is_stopped:
+            abandoned = {
+                key: commits[key] for key in states if states[key].presence != Presence.LEFT
+            }
+            _add_abandoned(pipeline.brokers, facts, queue, abandoned)
+        else:
+            queue.presences = {key: states[key].presence for key in states if key not in holdups}
         if topic := configs.get(TOPIC_NAME):
             with _if_possible(facts, name):
                 _count_letters(pipeline.brokers, queue, topic)
         yield queue
+
+
+def _add_work(brokers: Brokers, facts: Facts, queues: Sequence[Queue]) -> None:
+    if not queues or not facts.is_raftlog:
+        return
+    with _if_possible(facts, queues[0].group):
+        reports = work_reports(brokers, [queue.group for queue in queues])
+        for queue in queues:
+            queue.work = reports[queue.group]
+
+
+def _add_abandoned(
+    brokers: Brokers, facts: Facts, queue: Queue, commits: Mapping[TopicPartition, Commit]
+) -> None:
+    """Add what waits in the partitions whose ordered worker has not ended on purpose."""
+    if not commits:
+        return
+    with _if_possible(facts, queue.group):
+        for key, (start, end) in bounds_of(brokers, list(commits), is_committed=False).items():
+            # The check `lost-records` reports the deleted records of a consumer group.
+            offset = max(start, commits[key].offset)
+            if offset < end:
+                _add_unattended(brokers, facts, queue, key, ShareOffset(offset, lag=None))
 
 
 def _are_mirrors(facts: Facts, topics: Collection[str]) -> bool:
@@ -114,9 +156,14 @@ def _read_configs(brokers: Brokers, queue: Queue) -> None:
 
 
 def _count_letters(brokers: Brokers, queue: Queue, topic: str) -> None:
+    def note_exception(letter: Consumed) -> None:
+        queue.letter_exception = failure_in(letter.headers).exception or queue.letter_exception
+
     letters = OpenLetters(brokers, queue.group, topic)
     queue.deleted_letter_count = letters.deleted_count
-    queue.letter_count, queue.is_count_complete = letters.count(timeout_s=COUNT_S)
+    queue.letter_count, queue.is_count_complete = letters.count(
+        timeout_s=COUNT_S, on_letter=note_exception
+    )
     if not queue.letter_count and not queue.is_count_complete:
         raise ClientError(f"{topic} has too many letters of other groups to search it")
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -29,7 +30,7 @@ from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_
 from raftlog.pipeline.sources import size_limits
 from raftlog.protocol.batches import iterate_batches
 
-from .checks.clients import FAR_BEHIND_MS
+from .checks.clients import FAR_BEHIND_MS, REBALANCES_MIN, REBALANCING_MS_MIN
 from .checks.queues import UNATTENDED_MS_MAX
 from .facts import Clock, Facts, Reading
 
@@ -293,6 +294,9 @@ def rebalances_of(
 ) -> dict[str, list[int]]:
     """Return the times of each group's recent rebalances, from the logs of the coordinators.
 
+    If a group has enough for a finding, those after which it has read on are left out. They were
+    deployments, or did no harm.
+
     The coordinators stamp these records with their own clocks. A clock that is ahead is added to
     `facts.clocks`.
 
@@ -318,7 +322,8 @@ def rebalances_of(
     if offsets:
         # The import takes 100 ms, so it happens only if there is something to decode.
         from raftlog.datadir.stored import generations_in
-    for name, data in fetch(brokers, offsets).items():
+    logs = fetch(brokers, offsets)
+    for name, data in logs.items():
         for header, batch in iterate_batches(data):
             # Take the time after the fetch. Groups continue to commit while it runs.
             ahead_ms = header.max_timestamp_ms - now_ms()
@@ -332,7 +337,60 @@ def rebalances_of(
         *(facts.clocks or ()),
         *(Clock(node, ahead_ms) for node, ahead_ms in clocks.items()),
     ]
-    return {group: sorted(found.values()) for group, found in times.items()}
+    rebalances = {group: sorted(found.values()) for group, found in times.items()}
+    frequent = [group for group, found in rebalances.items() if len(found) >= REBALANCES_MIN]
+    moves = _last_moves(logs.values()) if frequent else {}
+    for group in frequent:
+        since_ms = _still_since_ms(brokers, group, facts, moves, now_ms=now_ms())
+        rebalances[group] = [at_ms for at_ms in rebalances[group] if at_ms > since_ms]
+    return rebalances
+
+
+def _last_moves(logs: Iterable[bytes]) -> dict[_GroupPartition, tuple[int, int]]:
+    """Return each last offset in the coordinators' logs, and when it was first committed."""
+    from raftlog.datadir.stored import commits_in
+
+    moves: dict[_GroupPartition, tuple[int, int]] = {}
+    for _, batch in (each for data in logs for each in iterate_batches(data)):
+        for group, partition, offset, time_ms in commits_in(batch):
+            known = moves.get((group, partition))
+            if known is None or known[0] != offset:
+                moves[group, partition] = offset, time_ms
+    return moves
+
+
+def _still_since_ms(
+    brokers: Brokers,
+    group: str,
+    facts: Facts,
+    moves: Mapping[_GroupPartition, tuple[int, int]],
+    *,
+    now_ms: int,
+) -> float:
+    """Return since when a group has not moved in a partition whose records wait.
+
+    The time is infinite if there is no such partition. Raises ClientError.
+    """
+    readings = [one for one in facts.readings or () if one.group == group]
+    if not readings:  # It may crash before its first commit.
+        return math.inf if _has_nothing_to_read(brokers, group) else 0
+    ends = {one.partition: one.end for one in readings if one.lag > 0}
+    fresh = first_since(brokers, dict.fromkeys(ends, now_ms - REBALANCING_MS_MIN), ends)
+    since_ms = math.inf
+    for one in readings:
+        offset, moved_ms = moves.get((group, one.partition), (one.committed, 0))
+        # With another offset, it has moved after the part of the log that was read.
+        if offset == one.committed and one.committed < fresh.get(one.partition, 0):
+            since_ms = min(since_ms, moved_ms)
+    return since_ms
+
+
+def _has_nothing_to_read(brokers: Brokers, group: str) -> bool:
+    described = describe_groups(brokers, [group]).values()
+    keys = [key for each in described for member in each.members for key in member.assigned]
+    if not keys:
+        return False
+    return known_offsets(brokers, keys, EARLIEST) == known_offsets(brokers, keys, LATEST)
 
 
 def fetch(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, bytes]:

@@ -65,6 +65,18 @@ class Cause(StrEnum):
     SLOT_LARGE = "slot-large"
     CAPTURE_WARNING = "capture-warning"
 
+    NO_WORKER = "no-worker"
+    WORKERS_STILL = "workers-stand-still"
+    HANDLER_FAILS = "handler-fails"
+    HELD_UP = "partition-held-up"
+    WINDOW_FULL = "queue-window-full"
+    JOBS_DELETED = "queue-jobs-deleted"
+    RETENTION_SHORT = "queue-retention-short"
+    LETTER_TOPIC = "dead-letter-topic-unusable"
+    LETTERS_WAIT = "dead-letters-wait"
+    LETTERS_MISSING = "dead-letters-missing"
+    LETTERS_DELETED = "dead-letters-deleted"
+
 
 class Form(Enum):
     """Where a problem also appears among the other fields of a `JobStatus`."""
@@ -192,6 +204,43 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     ),
     Cause.CAPTURE_WARNING: _warning(
         Form.WARNING, "A table or a setting of a capture's database needs attention."
+    ),
+    Cause.NO_WORKER: _warning(
+        Form.NONE, "Jobs wait in a topic that no worker of the group reads.", "records", "waited_s"
+    ),
+    Cause.WORKERS_STILL: _warning(
+        Form.NONE,
+        "The group has workers, but they have ended no job for unusually long.",
+        "records",
+        "waited_s",
+        "partitions",
+    ),
+    Cause.HANDLER_FAILS: _warning(
+        Form.NONE, "Jobs have failed, and wait for their next attempt.", "records"
+    ),
+    Cause.HELD_UP: _warning(
+        Form.NONE,
+        "A record holds up a partition of an ordered worker.",
+        "partitions",
+        "partition",
+        "offset",
+    ),
+    Cause.WINDOW_FULL: _warning(
+        Form.NONE, "So many failed jobs wait that they may hold up new ones.", "limit"
+    ),
+    Cause.JOBS_DELETED: _warning(
+        Form.NONE, "Jobs were deleted before they were finished.", "records"
+    ),
+    Cause.RETENTION_SHORT: _warning(
+        Form.NONE, "Retention can delete a job between its attempts.", "retention_ms", "delay_ms"
+    ),
+    Cause.LETTER_TOPIC: _problem(Form.NONE, "A group's dead-letter topic can't take letters."),
+    Cause.LETTERS_WAIT: _warning(Form.NONE, "A broker can't write dead letters yet."),
+    Cause.LETTERS_MISSING: _warning(
+        Form.NONE, "Jobs were given up without a dead letter.", "records"
+    ),
+    Cause.LETTERS_DELETED: _warning(
+        Form.NONE, "Dead letters were deleted while they were open.", "records"
     ),
 }
 

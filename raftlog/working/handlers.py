@@ -71,6 +71,7 @@ class Handlers:
         self.running: set[Job] = set()
         self.overdue: set[Job] = set()
         self.on_end: Callable[[], None] = lambda: None  # Wakes the worker, from any thread.
+        self.longest_s: float | None = None  # The longest call that has succeeded.
         self._handler = handler
         self._is_async = inspect.iscoroutinefunction(handler)
         self._decode = decode
@@ -101,6 +102,11 @@ class Handlers:
     @property
     def _busy_count(self) -> int:
         return len(self.running) - len(self._waiting) - len(self.overdue)
+
+    def running_s(self, job: Job) -> float:
+        """Return for how long a job's current call has run, or 0 if it does not run."""
+        started_s = job.deadline_s - self._time_limit_s
+        return max(0.0, monotonic_s() - started_s) if job in self.running else 0.0
 
     def start(self, job: Job) -> None:
         job.deadline_s = math.inf
@@ -190,7 +196,11 @@ class Handlers:
             errors.append(error)
 
     def _advance(self, job: Job) -> bool:
-        job.deadline_s = monotonic_s() + self._time_limit_s
+        deadline_s = monotonic_s() + self._time_limit_s
+        took_s = deadline_s - job.deadline_s
+        if self.longest_s is None or took_s > self.longest_s:
+            self.longest_s = took_s
+        job.deadline_s = deadline_s
         return job.advance()
 
     def _call(self, job: Job) -> Awaitable[object] | None:

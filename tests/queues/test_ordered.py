@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import subprocess
 import sys
@@ -18,11 +19,13 @@ import pytest
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
-from raftlog.admin.queries.groups import commit_offsets
+from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
+from raftlog.doctor.checks import queues as queue_checks
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline import holdups
+from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline
 from raftlog.testing import Cluster
 from raftlog.types import Finding
@@ -109,8 +112,8 @@ def test_a_failing_record_holds_up_only_its_partition_and_visibly(
     assert f"{service.name}-0@1 holds up its partition" in caplog.text
     (finding,) = service.findings()
     assert f"held up in partition {service.name}-0" in finding.text
-    assert "KeyError" in finding.meaning
-    assert "secret" not in finding.meaning
+    assert "KeyError: 'a secret'" in finding.meaning
+    assert "secret" not in str(Pipeline(service.admin._brokers).commits[service.name])
     _, *words = shlex.split(finding.fixes[0].command)
     assert run_here(*words, "-b", service.servers) == ("!\n", "")
 
@@ -137,6 +140,46 @@ def test_the_stored_form_of_a_holdup() -> None:
     assert Holdup.parse("raftlog work 1 3 it failed") == Holdup(3, "it failed")
     assert Holdup.parse("raftlog work 1 0 ") == Holdup()
     assert Holdup.parse("raftlog sink") is None
+    for presence in Presence:
+        for failures in (0, 10):
+            holdup = Holdup(failures, presence=presence)
+            assert Holdup.parse(str(holdup)) == holdup
+            by_0_5_0 = re.fullmatch(r"raftlog work 1 (\d{1,18}) ", str(holdup))
+            assert by_0_5_0 is not None
+            assert int(by_0_5_0[1]) == failures
+
+
+def test_a_worker_that_hangs_or_dies_is_named_unlike_one_that_was_ended(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(holdups, "STILL_S", 0.2)
+    monkeypatch.setattr(queue_checks, "UNATTENDED_MS_MAX", 0)
+    brokers = service.admin._brokers
+    key = TopicPartition(service.name, 0)
+    may_end = threading.Event()
+
+    def codes() -> list[str]:
+        return [each.code for each in service.findings()]
+
+    service.send("a!")
+    with service.running(lambda record: record.value == b"a" or may_end.wait(WAIT_S)):
+        eventually(lambda: codes() == ["workers-stand-still"])
+        while_running = commits_of(brokers, service.name)[key]
+        may_end.set()
+    service.send("b")
+    assert not codes()
+
+    # A killed worker leaves this commit behind.
+    commit_offsets(brokers, service.name, {key: while_running.offset}, while_running.metadata)
+    assert codes() == ["no-worker"]
+
+
+def test_a_queue_also_shows_the_exception_before_a_dead_letter(service: Service) -> None:
+    service.send("x")
+    with service.running(lambda record: int(record.value), ordered=False):
+        eventually(
+            lambda: any("ValueError: invalid" in each.meaning for each in service.findings())
+        )
 
 
 def test_a_rejected_record_is_a_letter_that_can_be_retried(
@@ -150,7 +193,10 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     assert [each.data for each in runs] == [1, 3]
     (letter,) = cluster.records(f"dlq.{name}")
     assert dict(letter.headers).keys() >= {"trace", "__dlq.errors.exception", "__dlq.errors.host"}
-    assert "1 dead letter" in service.findings()[0].text
+    finding = service.findings()[0]
+    assert "1 dead letter" in finding.text
+    assert 'The last exception was "Reject' in finding.meaning
+    assert (finding.code, finding.figures) == ("bad-records", {"records": 1})
     assert Pipeline(service.admin._brokers).topics[f"dlq.{name}"].kind == "dead-letters"
     listing = run_here("groups", "dismiss-dead-letters", name, "--dry-run", "-b", service.servers)
     assert "Reject" in listing[0]

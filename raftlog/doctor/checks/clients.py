@@ -22,7 +22,7 @@ REBALANCES_MIN: Final = 5
 REBALANCING_MS_MIN: Final = 180_000  # Shorter than this, it may be a deployment.
 OPEN_MS_MAX: Final = 300_000
 # What starts the owner of a group of these kinds.
-COMMANDS: Final = {"sink": "raftlog sink TOPIC", "sql": "raftlog sql QUERY --into TOPIC"}
+COMMANDS: Final = {"sink": "raftlog sink", "sql": "raftlog sql --into"}
 
 
 def check_lost_records(facts: Facts) -> Iterator[Finding]:
@@ -115,8 +115,13 @@ def job_fixes(facts: Facts, group: str) -> list[Fix]:
     command = COMMANDS.get(facts.kind_of(group))
     if command is None:
         return []
-    when = "with all its options: it continues, or says what --accept-loss would do"
-    return [Fix(command, when), retire([group])]
+    # Without a report, the cluster does not know the command's arguments.
+    when = (
+        f"shows what waits; start its `{command}` again, "
+        "which continues or says what --accept-loss would do"
+    )
+    describe = shell_command("raftlog", "groups", "describe", names=[group])
+    return [Fix(describe, when), retire([group])]
 
 
 def retire(groups: Sequence[str]) -> Fix:
@@ -230,6 +235,28 @@ def backlog_notes(facts: Facts) -> list[str]:
     ]
 
 
+def unreported_notes(facts: Facts) -> Iterator[str]:
+    """Name the sinks and queries for which records wait, if no report says whether they run."""
+    for group, readings in _by_group(facts).items():
+        command = COMMANDS.get(facts.kind_of(group))
+        if command is None or facts.groups[group].job is not None:
+            continue
+        behind = [
+            one
+            for one in readings
+            if one.lag > 0 and one.loss is None
+            # A standby has copies of the groups of sinks that run at its source.
+            if not facts.topic_setting(one.partition.topic, MIRROR_SOURCE_CONFIG)
+        ]
+        if lag := sum(one.lag for one in behind):
+            topics = listed(sorted({one.partition.topic for one in behind}))
+            yield (
+                f"the state of group {printable(group)} is unknown: {counted(lag, 'record')} "
+                f"{verb(lag, 'waits', 'wait')} in {topics}, "
+                f"and its `{command}` has no report that you can see"
+            )
+
+
 def _by_group(facts: Facts) -> dict[str, list[Reading]]:
     return grouped((reading.group, reading) for reading in sorted(facts.readings or ()))
 
@@ -243,7 +270,7 @@ def _look(group: str) -> Fix:
 
 
 def check_rebalances(facts: Facts) -> Iterator[Finding]:
-    """Report groups that keep rebalancing."""
+    """Report groups that keep rebalancing while their records wait."""
     for group, times_ms in sorted((facts.rebalances or {}).items()):
         lasted_ms = times_ms[-1] - times_ms[0] if times_ms else 0
         if len(times_ms) >= REBALANCES_MIN and lasted_ms >= REBALANCING_MS_MIN:

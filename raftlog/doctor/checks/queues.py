@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.admin.retry_topics import retry_prefix
+from raftlog.ids import TopicPartition
+from raftlog.pipeline.holdups import STILL_S, Presence, is_unusually_long
+from raftlog.pipeline.problems import CAUSES, Cause
 from raftlog.protocol.health_report import QueueReport
+from raftlog.protocol.work_report import EXCEPTION_CHARS_MAX, TopicWork
 from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Queue
-from ..findings import Finding, Fix, Level, listed, some
+from ..findings import Finding, Fix, listed, some
 
 UNATTENDED_MS_MAX: Final = 60_000  # Shorter than this, it may be a deployment.
 LOSS_SHOWN_MS: Final = 3_600_000  # Nothing undoes a loss, so only time ends its finding.
@@ -27,13 +31,13 @@ def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues or ():
         if problem := queue.topic_problem:
             meaning = f"The jobs that group {queue.group} gives up can't be retried."
-            yield _finding(queue, Level.PROBLEM, problem.reason, meaning, Fix(problem.command))
+            yield _finding(queue, Cause.LETTER_TOPIC, problem.reason, meaning, Fix(problem.command))
 
         reports = _reports(facts, queue)
         if errors := [report.stuck_error for report in reports if report.stuck_error]:
             yield _finding(
                 queue,
-                Level.WARNING,
+                Cause.LETTERS_WAIT,
                 f"group {queue.group} has dead letters that can't be written yet",
                 f"The broker keeps trying: {printable(errors[0])}. "
                 "If many letters wait, their partition delivers no new jobs.",
@@ -60,14 +64,16 @@ def _jobs_without_letters(facts: Facts, queue: Queue) -> Finding | None:
     last = max(losses, key=lambda report: report.lost_at_ms, default=None)
     if last is None or not _is_recent(queue, last.lost_at_ms):
         return None
-    jobs = counted(sum(report.lost for report in losses), "job")
+    count = sum(report.lost for report in losses)
+    jobs = counted(count, "job")
     why = printable(last.letter_error) or "it had no dead-letter topic that worked"
     return _finding(
         queue,
-        Level.WARNING,
+        Cause.LETTERS_MISSING,
         f"group {queue.group} has given up {jobs} without a dead letter",
         f"The last was at {iso_time(last.lost_at_ms)}: {why}. They can't be retried.",
         Fix("raftlog docs dead-letters", "shows how to set up dead letters, or to opt out"),
+        records=count,
     )
 
 
@@ -81,26 +87,31 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
             letters = counted(queue.deleted_letter_count, "dead letter")
             yield _finding(
                 queue,
-                Level.WARNING,
+                Cause.LETTERS_DELETED,
                 f"group {queue.group} has lost up to {letters} in {topic}",
                 "Retention or delete-records deleted them before they were retried or dismissed. "
                 "The logs of its workers name the jobs.",
                 *_keep_letters(facts, topic),
                 Fix(_groups("dismiss-dead-letters", queue), "after a retry: accepts the loss"),
+                records=queue.deleted_letter_count,
             )
         if not queue.letter_count:
             continue
+        why = "No letter names an exception. The logs of its workers may say why."
+        if queue.letter_exception:
+            which = "The last" if queue.is_count_complete else "One"
+            why = f"{which} exception was {_quoted(queue.letter_exception)}."
         least = "" if queue.is_count_complete else "at least "
         letters = counted(queue.letter_count, "dead letter")
         yield _finding(
             queue,
-            Level.PROBLEM,
+            Cause.BAD_RECORDS,
             f"group {queue.group} has {least}{letters} in {topic}",
-            "It has given up these jobs: they were rejected, or failed too often. "
-            "The logs of its workers say why.",
+            f"It has given up these jobs: they were rejected, or failed too often. {why}",
             Fix(_groups("retry-dead-letters", queue), "when the cause is fixed: runs them again"),
             Fix(_groups("dismiss-dead-letters", queue), "after a retry: gives up all that remain"),
             *_keep_letters(facts, topic),
+            records=queue.letter_count,
         )
 
 
@@ -122,21 +133,25 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
             topics = listed(sorted(queue.unattended))
             yield _finding(
                 queue,
-                Level.WARNING,
+                Cause.NO_WORKER,
                 f"group {queue.group} has no worker for {jobs} in {topics}",
                 f"The oldest has waited for {duration_text(queue.unattended_ms / 1000)}. "
                 "Start a worker before retention deletes them.",
                 Fix(_groups("describe", queue), "shows what is left"),
                 _retire(queue, min(queue.unattended)),
+                records=queue.unattended.total(),
+                waited_s=queue.unattended_ms // 1000,
             )
-        if waiting := sum(report.waiting for report in _reports(facts, queue)):
+        yield from _failing(facts, queue)
+        if (still := _standstill(queue)) and still.is_unusual:
             yield _finding(
                 queue,
-                Level.WARNING,
-                f"group {queue.group} has {counted(waiting, 'job')} waiting after a failure",
-                "They run again by themselves, and are given up if they keep failing. "
-                "The logs of its workers say why they have failed.",
-                Fix(_groups("describe", queue), "shows what is left"),
+                Cause.WORKERS_STILL,
+                still.text,
+                "Its handlers hang, its workers can't fetch, or a job takes much longer than all "
+                "before it. If that lasts, restart the workers: their jobs run again.",
+                Fix(_groups("describe", queue), "shows what is left, and who reads it"),
+                **still.figures,
             )
         if queue.holdups:
             yield _held_up(queue)
@@ -145,19 +160,122 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
         yield from _short_retentions(facts, queue)
 
 
+def _failing(facts: Facts, queue: Queue) -> Iterator[Finding]:
+    # The two reports need different rights, and earlier releases have only the first.
+    waiting = max(
+        sum(report.waiting for report in _reports(facts, queue)),
+        sum(each.waiting for each in _topic_work(queue)),
+    )
+    if not waiting:
+        return
+    why = "The logs of its workers say why they have failed."
+    if exceptions := _exceptions(queue):
+        (key, offset), exception = min(exceptions.items())
+        why = f"The job at offset {offset} of {key} raised {_quoted(exception)}."
+    yield _finding(
+        queue,
+        Cause.HANDLER_FAILS,
+        f"group {queue.group} has {counted(waiting, 'job')} waiting after a failure",
+        f"They run again by themselves, and are given up if they keep failing. {why}",
+        Fix(_groups("describe", queue), "shows what is left"),
+        records=waiting,
+    )
+
+
+class _Standstill(NamedTuple):
+    """Workers that end no job. Unless that `is_unusual`, their jobs may only be long."""
+
+    text: str
+    is_unusual: bool
+    figures: Mapping[str, int]
+
+
+def long_job_notes(facts: Facts) -> Iterator[str]:
+    """Name the workers that end no job, if nothing tells a hung handler from a long job."""
+    for queue in facts.queues or ():
+        if (still := _standstill(queue)) and not still.is_unusual:
+            yield f"{printable(still.text)}: its jobs are long, or its handlers hang"
+
+
+def _standstill(queue: Queue) -> _Standstill | None:
+    return _ordered_standstill(queue) if queue.presences else _shared_standstill(queue)
+
+
+def _ordered_standstill(queue: Queue) -> _Standstill | None:
+    worst = max(queue.presences.values())
+    if worst < Presence.LONG_JOB:
+        return None
+    keys = sorted(key for key, each in queue.presences.items() if each is worst)
+    text = (
+        f"group {queue.group} has finished nothing in {some(keys, 'partition')} "
+        f"for over {duration_text(STILL_S)}"
+    )
+    return _Standstill(text, worst is Presence.HANGING, {"partitions": len(keys)})
+
+
+def _shared_standstill(queue: Queue) -> _Standstill | None:
+    """Brokers measure these times, so the timestamps of the records do not matter."""
+    topics = [
+        each
+        for each in _topic_work(queue)
+        if each.topic in queue.subscribed and each.jobs > each.waiting
+    ]
+    still_ms = max((each.still_ms for each in topics), default=0)
+    ended_ago_ms = [each.ended_ago_ms for each in queue.work if each.ended_ago_ms is not None]
+    still_s = min([still_ms, *ended_ago_ms]) / 1000
+    if still_s <= STILL_S:
+        return None
+    took_s = [each.longest_ms / 1000 for each in queue.work if each.longest_ms is not None]
+    is_idle = not any(each.running for each in topics)
+    count = sum(each.jobs for each in topics)
+    return _Standstill(
+        f"group {queue.group} has {counted(count, 'job')} left, "
+        f"and has finished none for {duration_text(still_s)}",
+        is_idle or is_unusually_long(still_s, longest_s=max(took_s, default=None)),
+        {"records": count, "waited_s": int(still_s)},
+    )
+
+
+def _topic_work(queue: Queue) -> list[TopicWork]:
+    return [each for report in queue.work for each in report.topics]
+
+
+def _exceptions(queue: Queue) -> dict[tuple[TopicPartition, int], str]:
+    """Return the recent exceptions that the user may see, by partition and offset."""
+    return {
+        (TopicPartition(each.topic, raised.partition), raised.offset): raised.exception
+        for each in _topic_work(queue)
+        if (raised := each.raised) and raised.exception
+    }
+
+
+def _quoted(exception: str) -> str:
+    line = " ".join(exception[:EXCEPTION_CHARS_MAX].split())
+    return f'"{printable(line)}"'
+
+
 def _held_up(queue: Queue) -> Finding:
-    key, (offset, problem) = min(queue.holdups.items())
+    exceptions = _exceptions(queue)
+    explained = [key for key, (offset, _) in queue.holdups.items() if (key, offset) in exceptions]
+    key = min(explained or list(queue.holdups))
+    offset, problem = queue.holdups[key]
+    why = "The logs of its workers have the error."
+    if explained:
+        why = f"The last exception was {_quoted(exceptions[key, offset])}."
     place = ("--partition", key.partition, "--offset", offset, "--count", 1)
     return _finding(
         queue,
-        Level.WARNING,
+        Cause.HELD_UP,
         f"group {queue.group} is held up in {some(sorted(queue.holdups), 'partition')}",
         f"At offset {offset} of {key}, {printable(problem)}. Later records wait until the handler "
-        "succeeds or raises raftlog.Reject. The logs of its workers have the error.",
+        f"succeeds or raises raftlog.Reject. {why}",
         Fix(
             shell_command("raftlog", "consume", *with_options([key.topic], *place)),
             "shows the record",
         ),
+        partitions=len(queue.holdups),
+        partition=str(key),
+        offset=offset,
     )
 
 
@@ -175,11 +293,12 @@ def _full_window(facts: Facts, queue: Queue) -> Iterator[Finding]:
         fixes.insert(0, Fix(command, "if only some kinds of jobs fail: lets the others pass"))
     yield _finding(
         queue,
-        Level.WARNING,
+        Cause.WINDOW_FULL,
         f"the waiting jobs of group {queue.group} may hold up its new jobs",
         f"A partition delivers no new job while {counted(window, 'job')} run or wait ({WINDOW}). "
         "Fix the cause of the failures, or reject the jobs that can never succeed.",
         *fixes,
+        limit=window,
     )
 
 
@@ -189,13 +308,14 @@ def _deleted_jobs(facts: Facts, queue: Queue) -> Iterator[Finding]:
     if count := queue.deleted.total() + sum(report.deleted for report in recent):
         yield _finding(
             queue,
-            Level.WARNING,
+            Cause.JOBS_DELETED,
             f"group {queue.group} has lost up to {counted(count, 'job')}",
             "Retention or delete-records deleted them before they were finished. They have no "
             "dead letters. The broker logs their offsets when a worker runs, and counts them "
             "since its start.",
             Fix(_groups("describe", queue), "shows what is left"),
             *(_retire(queue, topic) for topic in sorted(queue.deleted)),
+            records=count,
         )
 
 
@@ -221,11 +341,13 @@ def _short_retentions(facts: Facts, queue: Queue) -> Iterator[Finding]:
             options = with_options([topic], "--config", f"retention.ms={2 * delay_ms}")
             yield _finding(
                 queue,
-                Level.WARNING,
+                Cause.RETENTION_SHORT,
                 f"topic {topic} keeps jobs for {duration_text(kept_ms / 1000)}, "
                 f"but group {queue.group} retries them for {duration_text(delay_ms / 1000)}",
                 "Retention can delete a job while it waits. That leaves no dead letter.",
                 Fix(shell_command("raftlog", "topics", "alter", *options)),
+                retention_ms=kept_ms,
+                delay_ms=delay_ms,
             )
 
 
@@ -249,5 +371,9 @@ def _groups(verb: str, queue: Queue) -> str:
     return shell_command("raftlog", "groups", verb, names=[queue.group])
 
 
-def _finding(queue: Queue, level: Level, text: str, meaning: str, *fixes: Fix) -> Finding:
-    return Finding(level, text, meaning, fixes, (f"group {queue.group}",))
+def _finding(
+    queue: Queue, code: Cause, text: str, meaning: str, /, *fixes: Fix, **figures: int | str
+) -> Finding:
+    subjects = (f"group {queue.group}",)
+    level = CAUSES[code].level
+    return Finding(level, text, meaning, fixes, subjects, code=code.value, figures=figures)

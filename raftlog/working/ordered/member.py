@@ -60,7 +60,9 @@ class Member:
             topics = answer.assignment.topic_partitions
             self.assigned = {(each.topic_id, index) for each in topics for index in each.partitions}
 
-    def commit(self, commits: Mapping[SharePlace, Commit]) -> None:
+    def commit(
+        self, commits: Mapping[SharePlace, Commit], exceptions: Mapping[SharePlace, str]
+    ) -> None:
         """Commit by topic id, so that a deleted topic's offsets never reach its successor."""
         items = {
             (topic_id, index): {
@@ -68,6 +70,7 @@ class Member:
                 "committed_offset": commit.offset,
                 "committed_leader_epoch": commit.leader_epoch,
                 "committed_metadata": commit.metadata,
+                "exception": exceptions.get((topic_id, index), ""),
             }
             for (topic_id, index), commit in commits.items()
         }

@@ -16,6 +16,8 @@ from raftlog.admin.queries.offsets import EARLIEST, EpochEnd
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
 from raftlog.ids import TopicPartition
+from raftlog.pipeline import holdups
+from raftlog.pipeline.holdups import Presence
 from raftlog.pipeline.positions import Loss, Position, check
 from raftlog.pipeline.sources import sources_of
 from raftlog.records.delivery_problems import may_have_gaps
@@ -35,7 +37,7 @@ from raftlog.system.clocks import monotonic_s
 
 from .. import logger
 from ..group_setup import Queue
-from ..handlers import GRACE_S_MIN, Handlers, Reject
+from ..handlers import GRACE_S_MIN, Handlers, Reject, failure_of
 from ..worker import TICK_S
 from .group import RETRY_S, OrderedGroup
 from .member import Member, MustRejoin
@@ -73,6 +75,7 @@ class OrderedWorker:
         self._sync_due_s = 0.0
         self._is_synced = True  # False while heartbeats or commits fail.
         self._is_empty = False
+        self._is_leaving = False  # True once it has ended on purpose.
 
     def run(self, should_stop: Callable[[], bool]) -> None:
         """Work until told to stop. Raises ClientError, after the running records have ended."""
@@ -84,20 +87,27 @@ class OrderedWorker:
                     self._step()
                     self._start_turns()
             except ClientError:
-                self._finish(patience_s=0)
+                self._finish(is_on_purpose=False)
                 raise
-            self._finish(patience_s=self._brokers.timeout_s)
+            self._finish(is_on_purpose=True)
 
-    def _finish(self, *, patience_s: float) -> None:
+    def _finish(self, *, is_on_purpose: bool) -> None:
         """Wait for the running records, commit, and leave the group."""
         logger.info("stopping after the running records")
         while any(monotonic_s() < job.deadline_s + GRACE_S_MIN for job in self._handlers.running):
             with suppress(ClientError):
                 self._step()
-        self._brokers.retry_s = patience_s
+        self._brokers.retry_s = self._brokers.timeout_s if is_on_purpose else 0
+        has_progress = bool(self._uncommitted())
+        self._is_leaving = is_on_purpose
         try:
-            if self._uncommitted():
+            if has_progress:
                 self._brokers.retry(self._commit)
+            elif self._is_synced and self._uncommitted():
+                # Only the presence has changed, which is no reason to wait for the cluster.
+                self._brokers.retry_s = RETRY_S
+                with suppress(ClientError):
+                    self._brokers.retry(self._commit)
         except ClientError as error:
             logger.warning("can't commit, so the last records may run again: %s", error)
         with suppress(ClientError):
@@ -171,6 +181,7 @@ class OrderedWorker:
             except ClientError as refusal:
                 problem = "it was rejected, but its dead letter can't be written"
                 error = refusal
+        partition.failure = failure_of(error)
         logger.warning(
             "job %s holds up its partition: %s: %s. Trying again in %g s",
             partition,
@@ -217,7 +228,10 @@ class OrderedWorker:
         # The heartbeat comes first, because a commit needs the member's current epoch.
         self._member.heartbeat([each.place for each in self._partitions.values()])
         if commits := self._uncommitted():
-            self._member.commit({each.place: commit for each, commit in commits.items()})
+            self._member.commit(
+                {each.place: commit for each, commit in commits.items()},
+                {each.place: each.failure.exception for each in commits if each.holdup.failures},
+            )
             for partition, commit in commits.items():
                 partition.stored = commit
                 partition.refresh_due_s = monotonic_s() + REFRESH_S
@@ -226,7 +240,7 @@ class OrderedWorker:
         commits = {}
         for partition in self._partitions.values():
             offset, epoch = partition.position
-            holdup = partition.holdup
+            holdup = partition.holdup._replace(presence=self._presence(partition))
             if partition in self._handlers.overdue:
                 holdup = holdup._replace(problem=OVERDUE)
             commit = Commit(offset, str(holdup), epoch)
@@ -234,6 +248,16 @@ class OrderedWorker:
             if offset >= 0 and is_due:
                 commits[partition] = commit
         return commits
+
+    def _presence(self, partition: Partition) -> Presence:
+        if self._is_leaving:
+            return Presence.LEFT
+        running_s = self._handlers.running_s(partition)
+        if holdups.is_unusually_long(running_s, longest_s=self._handlers.longest_s):
+            return Presence.HANGING
+        if running_s > holdups.STILL_S:
+            return Presence.LONG_JOB
+        return Presence.WORKING if partition.place in self._member.assigned else Presence.LEFT
 
     def _open_assigned(self) -> None:
         new = self._member.assigned - {each.place for each in self._partitions.values()}

@@ -91,7 +91,8 @@ def test_a_growing_backlog_without_members_is_only_a_note(
         for group, mark in {"sink-delta-orders": "raftlog sink", "copy": "raftlog mirror"}.items():
             errors = commit_offsets(brokers, group, {TopicPartition("orders", 0): 0}, mark)
             assert not any(errors.values())
-    note, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
+    note, of_sink, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
+    assert "sink-delta-orders is unknown: 5 records wait in orders" in of_sink
     assert note.startswith("group invoices (5 records) has a growing backlog and no members")
     assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
 
@@ -126,8 +127,8 @@ def test_only_a_consumer_beyond_the_end_is_told_to_reset(
             assert not any(commit_offsets(brokers, group, offsets, mark).values())
 
     finding, of_sink = cli.json("doctor", *OF_THIS_MACHINE, status=4)["findings"]
-    start, retire = (fix["command"] for fix in of_sink["cures"])
-    assert start == "raftlog sink TOPIC"
+    describe, retire = (fix["command"] for fix in of_sink["cures"])
+    assert describe == "raftlog groups describe sink-delta-orders"
     cli(*shlex.split(retire)[1:], "--yes")
     command = finding["cures"][0]["command"]
     assert "reset-offsets billing --topic orders:0,1 " in command

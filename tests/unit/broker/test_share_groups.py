@@ -56,6 +56,27 @@ def test_records_are_delivered_and_accepted(tmp_path: pathlib.Path) -> None:
     with_world(tmp_path, test)
 
 
+def test_only_time_without_progress_counts_as_a_standstill(tmp_path: pathlib.Path) -> None:
+    async def test(world: World) -> None:
+        world.config = ShareConfig(rules=Rules(lock_ms=10**7, deliveries_max=5, locks_max=2000))
+        member = world.member("m")
+        await member.fetch(wait_ms=0)
+        world.clock.skip(900_000)
+        world.produce("a", "b")
+        assert await member.fetch() == ["a", "b"]
+        world.clock.skip(200_000)
+        await member.fetch(wait_ms=0)
+        (work,) = world.groups.work_of("g").topics
+        assert (work.jobs, work.running) == (2, 2)
+        assert 200_000 <= work.still_ms < 900_000
+
+        await member.acknowledge(0, 1)
+        report = world.groups.work_of("g")
+        assert report.topics[0].still_ms < 200_000 <= (report.longest_ms or 0)
+
+    with_world(tmp_path, test)
+
+
 def test_a_large_batch_is_read_once_for_members_that_take_few_records(tmp_path):
     values = [f"{number:0100}" for number in range(600)]
 

@@ -10,6 +10,7 @@ from raftlog.admin.queries.groups import Commit
 from raftlog.doctor.group_progress import GroupProgress, GroupWatch, LagReason, StableEnds
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Holdup
+from raftlog.protocol.work_report import TopicWork
 
 MEMBERS = (Member("m-1", "one", "/127.0.0.1"), Member("m-2", "two", "/127.0.0.1"))
 
@@ -202,3 +203,26 @@ def test_most_of_the_lag_is_in_one_partition() -> None:
     first, second = looks(GroupDescription("g", "stable", members=MEMBERS), *rows)[0]
     assert first.text == "Most of the lag is in orders-0."
     assert second.text.startswith("It reads 2 records a second")
+
+
+def deployed(group_type: str, rows: Sequence[GroupPartition], *work: TopicWork) -> list[LagReason]:
+    """Return the last reasons of a group that has a new member at each look."""
+    now_s = 0.0
+    watch = GroupWatch(lambda: now_s)
+    for number, each in enumerate(rows):
+        members = (Member(f"m-{number}", "billing", ""),)
+        group = GroupDescription("g", "stable", group_type, members=members, partitions=(each,))
+        found = watch.sample(group, lambda keys: {}, work=work)
+        now_s += 10
+    return list(found.reasons)
+
+
+def test_deployments_on_a_quiet_topic_are_no_crashes() -> None:
+    assert "crashes" not in str(deployed("consumer", [*[row(0, 5, 5)] * 4, row(0, 5, 6)]))
+
+
+def test_a_queue_that_moves_past_a_failing_job_neither_crashes_nor_lacks_members() -> None:
+    rows = [replace(row(0, 5, 9 + 4 * look), lag_max=4 + 2 * look) for look in range(4)]
+    (reason,) = deployed("share", rows, TopicWork("orders", jobs=10, waiting=10))
+    assert reason.text == "It reads 0.2 records a second, but 0.4 are written."
+    assert reason.advice.startswith("Jobs wait after a failure.")

@@ -1,0 +1,80 @@
+"""What tells workers that hang or crash from long jobs and deployments."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from raftlog.doctor import reading
+from raftlog.doctor.checks.queues import check_queues, long_job_notes
+from raftlog.doctor.facts import Facts, Queue, Reading
+from raftlog.ids import TopicPartition
+from raftlog.pipeline.holdups import Presence
+from raftlog.protocol.acls import Operation
+from raftlog.protocol.json_report import BYTES_MAX
+from raftlog.protocol.work_report import GroupWork, Raised, TopicWork
+from raftlog.server.work_reports import WorkReports
+
+KEY = TopicPartition("jobs", 0)
+RUNS = (TopicWork("jobs", jobs=5, running=1, still_ms=150_000),)
+NOT_FETCHED = (TopicWork("jobs", jobs=5, still_ms=150_000),)
+STILL = "workers-stand-still"
+CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
+    "hangs": ({"work": [GroupWork(RUNS, 150_000, 900)]}, [STILL]),
+    "fetches-nothing": ({"work": [GroupWork(NOT_FETCHED)]}, [STILL]),
+    "long-jobs": ({"work": [GroupWork(RUNS, 150_000, 100_000)]}, ["note"]),
+    "first-job": ({"work": [GroupWork(RUNS)]}, ["note"]),
+    "moves-elsewhere": ({"work": [GroupWork(RUNS, 150_000, 900), GroupWork((), 50, 900)]}, []),
+    "quiet-topic": ({"work": [GroupWork((), 10**9, 900)]}, []),
+    "ordered-hangs": ({"presences": {KEY: Presence.HANGING}}, [STILL]),
+    "ordered-long-job": ({"presences": {KEY: Presence.LONG_JOB}}, ["note"]),
+    "ordered-works": ({"presences": {KEY: Presence.WORKING}}, []),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_workers_that_finish_nothing(case: str) -> None:
+    fields, expected = CASES[case]
+    facts = Facts(queues=[Queue(group="g", now_ms=0, subscribed=["jobs"], **fields)])
+    codes = [each.code for each in check_queues(facts)]
+    assert codes + ["note" for _ in long_job_notes(facts)] == expected
+
+
+@pytest.mark.parametrize(
+    ("rights", "seen"),
+    [([], []), ([Operation.DESCRIBE], [""]), ([Operation.DESCRIBE, Operation.READ], ["secret"])],
+)
+def test_only_readers_see_an_exception(rights: list[Operation], seen: list[str]) -> None:
+    access = Mock(allows=lambda context, operation, *_, is_logged: operation in rights)
+    reports = WorkReports(lambda group: GroupWork(), access)
+    reports.note_raised("g", "jobs", Raised(0, 7, "secret"))
+    topics = reports.report(Mock(), "g").topics
+    assert [each.raised for each in topics] == [Raised(0, 7, text) for text in seen]
+    assert not reports.report(Mock(), "other").topics
+
+
+def test_a_report_fits_into_a_config() -> None:
+    reports = WorkReports(lambda group: GroupWork(), None)
+    for number in range(50):
+        reports.note_raised("g", f"{number:0249}", Raised(0, 2**62, "\0" * 5000))
+    assert len(reports.report(Mock(), "g").format().encode()) <= BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    ("last_move", "first_fresh", "since_ms"),
+    [(None, 9, 0), ((5, 700), 9, 700), ((3, 700), 9, math.inf), (None, 5, math.inf)],
+    ids=["crash-loop", "until-the-last-move", "old-backlog-moves", "records-are-new"],
+)
+def test_rebalances_count_only_while_records_wait(
+    monkeypatch: pytest.MonkeyPatch,
+    last_move: tuple[int, int] | None,
+    first_fresh: int,
+    since_ms: float,
+) -> None:
+    monkeypatch.setattr(reading, "first_since", lambda *_: {KEY: first_fresh})
+    facts = Facts(readings=[Reading("g", KEY, committed=5, start=0, end=9)])
+    moves = {("g", KEY): last_move} if last_move else {}
+    assert reading._still_since_ms(Mock(), "g", facts, moves, now_ms=10**6) == since_ms
