@@ -15,12 +15,12 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
-from .checks.clients import backlog_notes, loss_notes
+from .checks.clients import backlog_notes, loss_notes, unreported_notes
 from .checks.damage import repair_notes, scrub_notes
 from .checks.erasure import erasure_notes
 from .checks.jobs import job_notes
 from .checks.power import power_notes
-from .checks.queues import dead_letter_notes
+from .checks.queues import dead_letter_notes, long_job_notes
 from .checks.settings import replication_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
@@ -36,6 +36,8 @@ NOTES: Final = (
     ("lost-records", loss_notes),
     ("lag", backlog_notes),
     ("dead-letter-topics", dead_letter_notes),
+    ("queues", long_job_notes),
+    ("jobs", unreported_notes),
 )
 
 
