@@ -19,12 +19,15 @@ from raftlog.jobs.runtime.work import Difference, WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.pipeline import status
 from raftlog.pipeline.assessment import list_jobs
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus
 from raftlog.pipeline.status import StatusWriter, as_seen_at, read_status
 from raftlog.testing import Cluster
 
 LATE_S = STUCK_AFTER_S + 1
-DIFFERENCES = (Difference("orders", "it lacks a row"),)
+DIFFERS = Problem(Cause.DIFFERS, "orders", "it lacks a row")
+LOSS = Problem(Cause.POSSIBLE_LOSS, detail="a gap")
+FULL = Problem(Cause.TARGET_FULL, detail="disk full")
 RUNNING = JobStatus(name="a", kind="sink", state="running", host="h", reported_ms=0, lag_records=3)
 
 
@@ -36,10 +39,10 @@ RUNNING = JobStatus(name="a", kind="sink", state="running", host="h", reported_m
         (WorkReport(lag_records=0), "running"),
         (WorkReport(lag_records=5, copied_count=1), "running"),
         (WorkReport(lag_records=5, is_idle=True), "running"),
-        (WorkReport(lag_records=0, error="no leader"), "retrying"),
-        (WorkReport(lag_records=0, differences=DIFFERENCES), "differs"),
-        (WorkReport(lag_records=5, differences=DIFFERENCES), "stuck"),
-        (WorkReport(lag_records=0, losses=("a gap",)), "stopped"),
+        (WorkReport(lag_records=0, failure=FULL), "retrying"),
+        (WorkReport(lag_records=0, problems=(DIFFERS,)), "differs"),
+        (WorkReport(lag_records=5, problems=(DIFFERS,)), "stuck"),
+        (WorkReport(lag_records=0, problems=(LOSS,)), "stopped"),
     ],
 )
 def test_only_progress_is_healthy(report: WorkReport, state: str) -> None:
@@ -50,8 +53,8 @@ def test_only_progress_is_healthy(report: WorkReport, state: str) -> None:
 
 def test_a_stopped_topic_hides_no_outage() -> None:
     health = Health(now_s=0)
-    health.note_report(WorkReport(losses=("a gap",), error="no broker answers"), now_s=1)
-    assert health.state(now_s=1) == ("stopped", "a gap; no broker answers")
+    health.note_report(WorkReport(problems=(LOSS,), failure=FULL), now_s=1)
+    assert health.state(now_s=1) == ("stopped", "a gap; disk full")
 
 
 def test_work_that_stops_reporting_is_stuck_with_an_unknown_lag() -> None:
@@ -64,7 +67,7 @@ def test_work_that_stops_reporting_is_stuck_with_an_unknown_lag() -> None:
 def test_a_new_attempt_is_healthy_only_after_progress() -> None:
     health = Health(now_s=0)
     health.note_report(WorkReport(copied_count=100), now_s=0)
-    health.note_failure("disk full", now_s=1)
+    health.note_failure(FULL, now_s=1)
     health.note_report(WorkReport(lag_records=5), now_s=2)
     assert health.state(now_s=2) == ("retrying", "disk full")
     health.note_report(WorkReport(lag_records=4, copied_count=1), now_s=3)
@@ -73,10 +76,10 @@ def test_a_new_attempt_is_healthy_only_after_progress() -> None:
 
 def test_a_difference_outlasts_a_failure_and_the_end() -> None:
     health = Health(now_s=0)
-    health.note_report(WorkReport(differences=DIFFERENCES), now_s=0)
-    health.note_failure("disk full", now_s=1)
+    health.note_report(WorkReport(problems=(DIFFERS,)), now_s=0)
+    health.note_failure(FULL, now_s=1)
     health.note_end()
-    assert health.report(now_s=1).differences == DIFFERENCES
+    assert health.report(now_s=1).differences == (Difference("orders", "it lacks a row"),)
 
 
 def test_an_earlier_release_reads_a_job_that_differs_as_unhealthy() -> None:

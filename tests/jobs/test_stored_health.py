@@ -26,7 +26,7 @@ from raftlog.jobs.query.position import Facts, Position
 from raftlog.jobs.runtime.health import Health
 from raftlog.jobs.runtime.removal import remove_job
 from raftlog.jobs.runtime.work import WorkReport
-from raftlog.pipeline import assessment, status
+from raftlog.pipeline import assessment, margins, status
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.testing import Cluster
@@ -182,7 +182,7 @@ def test_a_query_that_stays_off_is_warned_of_deletes(
     site.admin.produce("users", [Record(key=b"a", value=b"1")] * 3)
     site.report("filter", "sql", "ended", Link("users", "adults", "sql-adults"))
     assert findings_at(1, hours_ago=23) == []
-    monkeypatch.setattr(assessment, "NIGHTLY_PAUSE_MS_MAX", 0)
+    monkeypatch.setattr(margins, "NIGHTLY_PAUSE_MS_MAX", 0)
     (soon,) = findings_at(1, hours_ago=23)
     assert "delete.retention.ms" in soon.text
     assert findings_at(1, hours_ago=12) == []
@@ -311,7 +311,7 @@ def test_plain_sinks_get_their_own_groups_and_are_warned_of_deletes(
 
     site.admin.produce("orders", [Record(key=b"a", value=None)])
     (soon,) = site.findings()
-    assert soon.text == "group sink-delta-orders may miss deletes of partition orders-0"
+    assert (soon.subjects, soon.code) == (("job orders",), "deletes-expire")
     assert "group" not in sink("a", "--upsert")
     assert site.findings() == []
 

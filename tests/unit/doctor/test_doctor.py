@@ -41,8 +41,10 @@ from raftlog.doctor.facts import (
 from raftlog.doctor.findings import Level, listed
 from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
-from raftlog.jobs.runtime.work import Difference
+from raftlog.pipeline.evidence import Evidence, JobEvidence
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.verdict import verdict
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
@@ -111,7 +113,8 @@ def reading(committed: int, *, start: int = 0, **more: Any) -> Reading:
 
 
 def job(name: str, state: Any = "running", **more: Any) -> JobStatus:
-    return JobStatus(name=name, kind="mirror", state=state, host="a", reported_ms=1, **more)
+    report = JobStatus(name=name, kind="mirror", state=state, host="a", reported_ms=1, **more)
+    return verdict(Evidence(now_ms=1, jobs=[JobEvidence(report)]))[0]
 
 
 HEALTHY = Facts(
@@ -727,7 +730,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 job("c", "stuck"),
                 job("d", lag_s=9000, retention_left_s=0),
                 job("e", "retrying", retention_left_s=HOUR_S),
-                job("f", "differs", differences=(Difference("orders", "it lacks a row"),)),
+                job("f", "differs", problems=(Problem(Cause.DIFFERS, "orders", "it lacks a row"),)),
                 job("g", lag_s=76 * 2 * HOUR_S, retention_left_s=24 * 2 * HOUR_S),
                 job("over", "ended"),
                 job("short-retention", lag_s=2 * HOUR_S, retention_left_s=HOUR_S),
@@ -1002,7 +1005,7 @@ def test_a_partition_waits_for_the_only_flushed_copy_on_a_shared_disk() -> None:
 
 
 def test_a_query_that_differs_leads_to_its_own_guide() -> None:
-    differing = job("a", "differs", differences=(Difference("totals", "it lacks 1 record"),))
+    differing = job("a", "differs", problems=(Problem(Cause.DIFFERS, "totals", "a file is old"),))
     (finding,) = examine(changed(jobs=[dataclasses.replace(differing, kind="sql")]))
     assert [fix.command for fix in finding.fixes] == ["raftlog docs continuous-sql"]
 
