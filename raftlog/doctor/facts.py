@@ -266,6 +266,7 @@ class Facts:
     clock_reports: Mapping[int, ClockReport] | None = None
     transactions: Sequence[OpenTransaction] | None = None
     jobs: Sequence[JobStatus] | None = None
+    unreported_jobs: Sequence[JobStatus] = ()  # Those without a readable report.
     gaps: Sequence[Gap] = ()
     captured: Mapping[str, CapturedTopic] = field(default_factory=dict)
     groups: Mapping[str, Role] = field(default_factory=dict)

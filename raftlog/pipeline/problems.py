@@ -51,6 +51,9 @@ class Cause(StrEnum):
     LOSS_ACCEPTED = "loss-accepted"
     INHERITED = "source-differs"
 
+    NO_CONSUMER = "no-consumer"
+    NO_COMMITS = "no-commits"
+
     STANDS_STILL = "records-wait"
     OPEN_TRANSACTION = "open-transaction"
     FIELD_MISSING = "field-missing"
@@ -142,6 +145,14 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     ),
     Cause.LOSS_ACCEPTED: _problem(Form.DIFFERENCE, "The job has continued after a loss."),
     Cause.INHERITED: _problem(Form.DIFFERENCE, "An earlier step has made the job's source wrong."),
+    Cause.NO_CONSUMER: _warning(
+        Form.NONE, "Records wait for a group without members. Start its consumers.", "records"
+    ),
+    Cause.NO_COMMITS: _warning(
+        Form.NONE,
+        "A consumer hangs, or it commits rarely. The group's page looks for the reason.",
+        "waited_s",
+    ),
     Cause.STANDS_STILL: _problem(
         Form.ALERT,
         "Records wait for longer than the job's interval explains, and its position does not move.",
@@ -166,7 +177,7 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     Cause.NOT_COPIED: _warning(Form.ALERT, "A topic, a group or a schema is not copied."),
     Cause.RETENTION_NEAR: _warning(
         Form.NONE,
-        "The source then deletes records that the job has not delivered, and the job stops.",
+        "The source may soon delete records that the job has not delivered. The job then stops.",
         "left_s",
     ),
     Cause.RETENTION_REACHED: _problem(
@@ -183,11 +194,13 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         Form.ALERT, "The source of a mirror may soon delete records that are not copied."
     ),
     Cause.SLOT_UNREAD: _warning(
-        Form.NONE, "PostgreSQL keeps all later WAL for it, which can fill its disk.", "wal_bytes"
+        Form.NONE,
+        "PostgreSQL keeps all later WAL for a slot that is not read, which can fill its disk.",
+        "wal_bytes",
     ),
     Cause.SLOT_LARGE: _warning(
         Form.NONE,
-        "The capture is behind, or a transaction in the database has been open for long.",
+        "A slot grows while its capture is behind, or a transaction in the database stays open.",
         "wal_bytes",
     ),
     Cause.CAPTURE_WARNING: _warning(

@@ -119,6 +119,16 @@ def _reason(problem: Problem) -> str:
     return f"The reason: {problem.detail}."
 
 
+def unknown_job_notes(facts: Facts) -> Iterator[str]:
+    """Name the jobs without evidence, so that a diagnosis without findings does not hide them."""
+    jobs = (*(facts.jobs or ()), *facts.unreported_jobs)
+    if names := [job.name for job in jobs if job.health == "unknown"]:
+        yield (
+            f"the health of {counted(len(names), 'job')} is unknown, because nothing shows that "
+            f"the data arrives: {', '.join(names)}"
+        )
+
+
 def job_notes(facts: Facts) -> Iterator[str]:
     """Yield what a job without a problem can have to say, and what waits for an idle one."""
     for job in facts.jobs or ():
