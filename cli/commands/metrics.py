@@ -65,7 +65,7 @@ def jobs(
     Run it beside Prometheus, so that it still answers when the machine of a job is down. It asks
     for no login.
     """
-    from raftlog.jobs.runtime.metrics import JobMetricsServer
+    from raftlog.doctor.metrics import JobMetricsServer
 
     session = replace(session, shows_waiting=False)
     # Wrong client properties must fail now, and not at each scrape.

@@ -26,7 +26,8 @@ Facts from the files of a node
     archive.py          brokers that disagree about the archive, and an archive that is missing
     certificates.py     wrong addresses and certificates, and the check that reports them
 
-One group or job
+Groups and jobs
+    metrics.py          serves the health of jobs and queues to Prometheus
     job_description.py  what a job reads and writes, and its problems
     group_progress.py   explains why a group lags, from several samples
     pace.py             measures how fast a group reads

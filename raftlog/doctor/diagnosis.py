@@ -1,16 +1,20 @@
-"""The doctor's two entry points: one for a running cluster, and one for the files of a node."""
+"""The doctor's entry points: for a running cluster, its pipeline, and the files of a node."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from raftlog.admin.arguments import Names, names_of
-from raftlog.client.errors import InvalidArgument
+from raftlog.admin.queries.groups import SHARE
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress
 from raftlog.client.session import Session
+from raftlog.pipeline.owners import Pipeline, has_ordered_workers
+from raftlog.pipeline.reports import JobStatus
 from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
@@ -18,7 +22,7 @@ from .checks.archive import archive_notes
 from .checks.clients import backlog_notes, loss_notes
 from .checks.damage import repair_notes, scrub_notes
 from .checks.erasure import erasure_notes
-from .checks.jobs import job_notes
+from .checks.jobs import job_notes, unknown_job_notes
 from .checks.power import power_notes
 from .checks.queues import dead_letter_notes
 from .checks.settings import replication_notes
@@ -31,12 +35,15 @@ NOTES: Final = (
     ("archive", archive_notes),
     ("defaults", replication_notes),
     ("durability", power_notes),
+    ("jobs", unknown_job_notes),
     ("jobs", job_notes),
     ("jobs", erasure_notes),
     ("lost-records", loss_notes),
     ("lag", backlog_notes),
     ("dead-letter-topics", dead_letter_notes),
 )
+# The checks of jobs and queues use these parts of the facts too, if they are known.
+SUPPORTING_PARTS: Final = ("broker_settings", "topic_settings", "health", "groups")
 
 
 def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
@@ -45,6 +52,42 @@ def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
 
     ignored = check_names(ignore, "ignore")
     return _diagnosis(gather(session), ignored)
+
+
+def diagnose_pipeline(session: Session) -> Diagnosis:
+    """Run only the checks of jobs and queues. Raises ClientError."""
+    _, diagnosis = jobs_and_diagnosis(session)
+    return diagnosis
+
+
+def jobs_and_diagnosis(session: Session) -> tuple[list[JobStatus], Diagnosis]:
+    """Do what `diagnose_pipeline` does, and also return the jobs, sorted by name."""
+    facts, diagnosis = _diagnose_parts(session, "jobs", "queues")
+    if facts.jobs is None:
+        raise ClientError(facts.unknown["jobs"])
+    return sorted([*facts.jobs, *facts.unreported_jobs], key=lambda job: job.name), diagnosis
+
+
+def diagnose_workers(pipeline: Pipeline) -> Diagnosis:
+    """Run only the checks of queues, and only if the cluster has one."""
+    try:
+        has_queues = any(group.type == SHARE for group in pipeline.listed.values())
+        if has_queues or any(has_ordered_workers(at.values()) for at in pipeline.commits.values()):
+            _, diagnosis = _diagnose_parts(pipeline.brokers.session, "queues")
+            return diagnosis
+    except ClientError as error:
+        return Diagnosis((), (SkippedCheck("queues", str(error)),))
+    return Diagnosis((), ())
+
+
+def _diagnose_parts(session: Session, *parts: str) -> tuple[Facts, Diagnosis]:
+    """Run the checks that need one of these parts of the facts."""
+    from .gathering import gather
+
+    facts = gather(session, (*SUPPORTING_PARTS, *parts))
+    ignored = [name for name, check in CHECKS.items() if set(parts).isdisjoint(check.needs)]
+    notes = [note for check, notes_of in NOTES if check not in ignored for note in notes_of(facts)]
+    return facts, replace(_diagnosis(facts, ignored), notes=tuple(notes), routine_notes=())
 
 
 def diagnose_directory(

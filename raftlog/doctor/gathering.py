@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -55,6 +55,7 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.pipeline.assessment import assess_jobs, unchecked_jobs
+from raftlog.pipeline.order import broken_first
 from raftlog.pipeline.owners import Pipeline
 from raftlog.system.clocks import wall_ms
 
@@ -81,7 +82,7 @@ from .facts import (
 )
 from .growth import future_records, growth_of_replicas, largest_topic
 from .health import health_reports
-from .job_description import permitted_jobs
+from .job_description import permitted_gaps, permitted_jobs
 from .queues import ordered_queues_of, queues_of
 from .reading import (
     active_groups,
@@ -142,8 +143,8 @@ class Look:
         return Pipeline(self.brokers, self.metadata)
 
 
-def gather(session: Session) -> Facts:
-    """Ask a cluster for all facts.
+def gather(session: Session, parts: Collection[str] | None = None) -> Facts:
+    """Ask a cluster for these PARTS of the facts, or for all.
 
     Raises Unreachable, and ClientError if the cluster does not even return its metadata.
     """
@@ -166,6 +167,8 @@ def gather(session: Session) -> Facts:
         }
         brokers.retry_s = RETRY_S
         for part, ask in PARTS.items():
+            if parts is not None and part not in parts:
+                continue
             try:
                 setattr(facts, part, ask(look))
             except (ClientError, RaftlogError) as problem:
@@ -501,7 +504,7 @@ def schema_acls_of(look: Look) -> list[Acl]:
 def jobs_of(look: Look) -> list[JobStatus]:
     """Return the jobs that have a readable report. Any other job makes the check incomplete."""
     pipeline = look.pipeline
-    look.facts.gaps = pipeline.gaps
+    look.facts.gaps = permitted_gaps(pipeline)
     look.facts.captured = pipeline.captured(sorted(pipeline.metadata))
     if pipeline.definitions_problem:
         look.facts.unknown.setdefault("jobs", pipeline.definitions_problem)
@@ -514,10 +517,10 @@ def jobs_of(look: Look) -> list[JobStatus]:
         jobs = unchecked_jobs(pipeline)
     jobs = permitted_jobs(pipeline, jobs)
     # A job whose report can't be read may be well. Perhaps the user only lacks the right.
-    for job in jobs:
-        if not job.reported_ms:
-            look.facts.unknown.setdefault("jobs", f"job {job.name}: {job.last_error}")
-    return [job for job in jobs if job.reported_ms]
+    look.facts.unreported_jobs = [job for job in jobs if not job.reported_ms]
+    for job in look.facts.unreported_jobs:
+        look.facts.unknown.setdefault("jobs", f"job {job.name}: {job.last_error}")
+    return broken_first([job for job in jobs if job.reported_ms])
 
 
 # The parts of the facts, in the order in which they are asked for: later ones use earlier ones.

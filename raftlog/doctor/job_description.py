@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+import msgspec
+
+from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.admin.queries.rights import lacking_rights
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import NotFound
+from raftlog.client.errors import ClientError, NotFound
 from raftlog.codes import Code
 from raftlog.ids import SQL_ERRORS_SUFFIX
 from raftlog.pipeline.assessment import jobs_in
+from raftlog.pipeline.gaps import Gap
 from raftlog.pipeline.links import Difference, Link
+from raftlog.pipeline.order import source_topics
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus, with_variable_names
@@ -23,7 +29,7 @@ from raftlog.text.display import counted
 
 from .checks.erasure import erasure_findings
 from .checks.jobs import job_findings
-from .facts import Facts
+from .facts import Facts, Setting
 from .findings import Finding
 
 WITHHELD: Final = "the details need READ on all topics of this job"
@@ -37,6 +43,11 @@ class JobDescription(NamedTuple):
     bad_records: list[str]
     errors_topic: str | None
     topics: set[str]
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True if nothing waits. A job that fails may report no lag for what it can't read."""
+        return self.status.lag_records == 0 and self.status.health in ("good", "idle")
 
 
 def describe_job(brokers: Brokers, name: str) -> JobDescription:
@@ -72,15 +83,30 @@ def problems_of(pipeline: Pipeline, job: JobStatus) -> list[Finding]:
     """Return the doctor's findings. Each has a short sentence, then the cause, then commands."""
     if not job.problems and job.kind != "capture":
         return []
-    # A dropped table has no link.
-    topics = pipeline.metadata if job.kind == "capture" else [link.source for link in job.links]
-    captured = pipeline.captured(topics)
-    facts = Facts(jobs=[job], gaps=pipeline.gaps, groups=pipeline.groups, captured=captured)
+    facts = _facts_about(pipeline, job)
     erasures = (each for each in erasure_findings(facts) if f"job {job.name}" in each.subjects)
     return [
         replace(each, check="jobs", code=each.code or "jobs")
         for each in (*job_findings(facts, job, is_short=True), *erasures)
     ]
+
+
+def _facts_about(pipeline: Pipeline, job: JobStatus) -> Facts:
+    """Ask for what the fixes need. An error may cost a fix, but must not hide the problem."""
+    facts = Facts(jobs=[job], gaps=pipeline.gaps)
+    sources = source_topics(job)
+    with suppress(ClientError):
+        # A dropped table has no link.
+        facts.captured = pipeline.captured(pipeline.metadata if job.kind == "capture" else sources)
+        if {each.code for each in job.problems} & {Cause.RETENTION_NEAR, Cause.RETENTION_REACHED}:
+            configs = visible_configs(pipeline.brokers, TOPIC, sources, ["retention.ms"])
+            facts.topic_settings = {
+                topic: {name: Setting(value) for name, value in values.items()}
+                for topic, values in configs.items()
+            }
+        if job.problems:
+            facts.groups = pipeline.groups
+    return facts
 
 
 def _errors_topic(pipeline: Pipeline, job: JobStatus) -> str | None:
@@ -103,10 +129,35 @@ def permitted_jobs(pipeline: Pipeline, jobs: list[JobStatus] | None = None) -> l
     }
     unreadable = lacking_rights(pipeline.brokers, doubtful, [Operation.READ]).keys()
     hidden = unreadable - pipeline.metadata.keys()
-    return [
-        _restricted(job, hidden) if unreadable & _topics_of(job, *job.links) else job
+    hidden_tables = {
+        link.source
         for job in jobs
+        for link in job.links
+        if job.kind == "capture" and link.target in hidden
+    }
+
+    def is_restricted(job: JobStatus) -> bool:
+        inherited = {each.subject for each in job.problems if each.code is Cause.INHERITED}
+        return bool(unreadable & _topics_of(job, *job.links) or inherited & hidden_tables)
+
+    return [_restricted(job, hidden) if is_restricted(job) else job for job in jobs]
+
+
+def permitted_gaps(pipeline: Pipeline) -> list[Gap]:
+    """Do for accepted losses what `permitted_jobs` does for jobs. Raises ClientError."""
+    topics = {topic for gap in pipeline.gaps for topic in _topics_of_gap(gap)}
+    unreadable = lacking_rights(pipeline.brokers, topics, [Operation.READ]).keys()
+    hidden = unreadable - pipeline.metadata.keys()
+    return [
+        msgspec.structs.replace(gap, problem=WITHHELD) if unreadable & _topics_of_gap(gap) else gap
+        for gap in pipeline.gaps
+        if hidden.isdisjoint(_topics_of_gap(gap))
     ]
+
+
+def _topics_of_gap(gap: Gap) -> set[str]:
+    topics = {gap.link.target} if gap.is_of_topic else set()
+    return topics if gap.link.group is None else topics | {gap.link.source}
 
 
 def as_configured(job: JobStatus) -> JobStatus:
@@ -146,6 +197,7 @@ def _restricted(job: JobStatus, hidden: Collection[str]) -> JobStatus:
     return replace(
         _with_messages(job, lambda _text: WITHHELD),
         links=links,
+        run=replace(job.run, topics=tuple(each for each in job.run.topics if each not in hidden)),
         differences=(Difference("a target", WITHHELD),) if job.differences else (),
         query=job.query if links == job.links else None,
         problems=tuple(dict.fromkeys(map(_withheld, job.problems))),

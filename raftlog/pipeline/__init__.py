@@ -19,6 +19,8 @@ Health
     evidence.py         the input of that decision
     assessment.py       asks the cluster for the evidence
     margins.py          the part of the verdict about retention and lost positions
+    group_verdict.py    decides the health of a group that belongs to no job
+    order.py            which broken step is named first
     problems.py         problems as values, and the table of their codes
     reports.py          the report of a job
     waits.py            measures for a report how long records have waited

@@ -8,7 +8,14 @@ from typing import Final
 
 from benchmarks import sizing_page
 
-from manual import commands, comparison_plot, comparison_summary, metrics, python_names
+from manual import (
+    commands,
+    comparison_plot,
+    comparison_summary,
+    metrics,
+    problem_codes,
+    python_names,
+)
 from manual.markdown import between, table
 from raftlog.config import client_metrics, group, ignored, node, topic
 from raftlog.config.types import REQUIRED, ConfigKey, SettingKey, UpdateMode, text_of
@@ -114,6 +121,7 @@ GENERATED: Final = {
         "commands": commands.sections,
     },
     "reference/metrics.md": {"metrics": metrics.metrics, "alerts": metrics.alerts},
+    "reference/problem-codes.md": {"causes": problem_codes.causes, "checks": problem_codes.checks},
     "reference/python.md": {"library": python_names.library, "testing": python_names.test_kit},
     COMPARISON: {"formula": sizing_page.formula},
     "operating/sizing.md": {"examples": sizing_page.current_examples},

@@ -13,7 +13,7 @@ from clusters.postgres_server import HOST, PostgresServer
 from prometheus_client import CollectorRegistry
 
 from raftlog import Admin
-from raftlog.jobs.runtime.metrics import JobMetrics
+from raftlog.doctor.metrics import JobMetrics
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.waiting import catch_up

@@ -1,6 +1,7 @@
 """`raftlog jobs`.
 
 command.py  the subcommands that list, describe, run and check jobs, and `jobs snapshot`
+display.py  prints jobs and their findings
 remove.py   `jobs remove`
 verify.py   `jobs verify`
 tasks.py    parses a job's keys as the options of its command

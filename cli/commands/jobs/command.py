@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 from contextlib import chdir, suppress
-from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -16,16 +15,18 @@ import typer
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
-from raftlog.pipeline.assessment import list_jobs
-from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.order import broken_first
+from raftlog.pipeline.owners import Pipeline
 from raftlog.system.signals import STOP_SIGNALS
-from raftlog.text.display import duration_text, iso_time, size_text
+from raftlog.text.display import iso_time, size_text
+from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from ...terminal.output import print_json, print_pairs, print_table, print_text
 from ...terminal.signals import check_interrupted, noting_signals
+from .display import job_document, last_error_of, print_findings, print_jobs, remarks_on, time_span
 
 if TYPE_CHECKING:
     from raftlog.jobs.runtime.job_file import Job
@@ -50,38 +51,32 @@ def list_by_default(context: typer.Context) -> None:
 
 @command(app, "list")
 def list_all(session: CommandSession) -> None:
-    """List the jobs that report to the cluster, with their state, lag and last error."""
+    """List the jobs with their state, lag and health, and the problems of jobs and workers."""
+    from raftlog.doctor.diagnosis import diagnose_workers
+    from raftlog.doctor.job_description import permitted_jobs, problems_of
+
     with Brokers(session) as brokers:
-        jobs = list_jobs(brokers)
-    if session.as_json:
-        print_json([asdict(job) for job in jobs])
-        return
-    columns = ["job", "kind", "state", "lag records", "lag", "host", "reported"]
-    print_table(columns, [_row_of(job) for job in jobs])
-    for job in jobs:
-        if job.retained_wal_bytes is not None:
-            print_text(f"{job.name}: its slot retains {size_text(job.retained_wal_bytes)} of WAL")
-        if job.moment_age_s is not None:
-            print_text(f"{job.name}: its group offsets are {duration_text(job.moment_age_s)} old")
-        if job.last_error is not None:
-            print_text(f"{job.name}: last error: {job.last_error}")
-        for difference in job.differences:
-            print_text(f"{job.name}: {difference}")
-        for warning in job.warnings:
-            print_text(f"{job.name}: warning: {warning}")
+        pipeline = Pipeline(brokers)
+        jobs = permitted_jobs(pipeline)
+        problems = {job.name: problems_of(pipeline, job) for job in jobs}
+        if session.as_json:
+            print_json([job_document(job, problems[job.name]) for job in jobs])
+            return
+        workers = diagnose_workers(pipeline)
 
-
-def _row_of(job: JobStatus) -> list[object]:
-    reported = iso_time(job.reported_ms) if job.reported_ms else None
-    return [
-        job.name,
-        job.kind,
-        job.state,
-        job.lag_records,
-        _duration(job.lag_s),
-        job.host,
-        reported,
-    ]
+    print_jobs(jobs)
+    for job in broken_first(jobs):
+        if found := problems[job.name]:
+            worst = min(found, key=lambda each: each.level != "problem")
+            more = shell_command("raftlog", "jobs", "describe", names=[job.name])
+            print_text(f"{worst.level.upper()}: {worst.text}; `{more}` says what to do")
+        for remark in remarks_on(job):
+            print_text(f"{job.name}: {remark}")
+    print_findings(workers)
+    for note in workers.notes:
+        print_text(note)
+    if workers.skipped:
+        print_text(f"not all workers were checked: {workers.skipped[0].reason}")
 
 
 @command(app, "describe", "jobs describe lake")
@@ -99,39 +94,33 @@ def describe(
         found = describe_job(brokers, name)
     job = found.status
     if session.as_json:
-        problems = [asdict(each) for each in found.problems]
-        print_json(asdict(job) | {"bad_records": found.bad_records, "problems": problems})
+        print_json(job_document(job, found.problems) | {"bad_records": found.bad_records})
         return
     pairs = {
         "job": job.name,
         "kind": job.kind,
         "state": job.state,
+        "health": job.health,
+        "cluster": job.run.cluster,
         "source": job.destination.topics if job.destination else job.origin,
         "target": job.destination and f"{job.destination.place} ({job.destination.format})",
         "lag_records": job.lag_records,
-        "behind_by": _duration(job.lag_s),
-        "margin": _duration(job.retention_left_s)
-        or ("nothing waits" if job.lag_records == 0 else "-"),
+        "behind_by": time_span(job.lag_s),
+        "margin": time_span(job.retention_left_s)
+        or ("nothing waits" if found.is_caught_up else "-"),
         "retained_WAL": job.retained_wal_bytes and size_text(job.retained_wal_bytes),
-        "age_of_group_offsets": _duration(job.moment_age_s),
+        "age_of_group_offsets": time_span(job.moment_age_s),
         "bad_records": "; ".join(found.bad_records) or "none reported",
         "host": job.host,
         "last_report": iso_time(job.reported_ms) if job.reported_ms else None,
-        "last_error": job.last_error,
+        "last_error": last_error_of(job),
         "warnings": "; ".join(job.warnings) or None,
     }
     print_pairs({key: value for key, value in pairs.items() if value is not None})
     print_text(f"\n{job.query}\n" if job.query else "")
     rows = [[link.source, link.target, link.group] for link in job.links]
     print_table(["source", "target", "group"], rows)
-    for problem in found.problems:
-        print_text(f"\n{problem.level.upper()}: {problem.text}\n{problem.meaning}")
-        for fix in problem.fixes:
-            print_text(f"  {fix.command}" + (f"  # {fix.when}" if fix.when else ""))
-
-
-def _duration(seconds: float | None) -> str | None:
-    return None if seconds is None else duration_text(max(seconds, 0))
+    print_findings(found.problems)
 
 
 @command(app, "run", "jobs run jobs.toml")

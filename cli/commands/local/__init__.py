@@ -3,6 +3,7 @@
 Their logic is in `raftlog.local`, `raftlog.datadir` and `raftlog.restore`.
 
 up.py, status.py, down.py  run, show and stop a cluster on this machine: start with up.py
+status_jobs.py             the jobs that `status` shows
 up_view.py                 prints what happens while `up` runs
 options.py                 the option --dir of these commands and of `restore`
 start.py, service.py       run a node; print its systemd unit

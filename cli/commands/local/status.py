@@ -6,10 +6,11 @@ from dataclasses import asdict
 
 import typer
 
+from raftlog.client.session import Session
 from raftlog.local.files.machine_files import check_not_machine
 from raftlog.local.files.node_files import prepared_nodes
 from raftlog.local.up.running import lack_of_room, process_of
-from raftlog.local.up.status import READY, cluster_status
+from raftlog.local.up.status import READY, admin_config, cluster_status
 from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
@@ -24,10 +25,12 @@ def register(app: typer.Typer) -> None:
 
 
 def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAULT) -> int:
-    """Show the cluster of `raftlog up` in a directory: its nodes, and whether all are ready.
+    """Show the cluster of `raftlog up` in a directory: its nodes, its jobs and their problems.
 
-    The exit status is 1 if the cluster is not ready.
+    The exit status is 1 if the cluster is not ready, or if a job of its jobs.toml can't start.
     """
+    from .status_jobs import jobs_view  # `raftlog up` does not need the doctor.
+
     up = shell_command(
         "raftlog", "up", *([] if directory == DIRECTORY_DEFAULT else ["--dir", str(directory)])
     )
@@ -43,7 +46,12 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
     rows = [asdict(node) for node in found.nodes]
     view = found.view
     warning = None if view is None else view.archive_warning
-    if found.state != READY:
+    if found.state == READY:
+        config = admin_config(directory)
+        own = Session(found.bootstrap_servers, timeout_s=session.timeout_s, config=config)
+        jobs = jobs_view(directory, own)
+    else:
+        jobs = jobs_view(directory, None)
         warning = lack_of_room(directory) or warning
     if session.as_json:
         about = {
@@ -57,7 +65,8 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
             "without_leader": view and view.leaderless,
         }
         warnings = {} if warning is None else {"warning": warning}
-        print_json({**about, "services": found.services, "nodes": rows, **partitions, **warnings})
+        cluster = {**about, "services": found.services, "nodes": rows, **partitions, **warnings}
+        print_json(cluster | jobs.document())
     else:
         print_text(
             f"{found.state} in {directory} (process {found.process}); bootstrap servers: "
@@ -68,6 +77,7 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
         print_text()
         print_rows(["node", "address", "state", "quorum", "leads", "in_sync"], rows)
         print_text(f"\n{summary_line(view)}")
+        jobs.show()
         if warning is not None:
             print_warning(f"warning: {warning}")
-    return EXIT_OK if found.state == READY else EXIT_FAILED
+    return EXIT_OK if found.state == READY and jobs.can_all_start else EXIT_FAILED

@@ -1,5 +1,6 @@
 """The map of the pipeline. `pages/pipeline.py` shows it, and `static/pipeline.js` arranges it.
 
-survey.py  asks the cluster for roles, jobs, lags and rates
-boxes.py   turns these into connected boxes, and finds the first broken step
+survey.py        asks the cluster for roles, jobs, lags and rates
+last_records.py  asks when each quiet topic got its last record
+boxes.py         turns these into connected boxes, and finds the first broken step
 """

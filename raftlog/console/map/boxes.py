@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from fnmatch import filter as matching
 from os.path import commonprefix
@@ -11,7 +11,10 @@ from typing import Final
 
 from raftlog.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.doctor.findings import Finding, Level
+from raftlog.pipeline.group_verdict import group_verdict
+from raftlog.pipeline.order import reached, step_rank
 from raftlog.pipeline.owners import is_bookkeeping
+from raftlog.pipeline.problems import CAUSES, Cause, Problem
 from raftlog.pipeline.reports import JobStatus
 from raftlog.text.display import counted, duration_text
 
@@ -19,10 +22,6 @@ from .survey import Survey
 
 FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become one box.
 UNCONNECTED_MIN: Final = 10  # The same for topics with neither, which may have nothing in common.
-# Offsets can't tell a consumer that hangs from one that commits rarely. So the map first only notes
-# the pause, and warns when it is longer than usual checkpoints and file rotations.
-NO_COMMITS_S: Final = 60.0
-STILL_S: Final = 20 * 60.0
 HIDDEN_KINDS: Final = ("internal", "throwaway", "retries")
 SEVERITIES: Final = {Level.WARNING: 1, Level.PROBLEM: 2}
 ORIGINS: Final = {"capture": "database", "mirror": "cluster"}
@@ -37,6 +36,8 @@ class Box:
     name: str  # A source or a target has the name of its job.
     label: str
     state: str = ""
+    health: str = ""  # Only jobs and groups have one.
+    age_s: float | None = None  # Since a topic's last record, or since a job has ended.
     lag: int | None = None
     rate: float | None = None
     topics: Sequence[str] = ()
@@ -74,26 +75,15 @@ def boxes_of(
     return list(builder.boxes.values())
 
 
-def reached(starts: Iterable[Box], step: Callable[[Box], Iterable[Box]]) -> set[Box]:
-    """Return these boxes, and all that any number of steps lead to."""
-    found = new = set(starts)
-    while new := {each for box in new for each in step(box)} - found:
-        found = found | new
-    return found
-
-
 def broken_steps(boxes: Iterable[Box]) -> list[Box]:
     """Return the boxes with problems: the worst first, and a cause before its effects."""
 
-    def rank(box: Box) -> tuple[int, bool, int]:
+    def rank(box: Box) -> tuple[bool, bool, int]:
         before = reached([box], lambda each: each.inputs)
-        # A retry is only a warning, but the data stops there.
-        severity = SEVERITIES[Level.PROBLEM] if box.state == "retrying" else box.severity
-        # A step that still runs does not explain why a later one has stopped.
-        return (
-            -severity,
-            box.state in ("running", "differs"),
-            sum(bool(each.problems) for each in before),
+        return step_rank(
+            box.state,
+            is_problem=box.severity == SEVERITIES[Level.PROBLEM],
+            broken_before=sum(bool(each.problems) for each in before),
         )
 
     return sorted((box for box in boxes if box.problems), key=rank)
@@ -124,6 +114,12 @@ class _Builder:
         box.state = job.state if job.reported_ms else "no status"
         box.lag = job.lag_records
         box.problems = self._survey.problems[job.name]
+        box.health = job.health
+        if job.state == "ended":
+            box.age_s = self._age_s(job.reported_ms)
+        if job.run.cluster is not None:
+            self._connect_to_cluster(box, job.run.cluster, job.run.topics)
+            return
         if kind := ORIGINS.get(job.kind):
             box.rate = self._rate(f"topic {link.target}" for link in job.links)
             source = Box("source", kind, job.name, job.origin or f"source of {job.name}")
@@ -140,6 +136,18 @@ class _Builder:
         for topic in topics:
             self._readers[topic].append(box)
 
+    def _connect_to_cluster(self, job: Box, cluster: str, topics: Iterable[str]) -> None:
+        """Connect a job that is run here for another cluster, such as the mirror of an edge."""
+        is_target = job.kind in ORIGINS
+        other = self._add("target" if is_target else "source", "cluster", job.name)
+        other.label = cluster
+        if is_target:
+            job.feed(other)
+        else:
+            other.feed(job)
+        for topic in topics:
+            self._readers[topic].append(job)
+
     def add_group(self, name: str) -> None:
         role = self._survey.groups[name]
         summary = self._survey.summaries[name]
@@ -150,26 +158,16 @@ class _Builder:
             self._readers[topic].append(box)
         for topic in role.writes:
             self._writers[topic].append(box)
-        if role.kind not in ("consumer", "queue"):  # The others have no members while they run.
-            box.state = "no status"
-            return
-        members = "workers" if role.kind == "queue" else "consumers"
-        box.state = f"no {members}" if summary.state in WITHOUT_MEMBERS else "running"
-        # The last offset of each partition may be a transaction's marker.
-        markers_max = sum(self._survey.partition_counts.get(topic, 0) for topic in role.reads)
-        is_reported = any(" has no worker " in each.text for each in box.problems)
-        if box.state != "running" and not is_reported and box.lag and box.lag > markers_max:
-            cause = f"It is {counted(box.lag, 'record')} behind. Start its {members}."
-            box.problems.append(Finding(Level.WARNING, f"group {name} has no {members}", cause))
-        elif (role.kind, box.state) == ("consumer", "running"):
-            still_s = self._survey.still_s.get(f"group {name}", 0)
-            box.state = "no commits" if still_s > NO_COMMITS_S else box.state
-            if still_s > STILL_S:
-                cause = (
-                    f"Records have waited for its commit for {duration_text(still_s)}. Unless it "
-                    "commits so rarely, a consumer hangs. The group's page looks for the reason."
-                )
-                box.problems.append(Finding(Level.WARNING, f"group {name} stands still", cause))
+        box.state, box.health, problem = group_verdict(
+            role.kind,
+            has_members=summary.state not in WITHOUT_MEMBERS,
+            lag=box.lag,
+            partition_count=sum(self._survey.partition_counts.get(each, 0) for each in role.reads),
+            still_s=self._survey.still_s.get(f"group {name}", 0),
+        )
+        # The doctor's finding with the same code says more.
+        if problem and all(each.code != problem.code for each in box.problems):
+            box.problems.append(_group_finding(box, problem))
 
     def add_topics(self, names: Iterable[str]) -> None:
         alike = defaultdict(list)
@@ -193,6 +191,9 @@ class _Builder:
         box.topics = topics
         box.rate = self._rate(subjects)
         box.problems = list(dict.fromkeys(each for at in subjects for each in self._problems[at]))
+        times_ms = self._survey.last_record_ms
+        if known_ms := [times_ms[name] for name in topics if name in times_ms]:
+            box.age_s = self._age_s(max(known_ms))
         if len(topics) > 1:
             prefix = commonprefix(topics)  # noqa: RUF071 - these are names, not paths
             box.label = f"{prefix}*" if prefix else f"{topics[0]}, {topics[1]}, …"
@@ -203,10 +204,33 @@ class _Builder:
         self.boxes[subject] = Box(type, kind, name, name, problems=self._problems[subject])
         return self.boxes[subject]
 
+    def _age_s(self, time_ms: int) -> float:
+        return max(self._survey.now_ms - time_ms, 0) / 1000
+
     def _rate(self, subjects: Iterable[str]) -> float | None:
         rates = self._survey.rates
         known = [rates[each] for each in set(subjects) if each in rates]
         return sum(known) if known else None
+
+
+def _group_finding(group: Box, problem: Problem) -> Finding:
+    subject = f"group {group.name}"
+    if problem.code is Cause.NO_COMMITS:
+        text = f"{subject} stands still"
+        waited = duration_text(int(problem.figures["waited_s"]))
+        extent = f"Records have waited for its commit for {waited}."
+    else:
+        text = f"{subject} has {group.state}"
+        extent = f"It is {counted(int(problem.figures['records']), 'record')} behind."
+    entry = CAUSES[problem.code]
+    return Finding(
+        entry.level,
+        text,
+        f"{extent} {entry.meaning}",
+        subjects=(subject,),
+        code=problem.code.value,
+        figures=problem.figures,
+    )
 
 
 def _subjects_of(finding: Finding) -> Iterator[str]:

@@ -14,11 +14,12 @@ from raftlog.client.brokers import Brokers
 from raftlog.doctor.findings import Finding
 from raftlog.doctor.job_description import permitted_jobs, problems_of
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.owners import Pipeline, Role
+from raftlog.pipeline.owners import Pipeline, Role, is_bookkeeping
 from raftlog.pipeline.reports import JobStatus
 
 from ..cluster import PAUSE_FACTOR, Cluster
 from ..rates import GAP_S, growth
+from .last_records import Times, last_record_times
 
 FRESH_S: Final = 2.0
 SAMPLES_MAX: Final = 10  # A rate spans several surveys, because readers commit in bursts.
@@ -39,15 +40,19 @@ class Survey(NamedTuple):
     partition_counts: dict[str, int]
     rates: dict[str, float]  # Offsets a second, for each subject that was measured twice.
     still_s: dict[str, float]  # How long each group, as a subject, has lagged at one offset.
+    last_record_ms: dict[str, int]  # By topic. One that has a rate is left out.
+    now_ms: int
 
 
 async def survey_of(cluster: Cluster) -> Survey:
     """Raises ClientError."""
     samples: Samples = cluster.kept("map", lambda: deque(maxlen=SAMPLES_MAX))
-    return await cluster.known("map", survey, samples, cluster.kept("waits", dict), fresh_s=FRESH_S)
+    waits: Waits = cluster.kept("waits", dict)
+    times: Times = cluster.kept("last records", dict)
+    return await cluster.known("map", survey, samples, waits, times, fresh_s=FRESH_S)
 
 
-def survey(brokers: Brokers, samples: Samples, waits: Waits) -> Survey:
+def survey(brokers: Brokers, samples: Samples, waits: Waits, times: Times | None = None) -> Survey:
     """Look at the cluster, and add a sample. Raises ClientError."""
     started_s = time.monotonic()
     pipeline = Pipeline(brokers)
@@ -59,6 +64,13 @@ def survey(brokers: Brokers, samples: Samples, waits: Waits) -> Survey:
     ]
     summaries = {each.name: each for each in summaries_with_lag(brokers, readers)}
     offsets = _offsets(pipeline, summaries)
+    rates = rates_of(samples, offsets, started_s=started_s, now_s=time.monotonic())
+    quiet_ends = {
+        key: end
+        for name in pipeline.metadata
+        if not is_bookkeeping(name) and not rates.get(f"topic {name}")
+        for key, end in offsets.get(f"topic {name}", {}).items()
+    }
     return Survey(
         pipeline.topics,
         pipeline.groups,
@@ -66,8 +78,10 @@ def survey(brokers: Brokers, samples: Samples, waits: Waits) -> Survey:
         {job.name: problems_of(pipeline, job) for job in jobs},
         pipeline.listed | summaries,
         {name: len(topic.partitions) for name, topic in pipeline.metadata.items()},
-        rates_of(samples, offsets, started_s=started_s, now_s=time.monotonic()),
+        rates,
         still_groups(waits, offsets, now_s=time.monotonic()),
+        last_record_times(brokers, {} if times is None else times, quiet_ends),
+        int(time.time() * 1000),
     )
 
 

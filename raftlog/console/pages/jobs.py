@@ -9,6 +9,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.doctor.job_description import as_configured, describe_job, permitted_jobs
+from raftlog.pipeline.order import broken_first
 from raftlog.pipeline.owners import Pipeline
 
 from ..lists import Column, listed
@@ -37,9 +38,16 @@ COLUMNS: Final = {
     ),
     "host": Column("Host", lambda job: job.host),
     "reported": Column("Last report", lambda job: job.reported_ms),
+    "health": Column("Health", lambda job: job.health),
 }
-# The style of each state. All others are bad.
-STYLES: Final = {"running": "good", "retrying": "warn", "ended": "muted"}
+# The style of each health.
+STYLES: Final = {
+    "good": "good",
+    "idle": "muted",
+    "unknown": "muted",
+    "warning": "warn",
+    "problem": "bad",
+}
 
 
 async def jobs(request: Request) -> Response:
@@ -47,7 +55,8 @@ async def jobs(request: Request) -> Response:
         "jobs", lambda brokers: permitted_jobs(Pipeline(brokers))
     )
     listing = listed(request, [*map(as_configured, found)], COLUMNS, name=lambda job: job.name)
-    return render(request, "pages/jobs.html", listing=listing, styles=STYLES)
+    first = next((each for each in broken_first(found) if each.problems), None)
+    return render(request, "pages/jobs.html", listing=listing, first=first, styles=STYLES)
 
 
 async def job(request: Request) -> Response:

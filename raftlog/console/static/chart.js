@@ -128,6 +128,30 @@ function timeLabels(_plot, ticks, _axis, _space, step) {
   });
 }
 
+// The last window still grows until its end, so the lines to it are dashed. uPlot draws a whole line
+// in one style, so this paints the breaks over it.
+function dashOpenWindow(drawn) {
+  const [times, ...lines] = drawn.data;
+  if (times.length < 2) return;
+  const end = times.at(-1) + (times.at(-1) - times.at(-2));
+  if (end <= Date.now() / 1000) return;
+  const { ctx } = drawn;
+  ctx.save();
+  ctx.strokeStyle = colour("--surface");
+  ctx.lineWidth = 3 * devicePixelRatio;
+  ctx.setLineDash([4 * devicePixelRatio]);
+  ctx.lineDashOffset = 4 * devicePixelRatio;
+  ctx.beginPath();
+  for (const [index, values] of lines.entries()) {
+    if (!drawn.series[index + 1].show || values.slice(-2).includes(null)) continue;
+    const point = (at) => [drawn.valToPos(times.at(at), "x", true), drawn.valToPos(values.at(at), "y", true)];
+    ctx.moveTo(...point(-1));
+    ctx.lineTo(...point(-2));
+  }
+  ctx.stroke();
+  ctx.restore();
+}
+
 function optionsOf(x, names) {
   const isTime = x.kind === "time";
   const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
@@ -139,6 +163,7 @@ function optionsOf(x, names) {
     height: HEIGHT,
     tzDate: (seconds) => uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC"),
     cursor: { y: false, drag: { x: false } },
+    hooks: { draw: isTime && x.name === "window_start" ? [dashOpenWindow] : [] },
     scales: {
       x: { time: isTime, range: ({ data: [across] }) => padded(across[0], across.at(-1)) },
       y: { range: (_plot, low, high) => (low || high ? [Math.min(low * 1.1, 0), Math.max(high * 1.1, 0)] : [0, 1]) },

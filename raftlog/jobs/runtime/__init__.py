@@ -11,7 +11,6 @@ processes.py   runs a process for each job of a file
 runner.py      runs one job in its process: retries its work, and reports
 standby.py     chooses the active one among the instances of a job
 health.py      decides the state of a job from what its work reports
-metrics.py     serves the status of jobs to Prometheus
 rights.py      finds the rights that a job lacks
 removal.py     removes a job from the cluster
 """

@@ -101,6 +101,14 @@ change. A majority of the controllers must run."}
         for: 5m
         annotations: {summary: "raftlog metrics jobs at {{ $labels.instance }} is down, or \
 can't read the status of jobs."}
+      - alert: PipelineProblem
+        expr: max by (subject) (raftlog_problem{level="problem"}) > 0
+        for: 5m
+        annotations: {summary: "The {{ $labels.subject }} has a problem. Run raftlog doctor."}
+      - alert: PipelineWarning
+        expr: max by (subject) (raftlog_problem{level="warning"}) > 0
+        for: 1h
+        annotations: {summary: "The {{ $labels.subject }} needs attention. Run raftlog doctor."}
       - alert: JobStopped
         expr: max by (name) (raftlog_job_state{state="stopped"}) > 0
         for: 1m

@@ -76,10 +76,15 @@ def cluster_status(directory: Path) -> ClusterStatus:
     )
 
 
+def admin_config(directory: Path) -> Path | None:
+    """Return the client properties of the cluster's administrator, if it needs a login."""
+    login = directory / FOLDER / f"{ADMIN}.properties"
+    return login if login.exists() else None
+
+
 def _view_of(directory: Path, addresses: Mapping[int, str]) -> ClusterView | None:
     """Ask the nodes for the state of the cluster. Return None if none of them answers."""
-    login = directory / FOLDER / f"{ADMIN}.properties"
-    config = login if login.exists() else None
+    config = admin_config(directory)
     servers = ",".join(addresses.values())
     try:
         with Brokers(Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)) as brokers:

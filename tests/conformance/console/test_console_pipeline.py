@@ -30,13 +30,16 @@ from raftlog.console.serving import make_server
 from raftlog.doctor.checks.jobs import check_jobs
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.findings import Finding, Level
-from raftlog.doctor.job_description import describe_job, problems_of
+from raftlog.doctor.job_description import WITHHELD, describe_job, permitted_gaps, problems_of
 from raftlog.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.pipeline import status
+from raftlog.pipeline.gaps import Gap
 from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.owners import Pipeline, Role
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import Run, with_variable_names
 from raftlog.testing import Cluster
 from raftlog.text.passwords import without_login
 from tests.browser import CHROMIUM, QUIET, needs_chromium
@@ -161,10 +164,44 @@ def test_a_later_visit_does_not_get_the_answer_of_the_last_one(browser: TestClie
     assert asyncio.run(cluster.known("state", lambda _brokers: "stopped")) == "stopped"
 
 
-def test_the_data_stops_at_a_mirror_that_has_ended(site: Site) -> None:
-    job = describe_job(site.brokers, "shop").status
-    mirror = replace(job, kind="mirror", state="ended", lag_records=None)
-    assert problems_of(Pipeline(site.brokers), mirror)[-1].text == "job shop does not run"
+def test_the_mirror_of_an_edge_leads_from_its_topics_to_the_centre(site: Site) -> None:
+    found = survey(site.brokers, deque(), {})
+    run = Run(cluster="centre:9092", topics=("clicks",))
+    mirror = replace(found.jobs[0], kind="mirror", links=(), run=run)
+    (box,) = (each for each in boxes_of(found._replace(jobs=[mirror])) if each.type == "job")
+    assert [each.label for each in (*box.inputs, *box.outputs)] == ["clicks", "centre:9092"]
+
+
+def test_a_lagging_query_without_a_report_is_not_green(site: Site, browser: TestClient) -> None:
+    site.fill("visits", age_s=7200)
+    site.commit("sql-counts", "visits", 2, SQL_MARK)
+    browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
+    page = browser.get("/pipeline?search=visits").text
+    site.admin.delete_topic("visits")
+    assert "The state of 1 step is unknown" in page
+    assert "8 records behind" in page
+    assert "last record 2h " in page
+
+
+def test_a_job_near_retention_gets_the_command_that_raises_it(site: Site) -> None:
+    job = replace(
+        describe_job(site.brokers, "sum").status, problems=(Problem(Cause.RETENTION_NEAR),)
+    )
+    (problem,) = problems_of(Pipeline(site.brokers), job)
+    assert "clicks --config retention.ms=" in problem.fixes[0].command
+
+
+def test_an_accepted_loss_needs_rights_on_its_topics(site: Site) -> None:
+    site.fill("fines")
+    site.admin.create_acls("ANONYMOUS", operations="delete", topics="fines")
+    pipeline = Pipeline(site.brokers)
+    pipeline.gaps = [
+        Gap(link=Link(topic, "/a", "g"), problem=topic, accepted_ms=1)
+        for topic in ("clicks", "fines", "shop.salaries")
+    ]
+    shown = [gap.problem for gap in permitted_gaps(pipeline)]
+    site.admin.delete_topic("fines")
+    assert shown == ["clicks", WITHHELD]
 
 
 def test_each_box_leads_to_a_page(browser: TestClient) -> None:
@@ -259,14 +296,14 @@ def test_only_a_whole_place_becomes_its_variable(
 ) -> None:
     lake = Destination(topics="*", format="delta", place=place)
     job = replace(status.read_status(site.brokers, "lake"), destination=lake, target="${LAKE}")
-    assert status.with_variable_names(job, text) == shown
+    assert with_variable_names(job, text) == shown
 
 
 def test_a_wrong_clock_is_named_as_the_cause(site: Site) -> None:
     report = replace(status.read_status(site.brokers, "lake"), links=())
     (problem,) = check_jobs(Facts(jobs=[status.as_seen_at(report, now_ms=0)]))
     assert "clock is wrong" in problem.meaning
-    assert [fix.command for fix in problem.fixes] == ["raftlog jobs"]
+    assert problem.fixes[0].command == "raftlog jobs"
 
 
 def test_pages_name_their_owner(site: Site, browser: TestClient) -> None:
@@ -286,7 +323,7 @@ def test_pages_name_their_owner(site: Site, browser: TestClient) -> None:
 @pytest.mark.parametrize(
     ("name", "texts"),
     [
-        ("shop", ["db/shop", "has stopped at a possible loss", "--name=shop --accept-loss"]),
+        ("shop", ["db/shop", "has stopped at a possible loss", "raftlog docs run-jobs"]),
         ("lake", ["/lake (delta)", "/lake/a: its table of bad records has 3 records"]),
         ("sum", ["select 1 from clicks", "sums: it lacks 2 records, which sums_errors has"]),
     ],
@@ -302,8 +339,9 @@ def test_the_page_and_the_command_agree(
 def test_a_record_can_not_suggest_a_command(site: Site) -> None:
     cluster = ("-b", site.cluster.bootstrap_servers)
     (problem,) = json.loads(run_here(*cluster, "jobs", "describe", "sum", "--json")[0])["problems"]
-    show, delete, _docs = (fix["command"] for fix in problem["fixes"])
-    assert delete == "raftlog topics delete sums_errors"
+    commands = [fix["command"] for fix in problem["fixes"]]
+    assert "raftlog topics delete clicks" not in commands
+    (show,) = (each for each in commands if each.startswith("raftlog consume"))
     assert len(run_here(*cluster, *shlex.split(show)[1:])[0].splitlines()) == 10
     assert "there is no job x" in run_here(*cluster, "jobs", "describe", "x", status=1)[1]
 
@@ -390,7 +428,7 @@ def test_the_map_in_a_browser(address: str) -> None:
         page.keyboard.press("Enter")
         page.wait_for_url("**/jobs/shop")
         page.get_by_role("button", name="Copy").first.press("Enter")
-        assert "--accept-loss" in page.evaluate("navigator.clipboard.readText()")
+        assert "raftlog docs run-jobs" in page.evaluate("navigator.clipboard.readText()")
 
         page.goto(f"{address}/pipeline")
         page.get_by_role("searchbox").fill("clicks")

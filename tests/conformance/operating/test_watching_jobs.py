@@ -16,6 +16,7 @@ from typing import Any, Final
 import pytest
 from command_line import output
 from prometheus_client.parser import text_string_to_metric_families
+from raftlog_cli.commands.local.status_jobs import jobs_view
 from starlette.testclient import TestClient
 
 from raftlog import Admin
@@ -23,7 +24,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
 from raftlog.doctor.findings import Level
-from raftlog.jobs.runtime.metrics import JobMetricsServer
+from raftlog.doctor.metrics import JobMetricsServer
 from raftlog.local.monitoring.prometheus import ALERTS
 from raftlog.pipeline import status
 from raftlog.registry.web import listen
@@ -83,6 +84,25 @@ def test_admin_lists_jobs_and_the_doctor_names_those_that_fail(cluster: Cluster)
         "job edge is retrying after an error"
     ]
     assert ["job mute" in each.reason for each in found.skipped if each.check == "jobs"] == [True]
+    assert any("is unknown" in note and note.endswith("mute") for note in found.notes)
+
+
+def test_the_list_has_the_health_and_the_codes(cluster: Cluster) -> None:
+    jobs = json.loads(output(cluster, "jobs", "--json"))
+    assert [job["health"] for job in jobs] == ["warning", "good", "unknown"]
+    assert [each["code"] for job in jobs for each in job["problems"]] == ["job-error"]
+    assert "run" not in jobs[0]
+
+
+def test_status_fails_only_for_a_job_that_can_not_start(cluster: Cluster, tmp_path: Path) -> None:
+    view = jobs_view(tmp_path, session_of(cluster))
+    assert [each.code for each in view.findings] == ["job-error"]
+    assert view.can_all_start
+
+    (tmp_path / "jobs.toml").write_text('[typo]\nsnik = "orders"\n')
+    view = jobs_view(tmp_path, session_of(cluster))
+    assert not view.can_all_start
+    assert json.loads(json.dumps(view.document()))["jobs_without_report"] == ["typo"]
 
 
 def test_the_doctor_does_not_call_a_job_dead_that_the_user_may_not_read() -> None:
@@ -129,6 +149,10 @@ def test_each_place_names_the_tables_that_differ() -> None:
     assert "<bdi>items</bdi> differs from its source: <bdi>c</bdi>" in page
     assert '<span class="bad">differs</span>' in page
     assert 'raftlog_job_state{kind="sink",name="lake",state="differs"} 1.0' in metrics
+    assert 'raftlog_job_health{health="problem",kind="sink",name="lake"} 1.0' in metrics
+    assert [line for line in metrics if line.startswith("raftlog_problem")] == [
+        'raftlog_problem{code="copy-differs",level="problem",subject="job lake"} 1.0'
+    ]
     assert [line for line in metrics if line.startswith("raftlog_job_table_differs")] == [
         'raftlog_job_table_differs{kind="sink",name="lake",table="orders"} 1.0',
         'raftlog_job_table_differs{kind="sink",name="lake",table="items"} 1.0',
@@ -141,7 +165,7 @@ def test_the_console_shows_reports_as_text(cluster: Cluster) -> None:
         searched = browser.get("/jobs?search=lake&sort=-lag").text
     assert MARKUP not in page
     assert page.count("&lt;script&gt;alert(1)&lt;/script&gt;") == 3
-    assert '<span class="bad">dead</span>' in page
+    assert '<span class="muted">unknown</span>' in page
     assert "1970" not in page
     assert ">1,200<" in searched
     assert "retrying" not in searched
@@ -203,6 +227,8 @@ def test_when_the_alerts_fire(tmp_path: Path) -> None:
         pytest.skip("promtool is not installed")
     series = {
         'up{job="raftlog-jobs"}': "0x6",
+        'raftlog_problem{level="problem",subject="group mail"}': "1x6",
+        'raftlog_problem{level="warning",subject="job edge"}': "1x6",
         'raftlog_job_state{name="well",state="running"}': "1x6",
         'raftlog_job_state{name="well",state="dead"}': "0x6",
         'raftlog_job_state{name="over",state="ended"}': "1x6",
@@ -218,6 +244,7 @@ def test_when_the_alerts_fire(tmp_path: Path) -> None:
         'raftlog_job_retention_left_seconds{name="edge"}': "3600x6",
     }
     firing = (
+        '{alertname="PipelineProblem"}',
         '{alertname="JobStatusUnknown"}',
         '{alertname="JobStopped",name="lost"}',
         '{alertname="JobFails",name="edge"}',

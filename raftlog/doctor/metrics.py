@@ -1,4 +1,4 @@
-"""Serves the status of jobs to Prometheus: `raftlog metrics jobs`.
+"""Serves the health of jobs and queues to Prometheus: `raftlog metrics jobs`.
 
 Nodes can't do that, because they open no records. A job can't either, because its metrics would
 vanish with its machine. So this is a process of its own, which reads the reports at each scrape.
@@ -12,22 +12,25 @@ from contextlib import suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from socketserver import TCPServer
-from typing import Final, NamedTuple, get_args
+from typing import Final, NamedTuple, get_args, get_type_hints
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
-from raftlog.pipeline.assessment import list_jobs
+from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.reports import JobState, JobStatus
+
+from .diagnosis import jobs_and_diagnosis
+from .findings import Finding
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 SILENT_S_MAX: Final = 2.0  # Scrapes are answered in turn, so a silent client must not hold them up.
 # Prometheus uses the label `job` itself.
 LABELS: Final = ("name", "kind")
+HEALTHS: Final = get_args(get_type_hints(JobStatus)["health"])
 
 
 class Figure(NamedTuple):
@@ -37,7 +40,18 @@ class Figure(NamedTuple):
     value: Callable[[JobStatus], float | None]
 
 
+def _open_bad_records(job: JobStatus) -> int | None:
+    counts = [
+        each.figures.get("records") for each in job.problems if each.code is Cause.BAD_RECORDS
+    ]
+    known = [count for count in counts if isinstance(count, int)]
+    return sum(known) if job.kind in ("sink", "sql") and len(known) == len(counts) else None
+
+
 FIGURES: Final[Mapping[str, Figure]] = {
+    "raftlog_job_open_bad_records": Figure(
+        "Bad records that were neither retried nor dismissed.", _open_bad_records
+    ),
     "raftlog_job_lag_records": Figure(
         "Records that the job has not delivered yet.", lambda job: job.lag_records
     ),
@@ -61,8 +75,9 @@ FIGURES: Final[Mapping[str, Figure]] = {
 class JobMetrics(Collector):
     """The metrics of some jobs, as prometheus_client's families."""
 
-    def __init__(self, jobs: Sequence[JobStatus]) -> None:
+    def __init__(self, jobs: Sequence[JobStatus], findings: Sequence[Finding] = ()) -> None:
         self._jobs = jobs
+        self._findings = findings
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         states = GaugeMetricFamily(
@@ -74,6 +89,8 @@ class JobMetrics(Collector):
             for state in get_args(JobState):
                 states.add_metric((job.name, job.kind, state), job.state == state)
         yield states
+        yield self._healths()
+        yield self._problems()
 
         tables = GaugeMetricFamily(
             "raftlog_job_table_differs",
@@ -93,6 +110,32 @@ class JobMetrics(Collector):
                     family.add_metric((job.name, job.kind), value)
             yield family
 
+    def _healths(self) -> GaugeMetricFamily:
+        family = GaugeMetricFamily(
+            "raftlog_job_health",
+            "1 for the health that the job has, 0 for each other one.",
+            labels=(*LABELS, "health"),
+        )
+        for job in self._jobs:
+            for health in HEALTHS:
+                family.add_metric((job.name, job.kind, health), job.health == health)
+        return family
+
+    def _problems(self) -> GaugeMetricFamily:
+        family = GaugeMetricFamily(
+            "raftlog_problem",
+            "1 for each problem or warning of a job or a queue.",
+            labels=("code", "level", "subject"),
+        )
+        series = (
+            (finding.code, finding.level.value, subject)
+            for finding in self._findings
+            for subject in finding.subjects
+        )
+        for labels in dict.fromkeys(series):
+            family.add_metric(labels, 1)
+        return family
+
 
 class JobMetricsServer(TCPServer):
     """Answers HTTP requests on a listening socket. `warn` gets each new error of the cluster."""
@@ -110,8 +153,7 @@ class JobMetricsServer(TCPServer):
     def answer(self) -> tuple[HTTPStatus, bytes]:
         """Read the reports, and return the status and the body of a response."""
         try:
-            with Brokers(self._session) as brokers:
-                jobs = list_jobs(brokers)
+            jobs, diagnosis = jobs_and_diagnosis(self._session)
         except ClientError as error:
             # The scrape must fail, because old values or none at all would look healthy.
             problem = f"can't read the status of jobs: {error}"
@@ -121,7 +163,7 @@ class JobMetricsServer(TCPServer):
             return HTTPStatus.SERVICE_UNAVAILABLE, f"{problem}\n".encode()
         self._problem = ""
         registry = CollectorRegistry()
-        registry.register(JobMetrics(jobs))
+        registry.register(JobMetrics(jobs, diagnosis.findings))
         return HTTPStatus.OK, generate_latest(registry)
 
 

@@ -1,0 +1,45 @@
+"""PURE: decides the health of a group that belongs to no job, from its members and its offsets."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+from .problems import Cause, Problem
+
+# Offsets can't tell a consumer that hangs from one that commits rarely. So a pause is first only
+# unknown, and a warning when it is longer than usual checkpoints and file rotations.
+NO_COMMITS_S: Final = 60.0
+STILL_S: Final = 20 * 60.0
+
+
+class GroupVerdict(NamedTuple):
+    state: str
+    health: Literal["good", "idle", "unknown", "warning"]
+    problem: Problem | None = None
+
+
+def group_verdict(
+    kind: str, *, has_members: bool, lag: int | None, partition_count: int, still_s: float
+) -> GroupVerdict:
+    """`still_s` is how long the group has lagged at one offset."""
+    # The last offset of each partition may be a transaction's marker.
+    is_behind = lag is not None and lag > partition_count
+    if kind not in ("consumer", "queue"):  # The others have no members while they run.
+        may_be_down = kind in ("sink", "sql") and (is_behind or lag is None)
+        return GroupVerdict("no status", "unknown" if may_be_down else "idle")
+
+    if not has_members:
+        state = "no workers" if kind == "queue" else "no consumers"
+        if lag is None:
+            return GroupVerdict(state, "unknown")
+        if not is_behind:
+            return GroupVerdict(state, "idle")
+        code = Cause.NO_WORKER if kind == "queue" else Cause.NO_CONSUMER
+        return GroupVerdict(state, "warning", Problem(code, figures={"records": lag}))
+
+    if kind == "consumer" and still_s > STILL_S:
+        problem = Problem(Cause.NO_COMMITS, figures={"waited_s": round(still_s)})
+        return GroupVerdict("no commits", "warning", problem)
+    if kind == "consumer" and still_s > NO_COMMITS_S:
+        return GroupVerdict("no commits", "unknown")
+    return GroupVerdict("running", "unknown" if lag is None else "good")

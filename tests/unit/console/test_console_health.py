@@ -1,0 +1,52 @@
+"""The health of groups on the map, and the order in which broken jobs are named."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftlog.pipeline.group_verdict import group_verdict
+from raftlog.pipeline.links import Link
+from raftlog.pipeline.order import broken_first
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import JobStatus
+
+
+@pytest.mark.parametrize(
+    ("kind", "has_members", "lag", "still_s", "expected"),
+    [
+        ("sql", False, 500, 0, ("unknown", None)),
+        ("sink", False, 1, 0, ("idle", None)),
+        ("copy", False, 500, 0, ("idle", None)),
+        ("queue", False, 500, 0, ("warning", "no-worker")),
+        ("consumer", False, 500, 0, ("warning", "no-consumer")),
+        ("consumer", False, 0, 0, ("idle", None)),
+        ("consumer", True, None, 0, ("unknown", None)),
+        ("consumer", True, 500, 30, ("good", None)),
+        ("consumer", True, 500, 600, ("unknown", None)),
+        ("consumer", True, 500, 1800, ("warning", "no-commits")),
+    ],
+)
+def test_a_group_is_good_only_on_evidence(
+    kind: str, has_members: bool, lag: int | None, still_s: int, expected: tuple[str, str | None]
+) -> None:
+    found = group_verdict(
+        kind, has_members=has_members, lag=lag, partition_count=1, still_s=still_s
+    )
+    assert (found.health, found.problem and found.problem.code) == expected
+
+
+def test_the_first_broken_job_of_a_chain_comes_first() -> None:
+    def query(name: str, source: str, *problems: Problem) -> JobStatus:
+        return JobStatus(
+            name=name,
+            kind="sql",
+            state="dead" if problems else "running",
+            host="a",
+            reported_ms=1,
+            links=(Link(source, name, f"sql-{name}"),),
+            problems=problems,
+        )
+
+    dead = Problem(Cause.DEAD)
+    jobs = [query("a", "b", dead), query("b", "c"), query("c", "orders", dead)]
+    assert [job.name for job in broken_first(jobs)] == ["c", "a", "b"]
