@@ -10,4 +10,5 @@ It uses only what users have: commands, jobs, `Admin` and `work`. Start in table
     programs.py   what runs in a reader's process
     planted.py    takes a check out, which the contract must notice
     processes.py  processes that start quickly; preloaded.py has their imports
+    arrival/      another contract: a step is green only if its data arrives
 """

@@ -42,6 +42,10 @@ class Process:
         self._pipe.send((program, log))
 
     @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    @property
     def output(self) -> str:
         return self._log.read_text(encoding="utf-8", errors="replace")
 

@@ -9,7 +9,7 @@ import threading
 import warnings
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -46,6 +46,12 @@ def command(name: str, keys: Keys, servers: str) -> int:
         else:
             words.append(f"--{key}" if value is True else f"--{key}={value}")
     return run(words)
+
+
+def command_into(output: Path, *words: str) -> int:
+    """Run a command, and keep its standard output apart from the log."""
+    with output.open("w", encoding="utf-8") as file, redirect_stdout(file):
+        return run(list(words))
 
 
 def consumer(group: str, topic: str, servers: str, handled: Path, *, follow: bool) -> int:
