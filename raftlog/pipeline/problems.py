@@ -74,6 +74,7 @@ class Cause(StrEnum):
     SLOT_UNREAD = "slot-unread"
     SLOT_LARGE = "slot-large"
     CAPTURE_WARNING = "capture-warning"
+    OF_LATER_RELEASE = "unknown-problem"
 
     NO_WORKER = "no-worker"
     WORKERS_STILL = "workers-stand-still"
@@ -244,6 +245,9 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         Form.NONE,
         "A slot grows while its capture is behind, or a transaction in the database stays open.",
         "wal_bytes",
+    ),
+    Cause.OF_LATER_RELEASE: _warning(
+        Form.WARNING, "A later release has reported it. Use that release to see its fixes."
     ),
     Cause.CAPTURE_WARNING: _warning(
         Form.WARNING, "A table or a setting of a capture's database needs attention."

@@ -5,12 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
+
+import msgspec
 
 from .links import Destination, Difference, Link
 from .problems import CAUSES, Form, Level, Problem, details_in, differences_in, form_of
 
 JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
+Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e9)]  # Checked in a stored report.
 
 LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
 # In these states, a job checks its own position, which is ahead of the stored one.
@@ -30,15 +33,15 @@ class Wait:
     partition: int
     offset: int
     is_held: bool  # True if an open transaction keeps all readers from going on.
-    waited_s: float
-    still_s: float
+    waited_s: Seconds
+    still_s: Seconds
 
 
 @dataclass(frozen=True, kw_only=True)
 class Run:
     """How a job is run, and what its runtime has seen. It is stored, but not public."""
 
-    interval_s: float = 0  # The time between its commits.
+    interval_s: Seconds = 0  # The time between its commits.
     file: str | None = None  # The absolute path of its file of jobs. A plain command has none.
     user: str = ""  # Its name in the ACLs of its cluster, if that is known.
     is_unnamed: bool = False  # True for a plain command whose name the runtime has chosen.

@@ -15,7 +15,7 @@ import json
 import math
 import re
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from itertools import accumulate
@@ -209,10 +209,17 @@ def decode(name: str, record: Record) -> JobStatus | None:
         last_error_ms=int(_number(fields.get("last_error_ms")) or 0) or None,
         run=_converted(fields.get("run"), Run) or Run(),
     )
-    # The texts also stand in for the codes of a later release.
-    problems = _converted(fields.get("problems"), tuple[Problem, ...]) or earlier_problems(status)
-    status = replace(status, problems=tuple(problems))
+    problems = tuple(_problems(fields.get("problems"))) or tuple(earlier_problems(status))
+    status = replace(status, problems=problems)
     return status if status.state in LIVE_STATES else _without_alerts(status)
+
+
+def _problems(value: Any) -> Iterator[Problem]:
+    """A problem that only a later release understands becomes a warning with its text."""
+    for each in value if isinstance(value, list) else ():
+        if isinstance(each, dict):
+            unknown = Problem(Cause.OF_LATER_RELEASE, detail=_text(each.get("detail")) or UNKNOWN)
+            yield _converted(each, Problem) or unknown
 
 
 def _converted(value: Any, kind: type[T]) -> T | None:

@@ -18,7 +18,7 @@ from raftlog.text.display import counted, duration_text
 
 from .evidence import Evidence, JobEvidence, Reading
 from .links import Link
-from .margins import with_margin
+from .margins import keeps_up, with_margin
 from .positions import Backlog
 from .problems import Cause, Level, Problem, explains_state
 from .reports import (
@@ -158,23 +158,30 @@ def _with_flow(
         job = with_notes(job, f"it waits for the end of a transaction in {held[0].topic}")
     elif still and not unexplained:
         job = with_notes(job, f"it is busy, and has not committed {still[0].topic} for a while")
-    return replace(job, health="good" if _is_seen(job, own) and not (held or still) else "unknown")
+    # One partition that waits is no evidence of a fault while others move, but neither of health.
+    is_late = any(_is_late(each.waited_s, job.run.interval_s) for each in waits)
+    return replace(job, health="good" if _is_seen(job, own) and not is_late else "unknown")
 
 
 def _is_seen(job: JobStatus, own: JobEvidence) -> bool:
     """True if a standstill of the job would have been noticed."""
     if job.kind in IMPORTING_KINDS or job.run.cluster is not None:
         return job.lag_records is not None or job.lag_s is not None
+    if job.run.waits is None:
+        return own.is_complete and (job.lag_records == 0 or keeps_up(job))
     return own.is_complete or (job.run.waits == () and job.lag_records == 0 and not own.readings)
+
+
+def _is_late(waited_s: float, interval_s: float) -> bool:
+    return waited_s > interval_s + STUCK_AFTER_S
 
 
 def late_waits(waits: Iterable[Wait], interval_s: float) -> tuple[list[Wait], list[Wait]]:
     """Return the overdue waits behind open transactions, and those of topics that stand still."""
-    limit_s = interval_s + STUCK_AFTER_S
-    late = [each for each in waits if each.waited_s > limit_s]
+    late = [each for each in waits if _is_late(each.waited_s, interval_s)]
     held = [each for each in late if each.is_held]
     # A job with a backlog may read one partition after the other.
-    still = [each for each in late if not each.is_held and each.still_s > limit_s]
+    still = [each for each in late if not each.is_held and _is_late(each.still_s, interval_s)]
     return held, still
 
 

@@ -88,7 +88,7 @@ class WaitClock:
         for key, offset in offsets.items():
             if offset != self._offsets.get(key):
                 self._moved_s[key.topic] = now_s
-        self._offsets = offsets
+        self._offsets = {**self._offsets, **offsets}  # A partition without a leader has not moved.
         # The end of a transaction begins a new wait, because only then can the job read on.
         places = [
             (key, offsets[key], backlog.held_at is not None)

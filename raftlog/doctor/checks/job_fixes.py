@@ -38,8 +38,10 @@ OF_LATE_JOBS: Final = (
 def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
     fixes = [*failure_fixes(facts, job, problem), *_by_cause(facts, job, problem)]
     is_dead = job.state == "dead" and explains_state(problem)
+    if problem.code is Cause.WRONG_CLOCK:  # The job may be well.
+        return fixes
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
-        if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.WRONG_CLOCK):
+        if job.run.file and problem.code is not Cause.CANNOT_START:
             fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))
         fixes += _retirement(facts, job)
     return fixes or [Fix("raftlog docs problem-codes", f"explains {problem.code}")]
