@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ from typing import Any, Final, TypeVar
 import typer
 from typer.core import TyperArgument, TyperCommand
 
-from raftlog.client.default_cluster import choose_cluster
+from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, choose_cluster
 from raftlog.client.session import TIMEOUT_S_DEFAULT, Session
 from raftlog.text.passwords import without_passwords
 
@@ -56,6 +57,7 @@ class CommandSession(Session):
     as_json: bool = False
     shows_waiting: bool = False
     profile: str | None = None
+    is_chosen: bool = True  # False if nothing names a cluster, so the address is the default.
 
     def status(self) -> StatusLine:
         return StatusLine(enabled=self.shows_waiting)
@@ -151,4 +153,5 @@ def make_session(given: Given) -> CommandSession:
         config=config,
         shows_waiting=True,
         profile=profile,
+        is_chosen=any((given.bootstrap_servers, config, profile, os.getenv(BOOTSTRAP_VARIABLE))),
     )

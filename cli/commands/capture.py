@@ -20,7 +20,7 @@ from raftlog.jobs.capture.options import (
     qualified,
 )
 from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import OnReport, Task
+from raftlog.jobs.runtime.work import OnReport, Task, work_id_of
 from raftlog.records.captured.values import Format
 from raftlog.text.display import counted
 from raftlog.text.passwords import without_login
@@ -153,6 +153,7 @@ def capture(
         open=lambda: nullcontext(work),
         check=check,
         name=options.name,
+        work_id=work_id_of(without_login(url), options.name),
         origin=without_login(url),
         fails_if_different=False,
     )

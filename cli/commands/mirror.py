@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from contextlib import closing, nullcontext
 from functools import partial
@@ -20,7 +21,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
-from raftlog.jobs.runtime.work import OnReport, Task
+from raftlog.jobs.runtime.work import OnReport, OtherSource, Task, work_id_of
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -187,7 +188,19 @@ def mirror(
         open=lambda: nullcontext(work),
         check=check,
         origin=source_session.bootstrap_servers,
+        default_name=f"mirror-{options.target_name(min(topics))}".rstrip("*.-_"),
+        work_id=_work_id(source_session.bootstrap_servers, options),
+        shares_target=into is not None,
+        source=OtherSource(source_session, options.matches),
     )
+
+
+def _work_id(source: str, options: MirrorOptions) -> str:
+    # Many edges may run the same command, each with its own cluster at this address.
+    is_local = any(name in source for name in ("localhost", "127.0.0.1", "[::1]"))
+    host = socket.gethostname() if is_local else None
+    topics = sorted((each, options.target_name(each)) for each in options.patterns)
+    return work_id_of(host, source, topics, sorted(options.excluded))
 
 
 def _parse_rate(text: str) -> int:

@@ -102,6 +102,11 @@ class Brokers:
                 client.close()
 
     @property
+    def cluster_id(self) -> str | None:
+        """The id in the last metadata, or None before the first. This sends no request."""
+        return self._cluster_id
+
+    @property
     def timeout_ms(self) -> int:
         """The value for the timeout field of a request."""
         return max(1, int(self.timeout_s * 1000 * SERVER_SHARE))

@@ -8,7 +8,17 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeAlias
 
 from .links import Destination, Difference, Link
-from .problems import CAUSES, Form, Level, Problem, details_in, differences_in, form_of
+from .problems import (
+    CAUSES,
+    Cause,
+    Form,
+    Level,
+    Problem,
+    details_in,
+    differences_in,
+    explains_state,
+    form_of,
+)
 
 JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
 
@@ -41,6 +51,9 @@ class Run:
     interval_s: float = 0  # The time between its commits.
     file: str | None = None  # The absolute path of its file of jobs. A plain command has none.
     is_unnamed: bool = False  # True for a plain command whose name the runtime has chosen.
+    is_guest: bool = False  # True if such a command reports under the name of a job instead.
+    work_id: str | None = None  # The same for all runs that copy the same things to the same place.
+    shares_target: bool = False  # True if other work may have the same links: `mirror --into`.
     # The job's own cluster, if this is a copy of its report in the cluster of its runner. A copy
     # has no links. `topics` are those that the job reads in the runner's cluster.
     cluster: str | None = None
@@ -116,6 +129,49 @@ def with_problems(job: JobStatus, problems: Iterable[Problem]) -> JobStatus:
         warnings=job.warnings + details_in(added, Form.ALERT, Form.WARNING),
         alerts=job.alerts + details_in(added, Form.ALERT),
     )
+
+
+def with_failure(job: JobStatus, state: JobState, failure: Problem, *, now_ms: int) -> JobStatus:
+    """Return a report with a new state and its reason. What the job has found out stays."""
+    lasting = (
+        each
+        for each in job.problems
+        if each.code is Cause.POSSIBLE_LOSS or not explains_state(each)
+        if each != failure
+    )
+    return replace(
+        job,
+        state=state,
+        reported_ms=now_ms,
+        lag_records=None,
+        lag_s=None,
+        last_error=failure.detail,
+        last_error_ms=now_ms,
+        problems=(replace(failure, since_ms=failure.since_ms or now_ms), *lasting),
+    )
+
+
+def without_details(job: JobStatus, *, keeps_failure: bool = False) -> JobStatus:
+    """Keep only the codes of the problems, because texts can name topics and quote records.
+
+    With `keeps_failure`, the error stays if it is about the job's process or its connections.
+    """
+    hidden = f"the details are in the log of the job on {job.host}"
+    public = (Cause.UNREACHABLE, Cause.LOGIN_REFUSED, Cause.CRASHED, Cause.DEAD)
+    # Work without links has not read anything yet.
+    kept = [
+        each
+        for each in job.problems
+        if keeps_failure and explains_state(each) and (each.code in public or not job.links)
+    ]
+    others = (
+        Problem(each.code, each.subject and "a table or topic", hidden, since_ms=each.since_ms)
+        for each in job.problems
+        if each not in kept
+    )
+    error = kept[0].detail if kept else job.last_error and hidden
+    bare = replace(job, last_error=error, problems=(), differences=(), warnings=(), alerts=())
+    return with_problems(bare, dict.fromkeys([*kept, *others]))
 
 
 def with_notes(job: JobStatus, *notes: str) -> JobStatus:

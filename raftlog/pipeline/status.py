@@ -26,6 +26,7 @@ import msgspec
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.records import PartitionClient
+from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
@@ -76,15 +77,15 @@ class StatusWriter:
         self._partition: PartitionClient | None = None
         self._stored_links: tuple[Link, ...] | None = None
 
-    def write(self, status: JobStatus) -> None:
-        """Append a report. Raises ClientError."""
+    def write(self, status: JobStatus, *, keeps_links: bool = False) -> None:
+        """Append a report, and complete its links unless it `keeps_links`. Raises ClientError."""
         # After an error, the topic may be gone, and the producer's next sequence is not known.
         partition = self._partition
         self._partition = None
-        if partition is None:
+        if partition is None or partition.name.topic != job_topic(status.name):
             ensure_job_topic(self._brokers, status.name)
             partition = PartitionClient(self._brokers, TopicPartition(job_topic(status.name), 0))
-        value = encode(replace(status, links=self._links_of(status)))
+        value = encode(status if keeps_links else replace(status, links=self._links_of(status)))
         compression = Compression.GZIP if len(value) > PLAIN_BYTES_MAX else Compression.NONE
         partition.write([Record(0, status.reported_ms, KEY, value)], compression)
         self._partition = partition
@@ -131,6 +132,14 @@ def read_status(brokers: Brokers, name: str) -> JobStatus:
     if status is None:
         return _unknown(name, "it has not reported yet, or its release is newer than this one")
     return as_seen_at(status, now_ms=int(time.time() * 1000))
+
+
+def stored_status(brokers: Brokers, name: str) -> JobStatus | None:
+    """Return the status of a job, or None if it has none. Raises ClientError, RaftlogError."""
+    if not partition_count_of(brokers, job_topic(name)):
+        return None
+    status = _last_report(brokers, name)
+    return None if status is None else as_seen_at(status, now_ms=int(time.time() * 1000))
 
 
 def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:

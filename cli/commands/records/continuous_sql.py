@@ -11,7 +11,7 @@ from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument, as_invalid_argument
 from raftlog.extras import needed_for
 from raftlog.jobs.query.options import MEMORY_BYTES_DEFAULT, UTC, WINDOW_START, Options
-from raftlog.jobs.runtime.work import OnReport, Task, Work
+from raftlog.jobs.runtime.work import OnReport, Task, Work, work_id_of
 from raftlog.system.terminal import check_reader
 from raftlog.text.numbers import parse_size
 from raftlog.text.times import parse_duration
@@ -61,6 +61,8 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
         open=lambda: _opened(session, options, form),
         check=lambda: _check(session, options),
         query=options.text,
+        default_name=options.target,
+        work_id=work_id_of(options.target),
     )
 
 

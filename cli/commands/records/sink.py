@@ -7,6 +7,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import astuple
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -17,7 +18,7 @@ from raftlog.admin.connected import connect
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work
+from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work, work_id_of
 from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.jobs.sink.destinations import Tables, job_name_of, matching, published
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
@@ -44,8 +45,8 @@ _PRINTING: Final = threading.Lock()  # The sinks of a pattern run on several thr
 TOPIC_HELP: Final = "The topic to copy, or a pattern such as 'shop.public.*'."
 DELTA_HELP: Final = "The directory or URL of a Delta table. With a pattern: that of all tables."
 NAME_HELP: Final = (
-    "Report as a job with this name. Default with a pattern: the name of the directory or the "
-    "namespace, or DATABASE-copy."
+    "Report as a job with this name. Default: the name of the table. With a pattern: that of the "
+    "directory or the namespace, or DATABASE-copy."
 )
 ICEBERG_HELP: Final = (
     "The directory of an Iceberg table, with the SQLite catalog `catalog.db` beside it. "
@@ -195,9 +196,17 @@ def sink(
         open=lambda: opened(session, destination, options_of),
         check=lambda: _check(session, destination, options_of),
         name=name,
+        default_name=_table_name_of(destination),
+        work_id=work_id_of(*astuple(published(destination))),
         destination=published(destination),
         interval_s=interval_s,
     )
+
+
+def _table_name_of(destination: Destination) -> str:
+    if destination.format == "postgres":
+        return destination.table or destination.topics.rpartition(".")[2]
+    return job_name_of(destination)
 
 
 @contextmanager

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 from raftlog.client.errors import ClientError, Transient
 from raftlog.client.session import Session
@@ -97,6 +99,18 @@ class Work(Protocol):
         """
 
 
+class OtherSource(NamedTuple):
+    """The cluster that a job reads, if that is not the one to which it reports."""
+
+    session: Session
+    is_read: Callable[[str], bool]  # Takes the name of a topic.
+
+
+def work_id_of(*parts: object) -> str:
+    """Return the `work_id` for the options that say what is copied where. They must fit JSON."""
+    return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]
+
+
 @dataclass(frozen=True)
 class Task:
     """The work that a command's options describe. Creating a Task opens no connection."""
@@ -104,10 +118,13 @@ class Task:
     session: Session  # The cluster to which it reports as a job.
     open: Callable[[], AbstractContextManager[Work]]  # Prepares one attempt.
     check: Callable[[], Sequence[str]]  # Returns what would keep it from working.
-    # With a name, even a plain command reports as a job. A capture has one, because its slot
-    # retains WAL after the command has ended. So has the sink of a pattern, because it continues
-    # when a table fails.
+    # A plain command reports under `name`. Without one, the runtime makes a free name from
+    # `default_name`. Work that stores nothing has neither.
     name: str | None = None
+    default_name: str | None = None
+    work_id: str | None = None  # See `Run` for these two.
+    shares_target: bool = False
+    source: OtherSource | None = None
     destination: Destination | None = None  # A sink has one, for its status.
     origin: str | None = None  # The address of the source of a capture or a mirror, without login.
     query: str | None = None
