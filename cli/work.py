@@ -38,17 +38,20 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
         task = prepare(session, **options)
         if not isinstance(task, Task):
             return task()
-        with task.open() as work, noting_signals() as is_stopped, ExitStack() as stack:
-            report: OnReport
-            if task.name is None:
-                report = stack.enter_context(closing(CatchUpBar())).show
-            else:
-                from raftlog.jobs.runtime.job_file import Job
-                from raftlog.jobs.runtime.runner import reporting
+        from raftlog.jobs.runtime.plain import refuse_other_job, reporting
 
-                job = Job(task.name, prepare.__name__, {})
-                report = stack.enter_context(reporting(job, task, warn=print_warning))
-            last = _LastDifferences(report)
+        # The handlers of signals stay until the last report is written.
+        with ExitStack() as signals, ExitStack() as stack:
+            kind = prepare.__name__
+            listeners: list[OnReport] = []
+            if task.name or task.default_name:
+                listeners.append(stack.enter_context(reporting(kind, task, warn=print_warning)))
+            work = stack.enter_context(task.open())
+            is_stopped = signals.enter_context(noting_signals())
+            refuse_other_job(kind, task)
+            if task.name is None:
+                listeners.append(stack.enter_context(closing(CatchUpBar())).show)
+            last = _LastDifferences(listeners)
             result = work(is_stopped, last.note)
             has_finished = not is_stopped()
         status = result if type(result) is int else EXIT_OK
@@ -64,13 +67,14 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
 class _LastDifferences:
     """Keeps the differences of the last report, and passes each report on."""
 
-    def __init__(self, on_report: OnReport) -> None:
+    def __init__(self, listeners: list[OnReport]) -> None:
         self.differences: tuple[Difference, ...] = ()
-        self._on_report = on_report
+        self._listeners = listeners
 
     def note(self, report: WorkReport) -> None:
         self.differences = report.differences
-        self._on_report(report)
+        for listener in self._listeners:
+            listener(report)
 
 
 class CatchUpBar:

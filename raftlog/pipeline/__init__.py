@@ -12,6 +12,7 @@ Positions
 Roles
     owners.py           what each topic and group is, and which job owns it
     links.py            what a job reads and writes
+    same_work.py        recognises the same work in reports with different names
     results.py          whether a topic has the versions of a query's rows
 
 Health

@@ -1,7 +1,7 @@
 """Says what each topic and group is, which job owns it, and what it reads and writes.
 
-All of it comes from ordinary requests, so it has only what the user may see. A plain command writes
-no status, so its topics and groups have a kind, but no job.
+All of it comes from ordinary requests, so it has only what the user may see. The topics and groups
+of work without a report have a kind, but no job.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from raftlog.admin.dead_letter_topics import TOPIC_NAME
 from raftlog.admin.group_results import GroupSummary
 from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.groups import SHARE, Commit, commits_by_group, is_copy, list_groups
+from raftlog.admin.queries.rights import lacking_rights
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
@@ -42,6 +43,7 @@ from raftlog.ids import (
     TopicPartition,
     is_throwaway,
 )
+from raftlog.protocol.acls import Operation
 from raftlog.records.captured.definition_reader import DefinitionReader
 from raftlog.records.captured.definitions import is_definitions_topic, places_of
 from raftlog.records.captured.erasure import CONFIGS, CapturedTopic
@@ -51,7 +53,10 @@ from raftlog.records.identity import Origin
 from .gaps import Gap, read_gaps
 from .holdups import Holdup
 from .links import Link
-from .reports import JobStatus
+from .positions import is_same_topic
+from .problems import Cause
+from .reports import LIVE_STATES, JobStatus, without_details
+from .same_work import supersedes
 from .status import read_statuses
 
 # A `copy` is a group whose offsets a mirror has committed.
@@ -170,15 +175,49 @@ class Pipeline:
         return roles
 
     @cached_property
-    def reports(self) -> list[JobStatus]:
-        """The last report of each job, sorted by name."""
+    def stored_reports(self) -> list[JobStatus]:
+        """The last report in each topic of a job, sorted by name."""
         names = [each.removeprefix(JOB_TOPIC_PREFIX) for each in self._named(JOB_TOPIC_PREFIX)]
-        return [
-            replace(job, links=tuple(self._captured_by(job.name)))
-            if job.kind == "capture" and not job.links
-            else job
-            for job in read_statuses(self.brokers, names)
-        ]
+        return read_statuses(self.brokers, names)
+
+    @cached_property
+    def reports(self) -> list[JobStatus]:
+        """The reports that still mean something, as the user may see them."""
+        return [self._as_shown(job) for job in self.stored_reports if not self._is_obsolete(job)]
+
+    def _as_shown(self, job: JobStatus) -> JobStatus:
+        if job.kind == "capture" and not job.links and job.run.cluster is None:
+            return replace(job, links=tuple(self._captured_by(job.name)))
+        if hidden := lacking_rights(self.brokers, job.run.topics, [Operation.READ]):
+            topics = tuple(each for each in job.run.topics if each not in hidden)
+            return replace(without_details(job), run=replace(job.run, topics=topics))
+        return job
+
+    def _is_obsolete(self, job: JobStatus) -> bool:
+        """Nobody has declared an unnamed command, so nobody should have to remove its report."""
+        if not job.run.is_unnamed:
+            return False
+        if any(supersedes(other, job) for other in self.stored_reports):
+            return True
+        if (
+            job.kind == "mirror"
+            and job.links
+            and all(self._is_promoted(each.target) for each in job.links)
+        ):
+            return True
+        has_died_of_deletion = any(each.code is Cause.TOPIC_MISSING for each in job.problems)
+        if job.state in LIVE_STATES or not job.links or has_died_of_deletion:
+            return False
+        if job.kind != "sink" and not self.topic_links(job):
+            return True
+        return any(self._has_lost_source(job, link) for link in job.links if link.group)
+
+    def _has_lost_source(self, job: JobStatus, link: Link) -> bool:
+        topic = self.metadata.get(link.source)
+        if topic is None:
+            return True
+        # A command that has stopped may have found the new topic, and waits for a decision.
+        return job.state != "stopped" and not is_same_topic(link.source_id, str(topic.topic_id))
 
     @cached_property
     def gaps(self) -> list[Gap]:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from types import SimpleNamespace
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from raftlog.jobs.runtime import runner
-from raftlog.jobs.runtime.health import Health
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.standby import LOOK_INTERVAL_S, SESSION_S
-from raftlog.jobs.runtime.work import Alert, WorkReport
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.pipeline.problems import Cause, Problem
 
 TASK = Mock(destination=None, origin=None, query=None)
 
@@ -23,7 +24,7 @@ def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> Non
     logged: list[str] = []
     worker = runner._Worker(Mock(open=Mock(side_effect=OSError("down"))), print, "down")
     worker.stop()
-    reporter = runner._Reporter(
+    reporter = runner.Reporter(
         Job("a", "sink", {}), Mock(), Mock(refusal=None), logged.append, TASK
     )
     for _ in range(10):
@@ -35,16 +36,29 @@ def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_status_has_the_alerts_of_the_work() -> None:
-    health = Health(now_s=0)
-    health.note_report(WorkReport(warnings=("a note", Alert("act now"))), now_s=0)
-    reporter = runner._Reporter(Job("a", "sink", {}), Mock(), None, print, TASK)
-    status = reporter._status(MagicMock(health=health))
+    worker = runner.Observed()
+    worker.note(
+        WorkReport(notes=("a note",), problems=(Problem(Cause.NOT_COPIED, "t", "act now"),))
+    )
+    reporter = runner.Reporter(Job("a", "sink", {}), Mock(), None, print, TASK)
+    status = reporter.status(worker)
     assert (status.warnings, status.alerts) == (("a note", "act now"), ("act now",))
 
 
 def test_an_error_does_not_reveal_a_string_of_the_query() -> None:
     task = Mock(destination=None, origin=None, query="select id + 'pepper', 'x' from t")
-    reporter = runner._Reporter(Job("a", "sql", {}), Mock(), None, print, task)
-    worker = MagicMock(health=Mock(wraps=Health(now_s=0)))
-    worker.health.state.return_value = ("retrying", "Could not convert 'pepper' or 'n/a'")
-    assert reporter._status(worker).last_error == "Could not convert '***' or 'n/a'"
+    reporter = runner.Reporter(Job("a", "sql", {}), Mock(), None, print, task)
+    worker = runner.Observed()
+    worker.note(
+        WorkReport(failure=Problem(Cause.ERROR, detail="Could not convert 'pepper' or 'n/a'"))
+    )
+    assert reporter.status(worker).last_error == "Could not convert '***' or 'n/a'"
+
+
+def test_progress_does_not_clear_a_series_of_crashes() -> None:
+    worker = runner.Observed()
+    worker.crash = Problem(Cause.CRASHED, detail="killed")
+    worker.note(WorkReport(lag_records=0))
+    assert worker.look()[0] == "running"
+    worker.probation_end_s = math.inf
+    assert worker.look()[:2] == ("retrying", "killed")

@@ -29,14 +29,18 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def instance(brokers: Brokers, name: str, work: Work) -> Iterator[list[str]]:
+def instance(
+    brokers: Brokers, name: str, work: Work, *, is_orphan: bool = False
+) -> Iterator[list[str]]:
     """Run a job, and yield its log."""
     stop = threading.Event()
     log: list[str] = []
     job = Job(name, "sink", {"registry": ["http://user:hunter2@host"]})
     task = Task(brokers.session, open=lambda: nullcontext(work), check=list)
     thread = threading.Thread(
-        target=lambda: runner.run_job(job, task, is_stopped=stop.is_set, log=log.append)
+        target=lambda: runner.run_job(
+            job, task, is_stopped=stop.is_set, log=log.append, is_orphan=lambda: is_orphan
+        )
     )
     thread.start()
     try:
@@ -90,6 +94,12 @@ def test_a_standby_waits_at_a_loss_and_takes_over_at_the_end(brokers: Brokers) -
     finally:
         first.__exit__(None, None, None)
     assert attempts == [1]
+
+
+def test_the_job_of_a_killed_runner_is_dead(brokers: Brokers) -> None:
+    with instance(brokers, "orphan", idle, is_orphan=True):
+        in_state(brokers, "orphan", "running")
+    assert read_status(brokers, "orphan").state == "dead"
 
 
 def test_work_that_hangs_is_stuck(brokers: Brokers, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -73,6 +73,7 @@ def running(file: str, log: Path) -> Iterator[Process]:
         (SINK + 'client-config = "missing"', "no such file"),
     ],
 )
+@pytest.mark.usefixtures("cluster")
 def test_a_wrong_file_starts_no_job(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, error: str
 ) -> None:
@@ -100,6 +101,14 @@ def test_check_finds_problems_and_changes_nothing(cluster: Cluster, tmp_path: Pa
     assert not (tmp_path / "lake").exists()
 
 
+@pytest.mark.usefixtures("cluster")
+def test_check_continues_after_a_wrong_section(tmp_path: Path) -> None:
+    file = write(tmp_path, f"[a]\nsink =\n{SINK}intervall = 1")
+    printed, error = run_here("jobs", "check", file, status=2)
+    assert "lake: unknown key" in printed
+    assert "line 2" in error
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd needs Linux")
 def test_service_prints_the_unit_of_a_file(tmp_path: Path) -> None:
     file = write(tmp_path, SINK)
@@ -110,15 +119,18 @@ def test_service_prints_the_unit_of_a_file(tmp_path: Path) -> None:
 
 def test_a_sink_stops_at_a_loss_and_is_removed(cluster: Cluster, tmp_path: Path) -> None:
     cluster.create_topic("lossy", partitions=1)
-    file = write(tmp_path, '[lossy]\nsink = "lossy"\ndelta = "lake"')
+    file = write(tmp_path, '[lossy]\nsink = "lossy"\ndelta = "lossy-table"')
     with Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
         admin.produce("lossy", ['{"n": 0}'])
-        run_here("sink", "lossy", "--delta", str(tmp_path / "lake"), "--until-end")
-        assert not status_of("lossy")
+        run_here(
+            "sink", "lossy", "--delta", str(tmp_path / "lossy-table"), "--until-end", "--timeout=30"
+        )
+        assert status_of("lossy-table")["state"] == "ended"
         admin.produce("lossy", ['{"n": 1}', '{"n": 2}'])
         admin.delete_records({("lossy", 0): 2})
     with running(file, tmp_path / "log"):
         eventually(lambda: status_of("lossy").get("state") == "stopped")
+        assert not status_of("lossy-table")
         assert "offsets 1 to 1 were deleted" in run_here("jobs")[0]
         assert "still runs" in run_here("jobs", "remove", "lossy", status=1)[1]
     assert status_of("lossy")["state"] == "stopped"
@@ -163,6 +175,7 @@ def test_up_runs_the_jobs_of_its_directory(tmp_path: Path) -> None:
     process = start_process(raftlog_command("up", *arguments), log)
     try:
         eventually(lambda: "unknown key 'intervall'" in log.read_text())
+        eventually(lambda: "intervall" in (tmp_path / "jobs.log").read_text(), ignoring=OSError)
         write(tmp_path, SINK)
         eventually(lambda: "retrying: no such topic" in (tmp_path / "jobs.log").read_text())
     finally:

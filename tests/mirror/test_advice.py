@@ -68,7 +68,7 @@ def test_a_lost_source_is_one_error_and_promote_names_the_way_out(pair: Pair, to
 def test_the_doctor_reports_a_stop_until_the_promotion(pair: Pair, topic: str) -> None:
     def is_reported() -> bool:
         _, output, _ = outcome_of("doctor", "-b", pair.target)
-        return f"the mirror of topic {topic} has stopped" in output
+        return f"{topic} has stopped at a possible loss" in output
 
     send(pair.source, topic, 1)
     pair.copy(topic)

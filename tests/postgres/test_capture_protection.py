@@ -16,6 +16,7 @@ from raftlog import Admin
 from raftlog.jobs.runtime.metrics import JobMetrics
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
+from tests.in_process import outcome_of
 from tests.waiting import catch_up
 
 from .captures import Pipeline
@@ -322,7 +323,10 @@ def test_the_retained_wal_is_shown_until_the_job_is_removed(pipeline: Pipeline) 
     name = database.name
     database.run(ORDERS)
     assert "max_slot_wal_keep_size" in pipeline.capture("orders")
-    findings = json.loads(pipeline.command("doctor", "--json", status=4))["findings"]
+    # The exit status also depends on the captures that other tests have let fail.
+    _, printed, _ = outcome_of("-b", pipeline.servers, "--timeout=30", "doctor", "--json")
+    findings = json.loads(printed)["findings"]
+    assert {each["level"] for each in findings if f"job {name}" in each["subjects"]} == {"warning"}
     texts = [each["finding"] for each in findings if f"job {name}" in each["subjects"]]
     assert "does not read its replication slot" in texts[0]
     assert "nothing limits the WAL" in texts[1]

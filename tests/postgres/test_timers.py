@@ -230,7 +230,7 @@ def start_readers(pipeline: Pipeline, brokers: Brokers, lake: Path) -> list[str]
     group, queue, plain, job, target = names
     commit_offsets(brokers, group, {TopicPartition(topic, 0): 3}, "")
     alter_share_offsets(brokers, queue, {TopicPartition(topic, 0): 3})
-    pipeline.command("sink", topic, "--delta", str(lake / "plain"), "--group", plain, "--until-end")
+    pipeline.command("sink", topic, "--delta", str(lake / plain), "--group", plain, "--until-end")
     pipeline.command("sink", f"{topic}*", "--delta", str(lake), "--name", job, "--until-end")
     pipeline.command("sql", f'select op from "{topic}"', "--into", target, "--until-end")
     return names
@@ -315,7 +315,9 @@ def test_each_kind_of_reader_is_warned_before_a_deletion(
         (finding,) = (each for each in findings if reader in each.text)
         assert any(each in finding.text for each in words)
     with Admin(pipeline.servers) as admin:
-        (job,) = (each for each in admin.list_jobs() if each.name in readers)
+        (job,) = (
+            each for each in admin.list_jobs() if each.name == f"{pipeline.database.name}.job"
+        )
     assert round(job.retention_left_s * 1000 / DAY_MS) == margin_days
 
     (advice,) = {each.fixes[0].command for each in findings}

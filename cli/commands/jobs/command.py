@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.pipeline.assessment import list_jobs
 from raftlog.pipeline.reports import JobStatus
@@ -147,24 +147,17 @@ def run(
     Outages and crashes are retried for ever. A possible loss stops that job. The same file on a
     second machine is a standby. `raftlog docs run-jobs` has an example.
     """
-    from raftlog.jobs.runtime.job_file import read_jobs
+    from raftlog.jobs.runtime.absences import Home
     from raftlog.jobs.runtime.processes import run_processes
     from raftlog.local.processes import raftlog_command
 
-    from .tasks import KINDS, task_of
+    from .tasks import checked_file
 
     given = _default_cluster(session)
     if child is not None:
-        _run_own_job(given)
+        _run_own_job(session, given)
         return
-    jobs = read_jobs(file, KINDS)
     file = file.absolute()
-    for job in jobs:
-        try:
-            with chdir(file.parent):
-                task_of(job, given)
-        except InvalidArgument as error:
-            raise InvalidArgument(f"{file}: job {job.name}: {error}") from None
 
     def command_of(job: Job) -> list[str]:
         return raftlog_command("jobs", "run", str(file), f"--job={job.name}", *_options_of(given))
@@ -180,10 +173,17 @@ def run(
             sys.stdout.flush()
 
     with noting_signals() as is_stopped:
-        run_processes(jobs, command_of, directory=file.parent, is_stopped=is_stopped, log=log)
+        run_processes(
+            file,
+            lambda skipped: checked_file(file, given, skipped),
+            command_of,
+            home=Home(make_session(given), session.is_chosen),
+            is_stopped=is_stopped,
+            log=log,
+        )
 
 
-def _run_own_job(given: Given) -> None:
+def _run_own_job(session: CommandSession, given: Given) -> None:
     from raftlog.jobs.runtime.processes import own_job
     from raftlog.jobs.runtime.runner import run_job
 
@@ -193,14 +193,23 @@ def _run_own_job(given: Given) -> None:
         with suppress(OSError):  # The parent, which reads the output, may have been killed.
             print_text(text)
 
-    job, crash = own_job()
+    job, start = own_job()
     task = task_of(job, given)
     # A second signal must not interrupt the stop: Linux sends one for each thread of a dead parent.
     signals: list[int] = []
     for number in STOP_SIGNALS:
         signal.signal(number, lambda received, _frame: signals.append(received))
     check_interrupted()
-    run_job(job, task, is_stopped=lambda: bool(signals), log=log, crash=crash)
+    run_job(
+        job,
+        task,
+        is_stopped=lambda: bool(signals),
+        log=log,
+        crash=start.crash,
+        probation_s=start.probation_s,
+        home=session if start.has_home else None,
+        is_orphan=start.is_orphan,
+    )
 
 
 def _default_cluster(session: CommandSession) -> Given:
@@ -224,14 +233,14 @@ def check(session: CommandSession, file: FileArgument) -> int:
 
     The exit status is 1 if a job can't work, and 4 if it only can't report or have a standby.
     """
-    from raftlog.jobs.runtime.job_file import read_jobs
+    from raftlog.jobs.runtime.job_file import read_file
 
-    from .tasks import KINDS
-
-    jobs = read_jobs(file, KINDS)
+    found = read_file(file)
+    if not found.jobs:
+        found.refuse_mistakes()
     given = _default_cluster(session)
     with chdir(file.absolute().parent):
-        results = [_check_job(job, given) for job in jobs]
+        results = [_check_job(job, given) for job in found.jobs]
     if session.as_json:
         print_json(results)
     else:
@@ -239,6 +248,7 @@ def check(session: CommandSession, file: FileArgument) -> int:
             lines = [*result["problems"], *(f"warning: {text}" for text in result["warnings"])]
             for line in lines or ["ok"]:
                 print_text(f"{result['name']}: {line}")
+    found.refuse_mistakes()
     if any(result["problems"] for result in results):
         return EXIT_FAILED
     return EXIT_WARNINGS if any(result["warnings"] for result in results) else EXIT_OK

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import chdir
+from dataclasses import replace
 from importlib import import_module
+from pathlib import Path
 from typing import Any, Final
 
 import typer
 from typer.core import TyperOption
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.jobs.runtime.job_file import Job, Value, with_variables
+from raftlog.errors import RaftlogError
+from raftlog.jobs.runtime.job_file import Job, JobFile, Mistake, Value, read_file, with_variables
 from raftlog.jobs.runtime.redaction import Redaction
 from raftlog.jobs.runtime.work import Task
 from raftlog.text.names import quoted_with_hint
@@ -29,6 +33,27 @@ KINDS: Final = {
 NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name", "print-set-up")
 TABLES_KEY: Final = "tables"  # A capture has these arguments after its database.
 CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
+
+
+def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> JobFile:
+    """Read a file, and check the keys and variables of its jobs. This connects to nothing."""
+    found = read_file(path)
+    mistakes = [each for each in found.mistakes if each.name not in skipped]
+    file = replace(found, jobs=[], mistakes=mistakes)
+    path = path.absolute()
+    for job in (each for each in found.jobs if each.name not in skipped):
+        try:
+            with chdir(path.parent):
+                task = task_of(job, given)
+        except (ClientError, RaftlogError, OSError) as error:
+            reason = (
+                str(error) if isinstance(error, InvalidArgument) else Redaction(job)(str(error))
+            )
+            file.mistakes.append(Mistake(job.name, f"{path}: job {job.name}: {reason}"))
+        else:
+            file.jobs.append(job)
+            file.uses_home |= task.session.bootstrap_servers == given.bootstrap_servers
+    return file
 
 
 def task_of(job: Job, given: Given) -> Task:

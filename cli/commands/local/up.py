@@ -10,8 +10,10 @@ from typing import Annotated
 
 import typer
 
+from raftlog.client.session import BOOTSTRAP_DEFAULT
 from raftlog.local.monitoring.prometheus import how_to_watch
 from raftlog.local.processes import raftlog_command
+from raftlog.local.up.local_jobs import JOBS_FILE
 from raftlog.local.up.running import LOG_OF_UP
 from raftlog.local.up.up import Stop, open_cluster, run_cluster
 from raftlog.local.up.up_options import UpOptions
@@ -20,6 +22,7 @@ from raftlog.system import background
 from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command
+from ...common_options import Given
 from ...exits import EXIT_OK
 from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
 from ...terminal.output import print_text, print_warning
@@ -179,6 +182,7 @@ def up(
         if cluster.files.protection is not None and not session.as_json:
             print_text(cluster.files.protection.how_to_connect())
             print_text(how_to_watch(cluster.files.prometheus_config))
+        _warn_of_wrong_jobs(options.directory / JOBS_FILE)
 
         stop = Stop()
         for number in STOP_SIGNALS:
@@ -196,6 +200,16 @@ def up(
         with view_class(cluster, release=release) as view:
             run_cluster(cluster, view, stop)
     return EXIT_OK
+
+
+def _warn_of_wrong_jobs(file: Path) -> None:
+    """The runner says this too, but only in its log, and after --detach has left the terminal."""
+    if file.exists():
+        from ..jobs.tasks import checked_file
+
+        # Any address will do, because the check does not connect.
+        for mistake in checked_file(file, Given(BOOTSTRAP_DEFAULT)).mistakes:
+            print_warning(mistake.text)
 
 
 def _go_to_background(log_path: Path) -> Callable[[], LogFile]:

@@ -6,9 +6,14 @@ work.py        the interface between a tool and the runtime, and its errors
 retries.py     decides when work is tried again, and has the loop that does it
 writer.py      writes into topics in transactions, and fences earlier writers
 job_file.py    reads jobs.toml
+sections.py    parses each section by itself if the file is not valid TOML
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file
 runner.py      runs one job in its process: retries its work, and reports
+plain.py       reports a plain command as a job
+absences.py    reports the jobs that can't start to the cluster of their runner
+relay.py       reports there the jobs that have another cluster, or can't reach theirs
+background.py  keeps those reports from printing, and from delaying the end
 standby.py     chooses the active one among the instances of a job
 health.py      decides the state of a job from what its work reports
 metrics.py     serves the status of jobs to Prometheus

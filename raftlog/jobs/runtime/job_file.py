@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import re
-import tomllib
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.text.decoding import NotText, read_text
 
+from .sections import parse_sections
+
+KINDS: Final = ("sink", "mirror", "capture", "sql")
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")  # It is a part of a topic's name.
 # `${NAME}` is a variable. `$${NAME}` is the text `${NAME}`.
 VARIABLE: Final = re.compile(r"\$(\$?)\{([^}]*)\}")
@@ -31,27 +33,73 @@ class Job:
     name: str
     kind: str
     values: Mapping[str, Value] = field(repr=False)
+    file: str | None = None  # The absolute path of the file.
 
     def texts(self) -> list[str]:
         return [text for value in self.values.values() if isinstance(value, list) for text in value]
 
 
-def read_jobs(path: Path, kinds: Collection[str]) -> list[Job]:
-    """Return the jobs in a file. Raises InvalidArgument."""
+class Mistake(NamedTuple):
+    name: str | None  # The job that can't start, if that is known.
+    text: str
+
+
+@dataclass
+class JobFile:
+    """The jobs of a file that can start, and what is wrong with the rest."""
+
+    jobs: list[Job] = field(default_factory=list)
+    mistakes: list[Mistake] = field(default_factory=list)
+    kinds: dict[str, str | None] = field(default_factory=dict)  # By name, also of wrong sections.
+    is_empty: bool = False
+    uses_home: bool = False  # True if one of `jobs` is known to report to its runner's cluster.
+
+    def refuse_mistakes(self) -> None:
+        """Raise InvalidArgument if there is a mistake."""
+        if self.mistakes:
+            raise InvalidArgument("; ".join(each.text for each in self.mistakes))
+
+
+def read_file(path: Path, kinds: Collection[str] = KINDS) -> JobFile:
+    """Read all sections whose syntax and structure are right. This raises nothing."""
     try:
-        tables = tomllib.loads(read_text(path))
+        tables, errors = parse_sections(read_text(path))
     except (OSError, NotText) as error:
-        raise InvalidArgument(str(file_error(path, error))) from None
-    except (ValueError, RecursionError) as error:
-        raise InvalidArgument(f"{path} is not valid TOML: {error}") from None
-    if not tables:
-        raise InvalidArgument(f"{path} has no jobs; `raftlog docs run-jobs` has an example")
-    try:
-        return [_job_of(name, table, kinds) for name, table in tables.items()]
-    except InvalidArgument as error:
-        raise InvalidArgument(f"{path}: {error}") from None
-    except RecursionError:
-        raise InvalidArgument(f"{path} has a key that is nested too deeply") from None
+        return JobFile(mistakes=[Mistake(None, str(file_error(path, error)))])
+    if not tables and not errors:
+        text = f"{path} has no jobs; `raftlog docs run-jobs` has an example"
+        return JobFile(mistakes=[Mistake(None, text)], is_empty=True)
+
+    file = JobFile(kinds=dict.fromkeys(filter(NAME.fullmatch, errors)))
+    texts = {name: f"{path} is not valid TOML: {reason}" for name, reason in errors.items()}
+    for name, table in tables.items():
+        if isinstance(table, dict) and NAME.fullmatch(name):
+            file.kinds[name] = next((kind for kind in kinds if kind in table), None)
+        try:
+            file.jobs.append(replace(_job_of(name, table, kinds), file=os.path.abspath(path)))
+        except InvalidArgument as error:
+            texts[name] = f"{path}: {error}"
+        except RecursionError:
+            texts[name] = f"{path} has a key that is nested too deeply"
+    file.mistakes = [Mistake(name if name in file.kinds else None, texts[name]) for name in texts]
+    return file
+
+
+def read_jobs(path: Path, kinds: Collection[str]) -> list[Job]:
+    """Return the jobs in a file. Raises InvalidArgument if any section is wrong."""
+    file = read_file(path, kinds)
+    file.refuse_mistakes()
+    return file.jobs
+
+
+def mistakes_in(file: Path) -> list[str]:
+    """Return the mistakes of syntax and structure. Only the runner has the right variables."""
+    return [each.text for each in read_file(file).mistakes]
+
+
+def names_in(file: Path) -> list[str]:
+    """Return the names of the jobs, also of those whose sections are wrong."""
+    return list(read_file(file).kinds)
 
 
 def with_variables(text: str) -> str:

@@ -12,6 +12,7 @@ from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.reports import LIVE_STATES
+from raftlog.pipeline.same_work import supersedes
 from raftlog.pipeline.status import job_topic, read_status
 from raftlog.text.shell import shell_command
 
@@ -45,9 +46,23 @@ def remove_job(brokers: Brokers, name: str) -> list[str]:
     refuse_if_running(brokers, name)
     groups = {}
     with suppress(ClientError):
-        groups = _own_groups(Pipeline(brokers), name)
+        pipeline = Pipeline(brokers)
+        groups = _own_groups(pipeline, name)
+        for plain in _superseded(pipeline, name):  # They would appear again.
+            delete_topic(brokers, job_topic(plain))
     delete_topic(brokers, job_topic(name))
     return [_retire(brokers, group, kind) for group, kind in groups.items()]
+
+
+def _superseded(pipeline: Pipeline, name: str) -> list[str]:
+    reports = pipeline.stored_reports
+    return [
+        plain.name
+        for job in reports
+        if job.name == name
+        for plain in reports
+        if supersedes(job, plain)
+    ]
 
 
 def _own_groups(pipeline: Pipeline, name: str) -> dict[str, str]:

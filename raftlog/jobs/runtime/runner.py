@@ -11,20 +11,19 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from typing import Final
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import LIVE_STATES, JobState, JobStatus, Run, with_problems
+from raftlog.pipeline.reports import WORKING_STATES, JobState, JobStatus, Run, with_problems
 from raftlog.pipeline.status import (
     REPORT_INTERVAL_S,
-    UNKNOWN,
     StatusWriter,
-    has_job_topic,
-    read_status,
 )
 from raftlog.pipeline.waits import WaitWatch
 
@@ -32,9 +31,10 @@ from .failures import failure_of
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction, without_strings
+from .relay import Relay, Sight
 from .retries import Retries
 from .standby import SESSION_S, Election
-from .work import Destination, OnReport, PossibleLoss, Stopped, Task, WorkReport
+from .work import PossibleLoss, Stopped, Task, WorkReport
 
 POLL_S: Final = 0.2
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
@@ -45,6 +45,7 @@ WARNINGS_MAX: Final = 20
 # A status must fit into a record, also if all tables of a large database differ.
 PROBLEMS_MAX: Final = 500
 PROBLEMS_CHARS_MAX: Final = 60_000
+ORPHANED: Final = Problem(Cause.DEAD, detail="`raftlog jobs run` was killed")
 
 
 def run_job(
@@ -54,74 +55,84 @@ def run_job(
     is_stopped: Callable[[], bool],
     log: Callable[[str], None],
     crash: str | None = None,
+    probation_s: float = 0,
+    home: Session | None = None,
+    is_orphan: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Run a job until `is_stopped` returns True. `crash` says how its last process has ended.
+    """Run a job until `is_stopped` returns True.
+
+    `crash` says how its last process has ended. It counts as failing for at least `probation_s`.
+    `home` is the cluster of its runner, and `is_orphan` tells whether that runner was killed.
 
     Raises ClientError if the work does not stop when it must. The process must then end.
     """
-    with Brokers(task.session) as brokers, closing(Election(brokers, job.name, log)) as election:
+    probation_end_s = time.monotonic() + probation_s
+    with ExitStack() as stack:
+        brokers = stack.enter_context(Brokers(task.session))
+        election = stack.enter_context(closing(Election(brokers, job.name, log)))
+        instance = _Instance(Reporter(job, brokers, election, log, task), brokers, election)
+        if home is not None and not _is_same_login(home, task.session):
+            address = Redaction(job)(task.session.bootstrap_servers)
+            stack.enter_context(closing(Relay(home, task, address, instance.look)))
+
         while not is_stopped():
             election.poll(POLL_S)
             if not election.is_active:
                 continue
             worker = _Worker(task, log, crash)
-            reporter = _Reporter(job, brokers, election, log, task)
+            worker.probation_end_s = probation_end_s
+            reporter = Reporter(job, brokers, election, log, task)
+            instance.active = (worker, reporter)
             while election.is_active and not is_stopped():
                 election.poll(POLL_S)
                 reporter.tick(worker)
+            if is_orphan() and not worker.has_finished:
+                worker.cause_of_death = ORPHANED
             worker.stop()
             if election.is_active:
                 reporter.write(worker)
+            else:
+                instance.active = None
             crash = None
+        instance.note_end(ORPHANED if is_orphan() else None)
 
 
-@contextmanager
-def reporting(job: Job, task: Task, *, warn: Callable[[str], None]) -> Iterator[OnReport]:
-    """Write the status of work that runs as a plain command, from its first report to its end."""
-    observed = _Observed()
-    has_ended = threading.Event()
-
-    def keep_writing(reporter: _Reporter) -> None:
-        while not has_ended.wait(POLL_S):
-            if observed.has_begun:
-                reporter.tick(observed)
-
-    with Brokers(task.session) as brokers:
-        if task.destination is not None:
-            _refuse_other_job(brokers, job, task.destination)
-        reporter = _Reporter(job, brokers, None, warn, task)
-        thread = threading.Thread(target=keep_writing, args=(reporter,), daemon=True)
-        thread.start()
-        try:
-            yield observed.note
-        except PossibleLoss as error:
-            with observed.lock:
-                observed.health.note_loss(str(error))
-            # A command that was mistyped leaves no job behind.
-            observed.has_begun |= has_job_topic(brokers, job.name)
-            raise
-        finally:
-            has_ended.set()
-            thread.join()
-            if observed.has_begun:
-                observed.health.note_end()
-                reporter.write(observed)
+def _is_same_login(one: Session, other: Session) -> bool:
+    return (one.bootstrap_servers, one.config) == (other.bootstrap_servers, other.config)
 
 
-def _refuse_other_job(brokers: Brokers, job: Job, destination: Destination) -> None:
-    """Raise InvalidArgument if a sink's reports would replace those of another job."""
-    if not has_job_topic(brokers, job.name):
-        return
-    status = read_status(brokers, job.name)
-    is_other_kind = status.kind not in (job.kind, UNKNOWN)
-    is_other_sink = status.state in LIVE_STATES and status.destination != destination
-    if is_other_kind or is_other_sink:
-        raise InvalidArgument(
-            f"another {status.kind} reports as the job {job.name}; choose a name with --name"
-        )
+class _Instance:
+    """Tells the relay how this instance is doing, also before it could join its group."""
+
+    def __init__(self, reporter: Reporter, brokers: Brokers, election: Election) -> None:
+        self.active: tuple[Observed, Reporter] | None = None
+        self._reporter = reporter
+        self._brokers = brokers
+        self._election = election
+        self._waiting = Observed()
+
+    def note_end(self, cause_of_death: Problem | None) -> None:
+        self._waiting.cause_of_death = cause_of_death
+        with self._waiting.lock:
+            self._waiting.health.note_end()
+
+    def look(self) -> Sight | None:
+        cluster_id = self._brokers.cluster_id
+        if (active := self.active) is not None:
+            worker, reporter = active
+            if not self._election.is_active or not (worker.has_begun or reporter.has_written):
+                return None
+            status = reporter.status(worker)
+            return Sight(status, cluster_id, is_active=True, is_cut_off=reporter.is_failing)
+        if (error := self._election.error) is None:
+            return None
+        with self._waiting.lock:
+            self._waiting.health.note_failure(failure_of(error), now_s=time.monotonic())
+        status = self._reporter.status(self._waiting)
+        return Sight(status, cluster_id, is_active=False, is_cut_off=True)
 
 
-class _Observed:
+class Observed:
     """The health of the work, which one thread notes and another one reports."""
 
     def __init__(self) -> None:
@@ -129,6 +140,22 @@ class _Observed:
         self.health = Health(now_s=time.monotonic())
         # False until the work has reported or failed. There is nothing to say before that.
         self.has_begun = False
+        self.cause_of_death: Problem | None = None  # Why it ends, unless that is on purpose.
+        # Progress does not clear the crash of the last process before the end of the probation.
+        self.crash: Problem | None = None
+        self.probation_end_s = 0.0
+
+    def look(self) -> tuple[JobState, str | None, WorkReport]:
+        """Return the state, the last error, and the report with the failure behind that state."""
+        now_s = time.monotonic()
+        with self.lock:
+            state, error = self.health.state(now_s=now_s)
+            report = self.health.report(now_s=now_s)
+        if (cause := self.cause_of_death) and state != "stopped":
+            return "dead", cause.detail, replace(report, failure=cause)
+        if self.crash and state in WORKING_STATES and now_s < self.probation_end_s:
+            return "retrying", self.crash.detail, replace(report, failure=self.crash)
+        return state, error, report if state == "retrying" else replace(report, failure=None)
 
     def note(self, report: WorkReport) -> None:
         with self.lock:
@@ -136,20 +163,25 @@ class _Observed:
         self.has_begun = True
 
 
-class _Worker(_Observed):
+class _Worker(Observed):
     """The thread that does the work, and starts it again after each failure."""
 
     def __init__(self, task: Task, log: Callable[[str], None], crash: str | None) -> None:
         super().__init__()
         if crash is not None:
             self.has_begun = True
-            self.health.note_failure(Problem(Cause.CRASHED, detail=crash), now_s=time.monotonic())
+            self.crash = Problem(Cause.CRASHED, detail=crash)
+            self.health.note_failure(self.crash, now_s=time.monotonic())
         self._task = task
         self._log = log
         self._retries = Retries(is_persistent=True)
         self._must_stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="work", daemon=True)
         self._thread.start()
+
+    @property
+    def has_finished(self) -> bool:
+        return not self._thread.is_alive()
 
     def stop(self) -> None:
         self._must_stop.set()
@@ -189,7 +221,7 @@ class _Worker(_Observed):
         return True
 
 
-class _Reporter:
+class Reporter:
     """Writes the status into the cluster, and its changes into the log.
 
     A plain command has no election, and prints the changes itself.
@@ -214,9 +246,13 @@ class _Reporter:
         self._ticked_s = self._quiet_until_s = self._written_s
         self._written: JobStatus | None = None
         self._logged: tuple[JobState, str | None] | None = None
-        self._is_failing = False
+        self.is_failing = False
 
-    def tick(self, worker: _Observed) -> None:
+    @property
+    def has_written(self) -> bool:
+        return self._written is not None
+
+    def tick(self, worker: Observed) -> None:
         now_s = time.monotonic()
         # A process that was frozen may have a successor, whose status it must not replace. The
         # group soon tells it. Each poll may be as slow in an outage, so a report comes in between.
@@ -226,26 +262,29 @@ class _Reporter:
             self._write_if_due(worker)
         self._ticked_s = time.monotonic()
 
-    def _write_if_due(self, worker: _Observed) -> None:
+    def _write_if_due(self, worker: Observed) -> None:
         waited_s = time.monotonic() - self._written_s
         has_news = worker.has_begun and (
-            self._written is None or _gist(self._status(worker)) != _gist(self._written)
+            self._written is None or _gist(self.status(worker)) != _gist(self._written)
         )
         if waited_s >= (CHANGE_INTERVAL_S if has_news else REPORT_INTERVAL_S):
             self.write(worker)
 
-    def write(self, worker: _Observed) -> None:
-        status = self._written = self._status(worker)
+    def write(self, worker: Observed) -> None:
+        status = self._written = self.status(worker)
         if self._election is not None:
             self._log_change(status)
         try:
-            self._writer.write(self._waits.observed(status))
-            self._is_failing = False
-        except ClientError as error:
-            if not self._is_failing:
+            self._store(status)
+            self.is_failing = False
+        except (ClientError, RaftlogError) as error:
+            if not self.is_failing:
                 self._log(f"continuing without a status in the cluster: {error}")
-            self._is_failing = True
+            self.is_failing = True
         self._written_s = time.monotonic()
+
+    def _store(self, status: JobStatus) -> None:
+        self._writer.write(self._waits.observed(status))
 
     def _log_change(self, status: JobStatus) -> None:
         reason = None if status.state in ("running", "ended") else status.last_error
@@ -257,13 +296,12 @@ class _Reporter:
             self._logged = news
             self._log(status.state if reason is None else f"{status.state}: {reason}")
 
-    def _status(self, worker: _Observed) -> JobStatus:
-        with worker.lock:
-            state, error = worker.health.state(now_s=time.monotonic())
-            report = worker.health.report(now_s=time.monotonic())
+    def status(self, worker: Observed) -> JobStatus:
+        """Return the report, without secrets. This sends no request."""
+        state, error, report = worker.look()
         refusal = None if self._election is None else self._election.refusal
         notes = [*filter(None, [refusal]), *report.notes][:WARNINGS_MAX]
-        failures = [report.failure] if report.failure and state == "retrying" else []
+        failures = [report.failure] if report.failure else []
         now_ms = int(time.time() * 1000)
         failed_s = worker.health.failed_s
         status = JobStatus(
@@ -289,6 +327,9 @@ class _Reporter:
             else now_ms - int((time.monotonic() - failed_s) * 1000),
             run=Run(
                 interval_s=self._task.interval_s,
+                file=self._job.file,
+                work_id=self._task.work_id,
+                shares_target=self._task.shares_target,
                 busy_sources=report.busy_sources,
                 ended_sources=report.ended_sources,
             ),

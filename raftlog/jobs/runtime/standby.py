@@ -46,6 +46,7 @@ class Election:
         self.is_active = False
         # Why this instance works without the group, if it does.
         self.refusal: str | None = None
+        self.error: ClientError | None = None  # Why its last attempt to join has failed.
         self._brokers = brokers
         self._name = name
         self._log = log
@@ -81,7 +82,9 @@ class Election:
                 self._consumer.subscribe(
                     [topic], on_assign=self._assigned, on_revoke=self._lost, on_lost=self._lost
                 )
+            self.error = None
         except ClientError as error:
+            self.error = error
             if isinstance(error, Refused) and not is_retriable(error):
                 self._work_alone(str(error))
             elif not self.is_active:
@@ -97,6 +100,7 @@ class Election:
         self._has_partition |= any(each.partition == 0 for each in added)
         self.is_active = self._has_partition
         self.refusal = None
+        self.error = None
         self._tell("active" if self.is_active else "standby: another instance is active")
 
     def _lost(self, _consumer: Consumer, removed: list[TopicPartition]) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from raftlog import Admin, Record
 from raftlog.testing import Cluster
-from tests.in_process import run_here
+from tests.in_process import outcome_of, run_here
 
 TopicWith = Callable[..., str]
 MINUTE_MS = 60_000
@@ -129,7 +129,8 @@ def test_doctor_does_not_take_a_query_for_a_consumer(admin: Admin, topic_with: T
     source = topic_with(event(id=1))
     catch_up(f"select id from {source}", f"{source}_out")
     admin.produce(source, [event(id=2), Record(value=b'{"id": 3}')])
-    output, messages = run_here("doctor")
+    _, output, messages = outcome_of("doctor")  # The queries of other tests have problems.
+    assert f"job {source}_out ended" in output + messages
     assert f"sql-{source}_out" not in output + messages
 
 

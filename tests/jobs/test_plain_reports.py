@@ -1,0 +1,119 @@
+"""Plain commands report as jobs, without disturbing other jobs."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.jobs.runtime.plain import reporting
+from raftlog.jobs.runtime.removal import delete_topic, remove_job
+from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, Task, WorkReport
+from raftlog.pipeline.owners import Pipeline
+from raftlog.pipeline.reports import JobState, JobStatus, Run
+from raftlog.pipeline.status import StatusWriter, read_status
+from raftlog.testing import Cluster
+from tests.waiting import eventually
+
+CAUGHT_UP = WorkReport(lag_records=0)
+
+
+def run(
+    brokers: Brokers,
+    name: str,
+    *,
+    report: WorkReport = CAUGHT_UP,
+    error: ClientError | None = None,
+) -> None:
+    """Be a query whose default name is also its work id."""
+    task = Task(brokers.session, open=Mock(), check=list, default_name=name, work_id=name)
+    warnings: list[str] = []
+    with suppress(ClientError), reporting("sql", task, warn=warnings.append) as note:
+        note(report)
+        if error is not None:
+            raise error
+    assert not warnings
+
+
+def store(brokers: Brokers, name: str, state: JobState, how: Run) -> None:
+    status = JobStatus(name=name, kind="sql", state=state, host="other", reported_ms=1, run=how)
+    StatusWriter(brokers).write(status)
+
+
+def states(brokers: Brokers, prefix: str) -> dict[str, str]:
+    return {job.name: job.state for job in Pipeline(brokers).reports if job.name.startswith(prefix)}
+
+
+@pytest.mark.parametrize(
+    ("error", "state"),
+    [
+        (None, "ended"),
+        (ClientError("full"), "dead"),
+        (PossibleLoss("a gap"), "stopped"),
+        (Fenced("taken over"), "running"),
+    ],
+)
+def test_a_restart_after_a_kill_reports_how_it_ends(
+    brokers: Brokers, error: ClientError | None, state: str
+) -> None:
+    store(brokers, state, "running", Run(is_unnamed=True, work_id=state))
+    run(brokers, state, error=error)
+    assert states(brokers, state) == {state: state}
+
+
+def test_a_failed_start_counts_only_for_known_work(brokers: Brokers) -> None:
+    run(brokers, "nightly", report=WorkReport(), error=ClientError("down"))
+    assert not states(brokers, "nightly")
+    run(brokers, "nightly")
+    run(brokers, "nightly", report=WorkReport(), error=InvalidArgument("a typo"))
+    assert states(brokers, "nightly") == {"nightly": "ended"}
+    run(brokers, "nightly", report=WorkReport(), error=ClientError("down"))
+    status = read_status(brokers, "nightly")
+    assert (status.state, status.last_error) == ("dead", "down")
+
+
+def test_a_taken_name_gets_a_stable_suffix(brokers: Brokers) -> None:
+    store(brokers, "taken", "stopped", Run(work_id="other"))
+    for _ in range(2):
+        run(brokers, "taken")
+        assert states(brokers, "taken") == {"taken": "stopped", "taken-taken": "ended"}
+
+
+@pytest.mark.parametrize(("before", "after"), [("stopped", "ended"), ("running", "running")])
+def test_a_repair_reports_as_its_job_unless_that_runs(
+    brokers: Brokers, before: JobState, after: str
+) -> None:
+    store(brokers, "repair-job", before, Run(work_id="repair", file="/jobs.toml"))
+    run(brokers, "repair")
+    assert states(brokers, "repair") == {"repair-job": after}
+    assert read_status(brokers, "repair-job").run.file == "/jobs.toml"
+
+
+def test_a_job_supersedes_the_command_also_after_its_removal(brokers: Brokers) -> None:
+    run(brokers, "trial", error=ClientError("full"))
+    for state in ("running", "ended"):
+        store(brokers, "trial-job", state, Run(work_id="trial"))
+        assert states(brokers, "trial") == {"trial-job": state}
+    remove_job(brokers, "trial-job")
+    eventually(lambda: not states(brokers, "trial"))
+
+
+@pytest.mark.parametrize("deleted", ["source", "target"])
+def test_a_report_goes_with_its_topics(cluster: Cluster, brokers: Brokers, deleted: str) -> None:
+    link = Link(f"{deleted}-source", f"{deleted}-target", "group")
+    cluster.create_topic(link.source, partitions=1)
+    cluster.create_topic(link.target, partitions=1)
+    run(brokers, deleted, report=replace(CAUGHT_UP, links=(link,)))
+    assert states(brokers, deleted)
+    delete_topic(brokers, getattr(link, deleted))
+    eventually(lambda: not states(brokers, deleted))
+
+
+def test_a_missing_right_is_silent(cluster: Cluster, brokers: Brokers) -> None:
+    with cluster.fail("CreateTopics", error="TOPIC_AUTHORIZATION_FAILED"):
+        run(brokers, "forbidden")
+    assert not states(brokers, "forbidden")
