@@ -224,8 +224,9 @@ def transaction_problems(
 
 def _slot_problems(job: JobStatus) -> Iterator[Problem]:
     size_bytes = job.retained_wal_bytes
+    has_started = size_bytes is not None or job.links or job.state != "dead"
     figures = {} if size_bytes is None else {"wal_bytes": size_bytes}
-    if job.kind == "capture" and job.state not in LIVE_STATES:
+    if job.kind == "capture" and has_started and job.state not in LIVE_STATES:
         yield Problem(Cause.SLOT_UNREAD, figures=figures, since_ms=job.reported_ms)
     elif size_bytes is not None and size_bytes >= RETAINED_WAL_BYTES_MAX:
         yield Problem(Cause.SLOT_LARGE, figures=figures)
