@@ -24,6 +24,8 @@ Health
     order.py            which broken step is named first
     problems.py         problems as values, and the table of their codes
     reports.py          the report of a job
+    bad_records.py      decides which bad records are open
+    dismissals.py       writes and reads the dismissals of bad records
     waits.py            measures for a report how long records have waited
     status.py           writes and reads the last report of a job
     earlier_reports.py  finds the problems in a report without codes

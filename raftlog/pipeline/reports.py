@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from .bad_records import BadTable
 from .links import Destination, Difference, Link
 from .problems import (
     CAUSES,
@@ -65,6 +66,8 @@ class Run:
     waits: tuple[Wait, ...] | None = None  # None if the runtime has not looked.
     busy_sources: tuple[str, ...] = ()  # See `WorkReport` for these two.
     ended_sources: tuple[str, ...] = ()
+    bad_tables: tuple[BadTable, ...] = ()
+    dismissals_end: int = 0  # The job has applied the dismissals before this offset of its topic.
 
 
 @dataclass(frozen=True, kw_only=True)

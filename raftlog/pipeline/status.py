@@ -34,11 +34,12 @@ from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record, iterate_batches
 from raftlog.text.passwords import without_passwords
 
+from .dismissals import without_dismissed
 from .earlier_reports import earlier_alerts, earlier_problems
 from .links import Destination, Difference, Link
 from .own_topics import ensure_topic, has_topic, records_in
 from .problems import Cause, Form, Problem, explains_state, form_of
-from .reports import LIVE_STATES, JobState, JobStatus, Run
+from .reports import LIVE_STATES, JobState, JobStatus, Run, with_problems
 
 T = TypeVar("T")
 
@@ -75,7 +76,7 @@ class StatusWriter:
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
         self._partition: PartitionClient | None = None
-        self._stored_links: tuple[Link, ...] | None = None
+        self._stored: JobStatus | None = None
 
     def write(self, status: JobStatus, *, keeps_links: bool = False) -> None:
         """Append a report, and complete its links unless it `keeps_links`. Raises ClientError."""
@@ -85,19 +86,32 @@ class StatusWriter:
         if partition is None or partition.name.topic != job_topic(status.name):
             ensure_job_topic(self._brokers, status.name)
             partition = PartitionClient(self._brokers, TopicPartition(job_topic(status.name), 0))
-        value = encode(status if keeps_links else replace(status, links=self._links_of(status)))
+        if keeps_links:
+            value = encode(status)
+        elif status.links:
+            value = encode(replace(status, links=self._links_of(status)))
+        else:
+            value = encode(self._continued(status))
         compression = Compression.GZIP if len(value) > PLAIN_BYTES_MAX else Compression.NONE
         partition.write([Record(0, status.reported_ms, KEY, value)], compression)
         self._partition = partition
 
+    def _continued(self, status: JobStatus) -> JobStatus:
+        """Work that has not started keeps the links and the bad records of its last report."""
+        last = self._stored = self._stored or read_status(self._brokers, status.name)
+        if (last.kind, last.destination) != (status.kind, status.destination):
+            return status
+        status = replace(status, links=last.links)
+        if not last.run.bad_tables or status.run.bad_tables:
+            return status
+        run = replace(
+            status.run, bad_tables=last.run.bad_tables, dismissals_end=last.run.dismissals_end
+        )
+        bad_records = (each for each in last.problems if each.code is Cause.BAD_RECORDS)
+        return with_problems(replace(status, run=run), bad_records)
+
     def _links_of(self, status: JobStatus) -> tuple[Link, ...]:
-        """Return the links that fit into a report. Work that fails at its start keeps its last."""
-        if not status.links:
-            if self._stored_links is None:
-                last = read_status(self._brokers, status.name)
-                is_same = (last.kind, last.destination) == (status.kind, status.destination)
-                self._stored_links = last.links if is_same else ()
-            return self._stored_links
+        """Return the links that fit into a report."""
         sizes = accumulate(len(json.dumps(vars(link))) for link in status.links)
         links = status.links[: sum(size <= LINKS_BYTES_MAX for size in sizes)]
         sources = sorted({link.source for link in links if link.group is not None})
@@ -119,7 +133,7 @@ def read_statuses(brokers: Brokers, names: Sequence[str]) -> list[JobStatus]:
         for key, fetched in fetch_partitions(brokers, offsets, LIMITS, retry_s=0).items():
             data = b"" if isinstance(fetched, ClientError) else fetched.data
             if status := _last_in(keys[key], records_in(iterate_batches(data))):
-                found[status.name] = as_seen_at(status, now_ms=int(time.time() * 1000))
+                found[status.name] = _as_of_now(brokers, status)
     return [found.get(name) or read_status(brokers, name) for name in names]
 
 
@@ -131,7 +145,11 @@ def read_status(brokers: Brokers, name: str) -> JobStatus:
         return _unknown(name, f"its status can't be read: {error}")
     if status is None:
         return _unknown(name, "it has not reported yet, or its release is newer than this one")
-    return as_seen_at(status, now_ms=int(time.time() * 1000))
+    return _as_of_now(brokers, status)
+
+
+def _as_of_now(brokers: Brokers, status: JobStatus) -> JobStatus:
+    return without_dismissed(brokers, as_seen_at(status, now_ms=int(time.time() * 1000)))
 
 
 def stored_status(brokers: Brokers, name: str) -> JobStatus | None:

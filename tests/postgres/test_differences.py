@@ -12,6 +12,7 @@ from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.sink import progress
 from raftlog.jobs.sink.bad_records.unresolved import UnresolvedRecords
 from raftlog.tables.scan import Scanner
+from tests.in_process import run_here
 from tests.tables.envelopes import UNCHANGED, change, tombstone
 from tests.waiting import eventually
 
@@ -62,7 +63,7 @@ def test_a_sink_that_starts_never_reports_a_resolved_record(
     monkeypatch.setattr(progress, "WorkReport", reports)
     monkeypatch.setattr(progress, "REPORT_INTERVAL_S", 0)
     target.sink(options=UPSERT)
-    assert {call.kwargs["differences"] for call in reports.call_args_list} == {()}
+    assert {call.kwargs["problems"] for call in reports.call_args_list} == {()}
 
 
 @pytest.mark.long
@@ -90,6 +91,17 @@ def test_only_a_change_event_with_a_key_makes_a_difference(
     assert database.value("SELECT count(*) FROM orders_errors") == 3
     of_debezium = change("c", 3, n=-1, columns=None)
     assert "it lacks 1 row " in target.sink(of_debezium, options=UPSERT, status=1)
+
+
+@pytest.mark.long
+def test_a_dismissed_event_no_longer_fails_the_sink(target: Target, database: Database) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n int CHECK (n >= 0))")
+    options = f"--upsert --name {database.name}"
+    dismiss = ("jobs", "dismiss-bad-records", database.name)
+    target.sink(change("c", 1, n=-1), options=options, status=1)
+    assert "dismissed 1 bad record " in run_here(*dismiss)[0]
+    target.sink(Record("{", key="2"), options=options)
+    assert "dismissed 1 bad record " in run_here(*dismiss)[0]
 
 
 @pytest.mark.long

@@ -1,8 +1,9 @@
 """`raftlog jobs`.
 
-command.py  the subcommands that list, describe, run and check jobs, and `jobs snapshot`
-display.py  prints jobs and their findings
-remove.py   `jobs remove`
-verify.py   `jobs verify`
-tasks.py    parses a job's keys as the options of its command
+command.py      the subcommands that list, describe, run and check jobs, and `jobs snapshot`
+bad_records.py  `jobs dismiss-bad-records`
+display.py      prints jobs and their findings
+remove.py       `jobs remove`
+verify.py       `jobs verify`
+tasks.py        parses a job's keys as the options of its command
 """

@@ -55,7 +55,7 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
         case Cause.POSSIBLE_LOSS:
             yield Fix("raftlog docs run-jobs", "says how to continue after a possible loss")
         case Cause.BAD_RECORDS:
-            yield from _bad_record_fixes(job)
+            yield from _bad_record_fixes(job, subject)
         case Cause.NEEDS_SNAPSHOT if any(link.source == subject for link in job.links):
             yield Fix(_jobs("snapshot", job.name, subject), "copies the table again")
         case Cause.DIFFERS if job.kind == "sql":
@@ -85,10 +85,39 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix(_jobs("check", job.run.file), when)
 
 
-def _bad_record_fixes(job: JobStatus) -> Iterator[Fix]:
+def _bad_record_fixes(job: JobStatus, table: str) -> Iterator[Fix]:
     if job.kind == "sql" and job.links:
         topic = job.links[0].target + SQL_ERRORS_SUFFIX
         yield Fix(shell_command("raftlog", "consume", names=[topic]), "shows the bad records")
+    elif job.kind == "sql":
+        yield Fix("raftlog docs continuous-sql", "says how to show the bad records")
+    else:
+        yield Fix("raftlog docs sink", "says how to show the bad records, and how to retry them")
+        yield from _repair_fixes(job, table)
+    # The report of an earlier release has no marks. Those of a copy are in the job's own cluster.
+    if job.run.bad_tables or job.run.cluster:
+        cluster = ("-b", job.run.cluster) if job.run.cluster else ()
+        yield Fix(
+            shell_command("raftlog", "jobs", "dismiss-bad-records", *cluster, names=[job.name]),
+            "gives them up" if job.kind == "sql" else "after a retry: gives up all that remain",
+        )
+
+
+def _repair_fixes(job: JobStatus, table: str) -> Iterator[Fix]:
+    """Yield the command for a local table. Other places may need a secret, which no report has."""
+    mode = next((each.repair_mode for each in job.run.bad_tables if each.subject == table), None)
+    to = job.destination
+    if mode is None or to is None or job.target:
+        return
+    if to.format not in ("delta", "iceberg") or to.catalog or "://" in to.place:
+        return
+    options = [f"--{to.format}={to.place}"]
+    if mode == "upsert":
+        options.append("--upsert")
+    yield Fix(
+        shell_command("raftlog", "sink", *with_options([to.topics], *options, "--repair")),
+        f"on {job.host}, when the cause is fixed: retries them; --types changes a column",
+    )
 
 
 def _field_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:

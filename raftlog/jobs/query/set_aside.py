@@ -1,4 +1,4 @@
-"""The topic of the records that the result lacks. While it has any, the job is not healthy.
+"""The topic of the records that the result lacks. They are open until they are dismissed.
 
 Each has the key, value and headers of the original, and its reason in the header REASON_HEADER.
 The topic outlives a deleted target, so RUN_HEADER tells which records the present one lacks.
@@ -12,6 +12,7 @@ from contextlib import closing
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
+from raftlog.pipeline.bad_records import BadRecords, table_id_of
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.reading.reader import Events
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
@@ -19,7 +20,6 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.origin import last_headers
 from raftlog.tables.scan import Scanner
 from raftlog.text.display import counted
-from raftlog.text.shell import shell_command
 
 from .options import errors_topic_of
 from .output import BadRecord, without_values
@@ -51,10 +51,22 @@ class SetAside:
         place, _, why = self._last_reason.partition(": ")
         reason = (
             f"it lacks {counted(self._count, 'record')}, which {self.topic} has. The last one is "
-            f"{place}: {without_values(why)}. Its header {REASON_HEADER} has the details. "
-            f"`{shell_command('raftlog', 'topics', 'delete', self.topic)}` ends this state"
+            f"{place}: {without_values(why)}. Its header {REASON_HEADER} has the details"
         )
-        return [Problem(Cause.BAD_RECORDS, self._target, reason, {"records": self._count})]
+        # A commit does not learn its offsets, so the records are numbered. The numbers hold until
+        # the topic's start moves, and that changes the id.
+        numbers = {0: range(self._count)}
+        problem = BadRecords(
+            Cause.BAD_RECORDS,
+            self._target,
+            reason,
+            {"records": self._count},
+            table_id=table_id_of(self._run, self._counted),
+            stored=numbers,
+            unresolved=numbers,
+            wrong=numbers,
+        )
+        return [problem]
 
     def begin(self, run: str) -> None:
         """Count the records of this run of the query."""
@@ -71,7 +83,7 @@ class SetAside:
             self._count = 0
             return
         self.exists = True
-        state = topic.id, [each.start for each in topic.offsets.values()]
+        state = str(topic.id), sorted((n, each.start) for n, each in topic.offsets.items())
         if state == self._counted:
             return
         count = 0
@@ -82,7 +94,7 @@ class SetAside:
                 for run, reason, value in zip(
                     runs, last_headers(raw, REASON_HEADER), raw["value"].to_pylist(), strict=True
                 ):
-                    if reason is None:  # The advice to delete the topic would lose them.
+                    if reason is None:  # A user who deletes the topic would lose them.
                         raise InvalidArgument(
                             f"{self.topic} has records of another program, but the query would set "
                             "its bad records aside there; choose another target"

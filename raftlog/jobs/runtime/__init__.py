@@ -17,5 +17,6 @@ background.py  keeps those reports from printing, and from delaying the end
 standby.py     chooses the active one among the instances of a job
 health.py      decides the state of a job from what its work reports
 rights.py      finds the rights that a job lacks
+dismissing.py  dismisses the open bad records of a job
 removal.py     removes a job from the cluster
 """

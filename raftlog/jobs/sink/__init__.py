@@ -8,6 +8,7 @@ options.py       the options of a sink, and its results
 output.py        buffers rows and bad records, and commits them with the cursor's position
 losses.py        stops or recovers if that position does not hold
 taking_back.py   moves the rows of lost records to the table of bad records
+open_records.py  finds the bad records that the sink reports
 progress.py      reports the lag to the job, and to a consumer group
 turns.py         lets several sinks share threads
 destinations.py  tells which topics a sink has, and the table of each one

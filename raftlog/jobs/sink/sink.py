@@ -37,6 +37,7 @@ from .changes.following import Copy
 from .changes.lake_table import LakeTable
 from .changes.rebuilding import NewerRecord
 from .losses import LossGuard
+from .open_records import OpenRecords
 from .options import Committed, Options
 from .output import Output
 from .source.cursor import Cursor, ScanEvents
@@ -86,6 +87,8 @@ class Sink:
         else:
             self._builder = AppendBuilder(output, self._fields)
         self._intake = self._copy or self._builder  # A copy passes records on to the builder.
+        self._bad = OpenRecords(output, self._copy.unresolved if self._copy else None)
+        output.on_bad_records = self._bad.note_committed
         self._guard = LossGuard(output, self._copy)
         self._retries = Retries(until_end=options.until_end)
         self._turn = Turn()
@@ -114,6 +117,8 @@ class Sink:
             with suppress(Overtaken):
                 self.output.commit()
             if isinstance(error, ClientError):
+                if self._bad.problem:  # The last commit may have added bad records.
+                    self._report_lag()
                 raise
             self._report_lag()
             return False
@@ -252,6 +257,7 @@ class Sink:
     def _load(self) -> None:
         """Drop the uncommitted rows, and continue after the last commit. Raises Overtaken."""
         output = self.output
+        self._bad.forget()
         if (state := output.load()) is not None:
             refuse_other_mode(output.store.place, state.layout, upserts=output.options.upserts)
             self._guard.check_tables(state)
@@ -317,6 +323,7 @@ class Sink:
             self._copy.review()
         if self._conflicts:
             self._conflicts.retry_if_due()
+        self._bad.update()
 
     def _report_lag_if_due(self) -> None:
         if self.output.progress.is_due:
@@ -348,3 +355,5 @@ class Sink:
         if self._copy:
             for reason in self._copy.reasons():
                 yield Problem(Cause.DIFFERS, self.output.store.place, reason)
+        if self._bad.problem:
+            yield self._bad.problem

@@ -43,7 +43,11 @@ class _Wait:
 
     def stalled_s_max(self, job: JobStatus) -> float:
         names = (self.table.result.source, self.table.result.copy)
-        differs = any(difference.table in names for difference in job.differences)
+        # Bad records that are not change events say nothing about the copy.
+        harmless_count = sum(
+            each.subject in names and not each.is_wrong for each in job.run.bad_tables
+        )
+        differs = sum(each.table in names for each in job.differences) > harmless_count
         is_healthy = job.state in ("running", "differs") and not differs
         return HEALTHY_STALLED_S_MAX if is_healthy else STALLED_S_MAX
 

@@ -143,7 +143,7 @@ def large_texts_and_odd_numbers(world: DatabaseWorld) -> None:
     world.settle()
 
     # No decimal of a lake holds this. Its row stays, and the jobs say so until it is corrected.
-    not_a_number = Cause("jobs", "quiet_prices differs")
+    not_a_number = Cause("jobs", "quiet_prices differs|open bad records? for .*quiet_prices")
     world.health.set_causes(not_a_number)
     world.sql("UPDATE quiet_prices SET amount = 'NaN' WHERE id = 1")
     eventually(lambda: world.health.names(not_a_number), "doctor to name the table")

@@ -202,7 +202,7 @@ def _are_all_running(world: LiveWorld) -> bool:
 
 
 def _differs(job: str) -> Cause:
-    return Cause("jobs", f"^job {job}: ")
+    return Cause("jobs", f"^job {job}(: | has .* open bad record)")
 
 
 def _give_up_set_aside(
@@ -210,12 +210,12 @@ def _give_up_set_aside(
 ) -> list[bytes]:
     """Do what the doctor says about records that a result lacks. Return their values."""
     topic = f"{figure.target}_errors"
-    command = f"raftlog topics delete {topic}"
     world.expect_finding(_differs(job), explaining=explaining)
-    world.expect_finding(_differs(job), explaining=command)
+    world.cluster.run(f"raftlog jobs dismiss-bad-records {job} --yes")
     values = [record.value() for record in world.topics.records(topic)]
+    # The next event starts without these records.
     with world.health.paused():  # A diagnosis that loses a topic halfway may skip a check.
-        world.cluster.run(f"{command} --yes")
+        world.cluster.run(f"raftlog topics delete {topic} --yes")
     return values
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftlog import Record
+from tests.in_process import run_here
 from tests.tables.continuous.runs import BY_MINUTE, BY_PAGE, COUNT, SLOW, Pipeline, at
 
 IDS = "select id from {topic}"
@@ -82,6 +83,11 @@ def test_bad_records_are_set_aside_once(pipeline: Pipeline) -> None:
     assert second.startswith(f"{pipeline.source}-0 at offset 2: ")
     kept = pipeline.read(pipeline.errors)[1]
     assert (kept.key(), kept.value(), kept.headers()[0]) == (b"k", b"{", ("h", b"1"))
+
+    assert "dismissed 2 bad records" in run_here("jobs", "dismiss-bad-records", pipeline.target)[0]
+    pipeline.run(TOTAL, *BY_MINUTE)
+    pipeline.send(broken)
+    assert "dismissed 2 of these" in pipeline.run(TOTAL, *BY_MINUTE, status=1)
 
     pipeline.admin.delete_topic(pipeline.errors)
     pipeline.run(TOTAL, *BY_MINUTE)

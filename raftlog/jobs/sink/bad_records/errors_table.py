@@ -10,6 +10,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from raftlog.tables.columns import OFFSET, PARTITION
+
 from ..stores.layout import Layout
 from ..stores.store import TOPIC_ID, State, Store
 
@@ -46,8 +48,20 @@ def commit_bad(
         repaired_count=before.repaired_count,
         epochs=kept_epochs
         | {n: each for n, each in read_epochs.items() if read_offsets[n] == offsets[n]},
+        open_from=_open_from(before, bad, topic_id),
     )
     errors.commit(state, bad)
+
+
+def _open_from(before: State, bad: pa.Table, topic_id: str) -> dict[int, int]:
+    """Return the offsets that divide the records of earlier releases from all later ones."""
+    starts = dict(before.offsets if before.open_from is None else before.open_from)
+    # After a rebuild or a truncation, a new record can have an earlier offset. It must count.
+    own = bad.filter(pc.equal(bad[TOPIC_ID], topic_id))
+    for partition, start in starts.items():
+        offsets = own[OFFSET].to_numpy()[own[PARTITION].to_numpy() == partition]
+        starts[partition] = int(offsets.min(initial=start))
+    return {partition: start for partition, start in starts.items() if start}
 
 
 def find_bad_ahead(

@@ -23,6 +23,7 @@ from raftlog.tables.table import NO_TIME
 from raftlog.tables.unpacking import RAW
 
 from ..stores.store import TOPIC_ID
+from .stored_reasons import have_odd_times
 
 ERRORS: Final = pa.schema(
     [
@@ -37,7 +38,6 @@ ERRORS: Final = pa.schema(
 REASONS_MAX: Final = 5
 # Matches quoted strings and numbers. Reasons that differ only in these count as one.
 VALUES: Final = r"""'[^']*['…]|"[^"]*["…]|-?\b[0-9][0-9.eE+-]*"""
-ODD_TIME: Final = r"(^|; )the timestamp -?[0-9]+ is not within"  # See `TopicTable.decoded`.
 
 
 class Reason(NamedTuple):
@@ -66,7 +66,7 @@ def records_of(bad: pa.Table) -> pa.RecordBatch:
     A record with a timestamp outside the years 1 to 9999 is left out. Its row has a null timestamp,
     so it would seem to fit, and a repair would add it without its timestamp.
     """
-    bad = bad.filter(pc.invert(pc.match_substring_regex(bad[ERROR], ODD_TIME)))
+    bad = bad.filter(pc.invert(have_odd_times(bad[ERROR])))
     times_ms = pc.divide(bad[TIMESTAMP].cast(pa.int64()), 1000).fill_null(NO_TIME)
     columns = [bad[PARTITION], bad[OFFSET], times_ms, bad[RAW_KEY], bad[RAW_VALUE], bad[HEADERS]]
     return pa.record_batch(

@@ -4,7 +4,7 @@ A bad record is unresolved until a later record of its key, a truncation or a re
 the user deletes it from the table of bad records. A record with a placeholder resolves nothing: it
 may stand for a value that only the bad record had.
 
-Only a database's change event makes the table differ, because other topics have no source table to
+Only a database's change event makes the table wrong, because other topics have no source table to
 equal. Their records are followed only if the sink tries them again. A record without a key belongs
 to no row, and is left out.
 
@@ -34,6 +34,7 @@ from raftlog.text.display import counted
 
 from ..stores.store import TOPIC_ID, Store
 from .rows import records_of
+from .stored_reasons import depends_on_other_rows
 
 RELOAD_S: Final = 60.0  # The sink notices this soon that the user has deleted bad records.
 REASON_CHARS_MAX: Final = 300
@@ -45,8 +46,13 @@ class _Bad(NamedTuple):
     timestamp_ms: int
     reason: str
     is_event: bool
-    is_followed: bool  # True if the topic is searched for the record that resolves it.
+    is_retried: bool  # True if the sink tries it again by itself.
     is_newest: bool = True  # False once a record with a placeholder has followed it.
+
+    @property
+    def is_followed(self) -> bool:
+        """True if the topic is searched for the record that resolves it."""
+        return self.is_event or self.is_retried
 
 
 class _Partition:
@@ -85,19 +91,14 @@ class UnresolvedRecords:
     """The unresolved records of one sink. The methods raise ClientError."""
 
     def __init__(
-        self,
-        client: TableClient,
-        parser: ChangeParser,
-        errors: Callable[[], Store],
-        retried: tuple[str, ...],
+        self, client: TableClient, parser: ChangeParser, errors: Callable[[], Store]
     ) -> None:
-        """The sink tries those records again whose reasons begin with one of `retried`."""
         # Why the table differs. It stays as it is during a search, which may resolve any record.
         self.reason: str | None = None
+        self.ever_followed: set[tuple[int, int]] = set()  # Also the resolved records.
         self._client = client
         self._parser = parser
         self._errors = errors
-        self._retried = retried
         self._partitions: dict[int, _Partition] = {}
         # The topic id and the counts of the table of bad records that `_partitions` is for.
         self._known: tuple[str, int, int] | None = None
@@ -133,13 +134,22 @@ class UnresolvedRecords:
             if offset >= starts.get(number, 0)
         }
 
+    def event_ids(self) -> set[tuple[int, int]]:
+        return self._ids_of(lambda bad: bad.is_event)
+
+    def followed_ids(self) -> set[tuple[int, int]]:
+        return self._ids_of(lambda bad: bad.is_followed)
+
     def to_retry(self) -> set[tuple[int, int]]:
         """Return the partitions and offsets of the records that the sink may try again."""
+        return self._ids_of(lambda bad: bad.is_newest and bad.is_retried)
+
+    def _ids_of(self, is_wanted: Callable[[_Bad], bool]) -> set[tuple[int, int]]:
         return {
             (number, bad.offset)
             for number, partition in self._partitions.items()
             for bad in partition.counted().values()
-            if bad.is_newest and bad.reason.startswith(self._retried)
+            if is_wanted(bad)
         }
 
     def note_committed(self, bad: pa.Table) -> None:
@@ -158,6 +168,7 @@ class UnresolvedRecords:
         if known != self._known or is_rewound:
             self._known = None
             self._partitions = {}
+            self.ever_followed = set()
             for rows in self._rows(topic, None):
                 self._add(rows)
             self._known = known
@@ -193,8 +204,10 @@ class UnresolvedRecords:
                 change.timestamp_ms,
                 reason[:REASON_CHARS_MAX],
                 is_event=is_event,
-                is_followed=is_event or reason.startswith(self._retried),
+                is_retried=depends_on_other_rows(reason),
             )
+            if bad.is_followed:
+                self.ever_followed.add(change.record_id)
             partition = self._partitions.setdefault(change.partition, _Partition())
             partition.add(change.key, bad)
             if change.is_keyless:  # Retention may delete its record before the source its row.

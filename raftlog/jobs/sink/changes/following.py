@@ -79,9 +79,8 @@ class Copy:
         self.builder = builder
         self.table = table = builder.table
         self.unresolved = UnresolvedRecords(
-            self._cursor.client, table.parser, lambda: output.errors, table.RETRIED
+            self._cursor.client, table.parser, lambda: output.errors
         )
-        output.on_bad_records = self.unresolved.note_committed
         builder.bad_row_ids = self.unresolved.row_ids
 
     # --- the definition ---
@@ -159,11 +158,11 @@ class Copy:
         return self.builder.definition is not None and self.builder.definition.status in GONE
 
     def reasons(self) -> list[str]:
-        """Return why the table differs from its source, apart from its lag.
+        """Return why the table differs from its source, apart from its lag and its bad records.
 
         It is called for each report, so it only looks at what `review` has found.
         """
-        reasons = list(filter(None, [self.unresolved.reason or self.table.lacking.reason]))
+        reasons = list(filter(None, [self.table.lacking.reason]))
         if self._is_source_gone:  # The copy has nothing to equal.
             return reasons
         if (origin := self._output.layout.origin) is not None and origin.is_partial:

@@ -45,7 +45,6 @@ class ChangeTable(ABC):
     """The main table. Each commit stores the layout and the state of the output."""
 
     NAMING: ClassVar[Naming] = Naming()
-    RETRIED: ClassVar[tuple[str, ...]] = ()  # How the reasons of retried bad records begin.
 
     def __init__(self, output: Output) -> None:
         self._output = output

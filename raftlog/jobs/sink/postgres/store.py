@@ -82,6 +82,7 @@ class _StoredState(msgspec.Struct):
     other_topics: dict[str, dict[Count, Count]]
     last_records: dict[Count, LastRecord] = {}
     records_ahead: dict[Count, LastRecord] = {}
+    open_from: dict[Count, Count] | None = None
 
 
 def quote(*names: str) -> str:
@@ -314,6 +315,7 @@ class PostgresStore(Store):
             found.complete_ms,
             found.last_records if is_last else {},
             found.records_ahead if is_last else {},
+            found.open_from if is_last or found.open_from is None else {},
         )
 
     def _store_state(self, state: State) -> None:

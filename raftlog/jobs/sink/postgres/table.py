@@ -40,7 +40,7 @@ from .rows import rows_of_chunk, wanted_columns
 from .stage import PostgresStage
 from .store import NAMING, PostgresStore, quote
 from .text import Unfit
-from .writer import CONFLICTING, REFERENCES, UNMATCHED, StillReferenced, Writer
+from .writer import REFERENCES, StillReferenced, Writer
 
 # For fewer records, the fast path costs more than it saves.
 BACKLOG_RECORDS_MIN: Final = 500
@@ -60,7 +60,6 @@ class _NeedsChanges(Exception):
 
 class PostgresTable(ChangeTable):
     NAMING = NAMING
-    RETRIED = (CONFLICTING, UNMATCHED)
     # The types of the table's columns in the last transaction. The user may change them any time.
     _types: Mapping[str, str] = {}
     # The delete that a foreign key has refused, by partition. The next scan ends before it.

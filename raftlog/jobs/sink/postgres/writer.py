@@ -27,6 +27,7 @@ from raftlog.tables.changes.change import DELETE, TOMBSTONE, TRUNCATE, Change, N
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.tables.columns import KEY, OFFSET, PARTITION
 
+from ..bad_records.stored_reasons import CONFLICTING, REFUSED, UNMATCHED
 from .constraints import advice_for_references, has_cascades, refuse_generated_columns
 from .rows import newest_rows, rows_of_changes, wanted_columns
 from .store import PostgresStore, quote
@@ -38,10 +39,7 @@ ROW_STATES: Final = ("22", "23", "44", "54", "P0")
 # The input functions of some types, such as tsvector, report a syntax error.
 SYNTAX_ERROR: Final = "42601"
 CONFLICTS: Final = (psycopg.errors.UniqueViolation, psycopg.errors.ExclusionViolation)
-REFUSED: Final = "PostgreSQL has refused the row"
-CONFLICTING: Final = f"{REFUSED}, which conflicts with another"
 REFERENCES: Final = (psycopg.errors.ForeignKeyViolation, psycopg.errors.RestrictViolation)
-UNMATCHED: Final = f"{REFUSED}, because of a foreign key"
 REMOVALS: Final = (DELETE, TOMBSTONE, TRUNCATE)
 # COPY is faster for many rows, but needs a temporary table. One for each small commit would bloat
 # the catalogs, and one that stays would be left in the sessions of a pooler.

@@ -208,6 +208,13 @@ class DeltaStore(LakeStore):
                 for partition, checksum in checksums.items()
             },
         )
+        if layout == Layout() and table.transaction_version(f"{APPLICATION}:open"):
+            starts = {
+                partition: start
+                for partition in (offsets if last_id else ())
+                if (start := table.transaction_version(f"{APPLICATION}:open:{partition}"))
+            }
+            state = state._replace(open_from=starts)
         self._other_topics = topics
         self._known = loaded
         return state
@@ -544,6 +551,10 @@ class DeltaStore(LakeStore):
                 last = state.last_records.get(partition, LastRecord(0, -1))
                 numbers[f"last:{partition}"] = last.offset
                 numbers[f"sum:{partition}"] = _packed(last.checksum, offset)
+        else:
+            starts = state.open_from or {}
+            numbers["open"] = int(state.open_from is not None)
+            numbers |= {f"open:{number}": starts.get(number, 0) for number in state.offsets}
         for n, (topic_hash, offsets) in enumerate(topics.items()):
             numbers |= {f"{n}:id": topic_hash, f"{n}:partitions": len(offsets)}
             numbers |= {f"{n}:{partition}": offset for partition, offset in offsets.items()}

@@ -369,6 +369,8 @@ class IcebergStore(LakeStore):
             else {int(partition): epoch for partition, epoch in found.get("epochs", {}).items()}
         )
         last_records = {} if last_id is None else found.get("last_records", {})
+        if (open_from := found.get("open_from")) is not None:
+            open_from = {int(n): start for n, start in open_from.items()} if last_id else {}
         return State(
             last_id,
             offsets,
@@ -379,6 +381,7 @@ class IcebergStore(LakeStore):
             epochs,
             found.get("complete_ms", 0),
             {int(number): LastRecord(*each) for number, each in last_records.items()},
+            open_from=open_from,
         )
 
     def _occupied(self, file: Path) -> ClientError:
@@ -612,6 +615,8 @@ class IcebergStore(LakeStore):
         }
         if state.last_records:
             found["last_records"] = dict(state.last_records)
+        if state.open_from is not None:
+            found["open_from"] = dict(state.open_from)
         if state.complete_ms:
             counts["complete_ms"] = state.complete_ms
         return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}

@@ -84,6 +84,9 @@ class State(NamedTuple):
     last_records: Mapping[int, LastRecord] = {}  # A table of bad records has none.
     # The last record whose row was written ahead of each offset. See postgres/conflicts.py.
     records_ahead: Mapping[int, LastRecord] = {}
+    # Only a table of bad records has it. Releases up to 0.5.0 have added the records before these
+    # offsets, none of which is 0. It is None if they have added all.
+    open_from: Mapping[int, int] | None = None
 
 
 class Moved(NamedTuple):
