@@ -10,7 +10,8 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Any, Final, TypeAlias
 
-from raftlog.jobs.runtime.work import Difference, OnReport, Task, WorkReport
+from raftlog.jobs.runtime.work import OnReport, Task, WorkReport
+from raftlog.pipeline.problems import Problem
 from raftlog.text.display import counted
 from raftlog.text.passwords import without_passwords
 
@@ -38,6 +39,7 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
         task = prepare(session, **options)
         if not isinstance(task, Task):
             return task()
+        from raftlog.jobs.runtime.dismissing import failing_differences
         from raftlog.jobs.runtime.plain import refuse_other_job, reporting
 
         # The handlers of signals stay until the last report is written.
@@ -51,28 +53,29 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
             refuse_other_job(kind, task)
             if task.name is None:
                 listeners.append(stack.enter_context(closing(CatchUpBar())).show)
-            last = _LastDifferences(listeners)
+            last = _LastProblems(listeners)
             result = work(is_stopped, last.note)
             has_finished = not is_stopped()
         status = result if type(result) is int else EXIT_OK
-        if status == EXIT_OK and has_finished and last.differences and task.fails_if_different:
-            for difference in last.differences:
+        if status == EXIT_OK and has_finished and task.fails_if_different:
+            differences = failing_differences(task, last.problems)
+            for difference in differences:
                 print_error(str(difference))
-            return EXIT_FAILED
+            return EXIT_FAILED if differences else EXIT_OK
         return status
 
     return run
 
 
-class _LastDifferences:
-    """Keeps the differences of the last report, and passes each report on."""
+class _LastProblems:
+    """Keeps the problems of the last report, and passes each report on."""
 
     def __init__(self, listeners: list[OnReport]) -> None:
-        self.differences: tuple[Difference, ...] = ()
+        self.problems: tuple[Problem, ...] = ()
         self._listeners = listeners
 
     def note(self, report: WorkReport) -> None:
-        self.differences = report.differences
+        self.problems = report.problems
         for listener in self._listeners:
             listener(report)
 

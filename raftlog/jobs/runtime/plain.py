@@ -73,8 +73,7 @@ class _PlainReporter(Reporter):
     def __init__(self, kind: str, task: Task, warn: Callable[[str], None]) -> None:
         default = re.sub(r"[^A-Za-z0-9._-]", "_", task.default_name or "").lstrip("._-")
         job = Job(task.name or default[:NAME_CHARS_MAX] or kind, kind, {})
-        self._brokers = quiet_brokers(task.session)
-        super().__init__(job, self._brokers, None, warn, task)
+        super().__init__(job, quiet_brokers(task.session), None, warn, task)
         self.has_ended = threading.Event()
         self._observed = Observed()
         self._has_worked = False  # Until then, the command may be mistyped, and creates no job.
@@ -117,6 +116,12 @@ class _PlainReporter(Reporter):
 
     def _has_news(self) -> bool:
         return (self._has_worked or self._has_failed) and not self._is_silent
+
+    def _stored_name(self, status: JobStatus) -> str | None:
+        if self._task.name is not None:
+            return status.name
+        place = self._place or self._unnamed_place(status)
+        return None if place is None else place.name
 
     def _store(self, status: JobStatus) -> None:
         is_named = self._task.name is not None

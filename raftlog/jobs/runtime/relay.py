@@ -100,7 +100,12 @@ class Relay:
             status = without_details(status, keeps_failure=True)
             status = replace(status, retention_left_s=None)  # Only its own cluster can judge that.
         run = replace(
-            status.run, cluster=self._address, topics=topics, busy_sources=(), ended_sources=()
+            status.run,
+            cluster=self._address,
+            topics=topics,
+            busy_sources=(),
+            ended_sources=(),
+            bad_tables=(),
         )
         return replace(status, links=(), destination=None, target=None, query=None, run=run)
 
@@ -122,7 +127,11 @@ class Relay:
 def _continued(last: JobStatus, status: JobStatus) -> JobStatus:
     if not status.problems:
         return replace(status, links=last.links)
-    last = replace(last, run=status.run)
+    # The bad records stay in the report, and a dismissal needs their marks.
+    run = replace(
+        status.run, bad_tables=last.run.bad_tables, dismissals_end=last.run.dismissals_end
+    )
+    last = replace(last, run=run)
     return with_failure(last, status.state, status.problems[0], now_ms=status.reported_ms)
 
 

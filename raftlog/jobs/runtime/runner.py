@@ -19,6 +19,8 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
+from raftlog.pipeline.bad_records import bad_tables_in
+from raftlog.pipeline.dismissals import Dismissals
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import WORKING_STATES, JobState, JobStatus, Run, with_problems
 from raftlog.pipeline.status import (
@@ -40,6 +42,7 @@ POLL_S: Final = 0.2
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
 STOP_S_MAX: Final = 20.0  # Less than the time after which the parent kills the process.
 CHANGE_INTERVAL_S: Final = 1.0  # A new state is reported early, but not more often than this.
+DISMISSALS_S_MAX: Final = 1.0  # Reading them delays a report by at most this.
 TEXT_CHARS_MAX: Final = 2000
 WARNINGS_MAX: Final = 20
 # A status must fit into a record, also if all tables of a large database differ.
@@ -240,6 +243,8 @@ class Reporter:
         self._election = election
         self._log = log
         self._redact = Redaction(job)
+        self._brokers = brokers
+        self._dismissals = Dismissals(brokers, job.name)
         self._writer = StatusWriter(brokers)
         self._waits = WaitWatch(brokers)
         self._written_s = time.monotonic()
@@ -271,7 +276,11 @@ class Reporter:
             self.write(worker)
 
     def write(self, worker: Observed) -> None:
-        status = self._written = self.status(worker)
+        status = self.status(worker)
+        if status.run.bad_tables and not self.is_failing:
+            self._read_dismissals(status)
+            status = self.status(worker)
+        self._written = status
         if self._election is not None:
             self._log_change(status)
         try:
@@ -282,6 +291,18 @@ class Reporter:
                 self._log(f"continuing without a status in the cluster: {error}")
             self.is_failing = True
         self._written_s = time.monotonic()
+
+    def _read_dismissals(self, status: JobStatus) -> None:
+        with suppress(ClientError, RaftlogError):
+            if (name := self._stored_name(status)) is None:
+                return
+            if name != self._dismissals.name:
+                self._dismissals = Dismissals(self._brokers, name)
+            self._dismissals.read(duration_s=DISMISSALS_S_MAX)
+
+    def _stored_name(self, status: JobStatus) -> str | None:
+        """Return the name under which `_store` writes this report, if it does."""
+        return status.name
 
     def _store(self, status: JobStatus) -> None:
         self._writer.write(self._waits.observed(status))
@@ -299,6 +320,8 @@ class Reporter:
     def status(self, worker: Observed) -> JobStatus:
         """Return the report, without secrets. This sends no request."""
         state, error, report = worker.look()
+        dismissals_end = self._dismissals.end  # First, because another thread may read on.
+        problems = self._dismissals.open_problems(report.problems)
         refusal = None if self._election is None else self._election.refusal
         notes = [*filter(None, [refusal]), *report.notes][:WARNINGS_MAX]
         failures = [report.failure] if report.failure else []
@@ -307,7 +330,7 @@ class Reporter:
         status = JobStatus(
             name=self._job.name,
             kind=self._job.kind,
-            state=state,
+            state="running" if state == "differs" else state,  # `with_problems` decides that.
             host=socket.gethostname(),
             reported_ms=now_ms,
             lag_records=report.lag_records,
@@ -333,9 +356,11 @@ class Reporter:
                 shares_target=self._task.shares_target,
                 busy_sources=report.busy_sources,
                 ended_sources=report.ended_sources,
+                bad_tables=bad_tables_in(problems[:PROBLEMS_MAX], self._public),
+                dismissals_end=dismissals_end,
             ),
         )
-        return with_problems(status, self._public_problems([*failures, *report.problems], now_ms))
+        return with_problems(status, self._public_problems([*failures, *problems], now_ms))
 
     def _public_problems(self, problems: Sequence[Problem], now_ms: int) -> Iterator[Problem]:
         """Yield the problems without secrets, each with the time of its first report."""
