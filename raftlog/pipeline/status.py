@@ -38,7 +38,7 @@ from .dismissals import without_dismissed
 from .earlier_reports import earlier_alerts, earlier_problems
 from .links import Destination, Difference, Link
 from .own_topics import ensure_topic, has_topic, records_in
-from .problems import Cause, Form, Problem, explains_state, form_of
+from .problems import Cause, Form, Problem, differences_in, explains_state, form_of
 from .reports import LIVE_STATES, JobState, JobStatus, Run, with_problems
 
 T = TypeVar("T")
@@ -237,6 +237,9 @@ def decode(name: str, record: Record) -> JobStatus | None:
         run=_converted(fields.get("run"), Run) or Run(),
     )
     problems = tuple(_problems(fields.get("problems"))) or tuple(earlier_problems(status))
+    coded = set(differences_in(problems))
+    uncoded = (each for each in status.differences if each not in coded)
+    problems += tuple(Problem(Cause.DIFFERS, each.table, each.reason) for each in uncoded)
     status = replace(status, problems=problems)
     return status if status.state in LIVE_STATES else _without_alerts(status)
 
