@@ -1,12 +1,19 @@
-"""Version 1 of a job's status, as two releases wrote it. Later releases must read both samples."""
+"""Version 1 of a job's status and of a dismissal. Later releases must read all samples.
+
+No job wrote the dismissal or the status of 0.6, which has a value in each new field.
+"""
 
 from pathlib import Path
 
-from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.bad_records import BadTable, Mark
+from raftlog.pipeline.dismissals import _marks_in
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import JobStatus, Run, Wait
 from raftlog.pipeline.status import KEY, decode
 from raftlog.protocol.batches import Record
 
 SAMPLES = Path(__file__).with_name("job-status-1")
+MARK = Mark("0123456789abcdef", {0: 6}, 2)
 
 
 def status_of(release: str, name: str) -> JobStatus:
@@ -34,3 +41,34 @@ def test_a_report_without_them_is_read_and_keeps_its_alerts():
     assert (sink.state, sink.lag_records, sink.target) == ("running", 5, None)
     (link,) = sink.links
     assert (link.offsets, link.caught_up_ms, link.bad_count) == ({}, None, 0)
+
+
+def test_the_problems_and_the_run_are_read():
+    sink = status_of("0.6", "lake")
+    assert (sink.state, sink.last_error_ms) == ("differs", 1700000001000)
+    (problem,) = sink.problems
+    assert problem == Problem(Cause.BAD_RECORDS, "/lake/orders", "two are bad", {"records": 2})
+    assert problem.since_ms == 1700000000000
+    assert sink.run == Run(
+        interval_s=60,
+        file="/srv/jobs.toml",
+        user="ann",
+        is_unnamed=True,
+        is_guest=True,
+        work_id="fedcba9876543210",
+        shares_target=True,
+        cluster="centre:9092",
+        topics=("a",),
+        waits=(Wait("orders", 1, 9, False, 20.5, 10.5),),
+        busy_sources=("b",),
+        ended_sources=("c",),
+        uncounted_sources=("d",),
+        failing_s=1.5,
+        bad_tables=(BadTable("/lake/orders", MARK, True, "upsert", "orders"),),
+        dismissals_end=4,
+    )
+
+
+def test_a_dismissal_is_read():
+    key, value = (SAMPLES.parent / "dismissal-1/record.tsv").read_bytes().split()
+    assert _marks_in(Record(0, 1, key, value)) == [MARK]

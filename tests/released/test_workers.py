@@ -4,11 +4,14 @@ The group `events` is ordered, so its worker has written its dead letter. Its pa
 up. The group `jobs` is a share group, so a broker has written its letter.
 """
 
+import json
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from raftlog import Admin, work
+from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.testing import Cluster
 from raftlog.types import JobRecord
 from tests.in_process import run_here
@@ -68,3 +71,16 @@ def test_a_dead_letter_has_its_reason_and_the_headers_of_its_job(
     # A handler sees no header with the prefix of dead letters, but other clients do.
     (retried,) = admin.consume(f"retry.{group}.{group}")
     assert dict(retried.headers)["__dlq.errors.host"] == b"upstream"
+
+
+def test_the_zeros_of_a_commit_tell_the_presence():
+    texts = json.loads((Path(__file__).parent / "workers-1/commits.json").read_text())
+    holdups = [
+        Holdup(0, "", Presence.LEFT),
+        Holdup(0, "", Presence.WORKING),
+        Holdup(10, "it failed", Presence.WORKING),
+        Holdup(0, "", Presence.LONG_JOB),
+        Holdup(2, "it failed", Presence.HANGING),
+    ]
+    assert list(map(Holdup.parse, texts)) == holdups
+    assert list(map(str, holdups)) == texts  # Release 0.5.0 reads no other form.
