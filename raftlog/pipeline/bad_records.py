@@ -42,6 +42,7 @@ class BadTable:
     mark: Mark
     is_wrong: bool = False  # See `BadRecords.wrong`.
     repair_mode: RepairMode = None
+    source: str = ""  # The topic that the records came from.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,6 +56,7 @@ class BadRecords(Problem):
     # plain command the exit status 1.
     wrong: SortedOffsets = field(compare=False, repr=False)
     repair_mode: RepairMode = None
+    source: str = ""
 
     @property
     def is_wrong(self) -> bool:
@@ -90,7 +92,7 @@ def bad_tables_in(
     problems: Iterable[Problem], redact: Callable[[str], str]
 ) -> tuple[BadTable, ...]:
     return tuple(
-        BadTable(redact(each.subject), each.mark, each.is_wrong, each.repair_mode)
+        BadTable(redact(each.subject), each.mark, each.is_wrong, each.repair_mode, each.source)
         for each in problems
         if isinstance(each, BadRecords)
     )

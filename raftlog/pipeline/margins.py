@@ -49,7 +49,9 @@ def _with_pause(mirror: JobStatus, own: JobEvidence, now_ms: int) -> JobStatus:
     if mirror.state in LIVE_STATES or mirror.retention_left_s is None:
         return mirror
     is_promoted = mirror.links and not own.topic_links
-    may_be_finished = mirror.state == "ended" and mirror.run.is_unnamed  # As after a single copy.
+    # A plain command may have made a single copy. The cluster of a runner sees no promotion.
+    is_elsewhere = mirror.run.cluster is not None
+    may_be_finished = mirror.state == "ended" and (mirror.run.is_unnamed or is_elsewhere)
     if is_promoted or may_be_finished:
         return replace(mirror, retention_left_s=None)
     return replace(mirror, lag_s=max(now_ms - mirror.reported_ms, 0) / 1000)

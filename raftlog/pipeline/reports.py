@@ -64,8 +64,10 @@ class Run:
     cluster: str | None = None
     topics: tuple[str, ...] = ()
     waits: tuple[Wait, ...] | None = None  # None if the runtime has not looked.
-    busy_sources: tuple[str, ...] = ()  # See `WorkReport` for these two.
+    busy_sources: tuple[str, ...] = ()  # See `WorkReport` for these three.
     ended_sources: tuple[str, ...] = ()
+    uncounted_sources: tuple[str, ...] = ()
+    failing_s: Seconds = 0  # For how long it has retried without any progress.
     bad_tables: tuple[BadTable, ...] = ()
     dismissals_end: int = 0  # The job has applied the dismissals before this offset of its topic.
 
@@ -158,6 +160,29 @@ def with_failure(job: JobStatus, state: JobState, failure: Problem, *, now_ms: i
     )
 
 
+def continued(job: JobStatus, last: JobStatus) -> JobStatus:
+    """Take from the last report what the work has not found again: links and bad records."""
+    if (last.kind, last.destination) != (job.kind, job.destination):
+        return job
+    own = job.run.bad_tables
+    found = {each.source for each in own}
+    tables = tuple(
+        each
+        for each in last.run.bad_tables
+        if each.source not in found
+        if not job.links or each.source in job.run.uncounted_sources
+    )
+    job = replace(job, links=job.links or last.links)
+    if not tables:
+        return job
+    # Readers must apply each dismissal that either report has not.
+    end = min(each.run.dismissals_end for each in (job, last) if each.run.bad_tables)
+    run = replace(job.run, bad_tables=own + tables, dismissals_end=end)
+    kept = {(Cause.BAD_RECORDS, each.subject) for each in tables}
+    problems = (each for each in last.problems if (each.code, each.subject) in kept)
+    return with_problems(replace(job, run=run), problems)
+
+
 def without_details(job: JobStatus, *, keeps_failure: bool = False) -> JobStatus:
     """Keep only the codes of the problems, because texts can name topics and quote records.
 
@@ -192,8 +217,10 @@ def notes_of(job: JobStatus) -> list[str]:
 
 
 def level_of(job: JobStatus, problem: Problem) -> Level:
-    """An error is only a warning while the whole job retries it."""
+    """An error is only a warning while the whole job retries it, and no data may be overdue."""
     form = form_of(problem)
-    if form is Form.DIFFERENCE or (form is Form.FAILURE and job.state != "retrying"):
+    is_overdue = job.lag_records != 0 and job.run.failing_s > job.run.interval_s + STUCK_AFTER_S
+    may_pass = job.state == "retrying" and not is_overdue
+    if form is Form.DIFFERENCE or (form is Form.FAILURE and not may_pass):
         return Level.PROBLEM
     return CAUSES[problem.code].level

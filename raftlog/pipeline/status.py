@@ -37,9 +37,9 @@ from raftlog.text.passwords import without_passwords
 from .dismissals import without_dismissed
 from .earlier_reports import earlier_alerts, earlier_problems
 from .links import Destination, Difference, Link
-from .own_topics import ensure_topic, has_topic, records_in
+from .own_topics import BATCH_BYTES_MAX, ensure_topic, has_topic, records_in
 from .problems import Cause, Form, Problem, differences_in, explains_state, form_of
-from .reports import LIVE_STATES, JobState, JobStatus, Run, with_problems
+from .reports import LIVE_STATES, JobState, JobStatus, Run, continued
 
 T = TypeVar("T")
 
@@ -50,6 +50,7 @@ DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the top
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
 LIMITS: Final = FetchLimits(256 * 1024, 8 * 1024 * 1024)
 LINKS_BYTES_MAX: Final = 500_000  # A report must fit into a record.
+REPORT_BYTES_MAX: Final = BATCH_BYTES_MAX - 1024  # No release decompresses a larger batch.
 PLAIN_BYTES_MAX: Final = 4096  # A longer report is compressed.
 UNKNOWN: Final = "unknown"
 WRONG_CLOCK: Final = "its report is from the future: this machine's or a broker's clock is wrong"
@@ -76,7 +77,7 @@ class StatusWriter:
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
         self._partition: PartitionClient | None = None
-        self._stored: JobStatus | None = None
+        self._last: JobStatus | None = None
 
     def write(self, status: JobStatus, *, keeps_links: bool = False) -> None:
         """Append a report, and complete its links unless it `keeps_links`. Raises ClientError."""
@@ -86,29 +87,23 @@ class StatusWriter:
         if partition is None or partition.name.topic != job_topic(status.name):
             ensure_job_topic(self._brokers, status.name)
             partition = PartitionClient(self._brokers, TopicPartition(job_topic(status.name), 0))
-        if keeps_links:
-            value = encode(status)
-        elif status.links:
-            value = encode(replace(status, links=self._links_of(status)))
-        else:
-            value = encode(self._continued(status))
+        if not keeps_links:
+            status = self._completed(status)
+        self._last = status
+        value = encode(status)
         compression = Compression.GZIP if len(value) > PLAIN_BYTES_MAX else Compression.NONE
         partition.write([Record(0, status.reported_ms, KEY, value)], compression)
         self._partition = partition
 
-    def _continued(self, status: JobStatus) -> JobStatus:
-        """Work that has not started keeps the links and the bad records of its last report."""
-        last = self._stored = self._stored or read_status(self._brokers, status.name)
-        if (last.kind, last.destination) != (status.kind, status.destination):
-            return status
-        status = replace(status, links=last.links)
-        if not last.run.bad_tables or status.run.bad_tables:
-            return status
-        run = replace(
-            status.run, bad_tables=last.run.bad_tables, dismissals_end=last.run.dismissals_end
-        )
-        bad_records = (each for each in last.problems if each.code is Cause.BAD_RECORDS)
-        return with_problems(replace(status, run=run), bad_records)
+    def _completed(self, status: JobStatus) -> JobStatus:
+        if status.links:
+            status = replace(status, links=self._links_of(status))
+            if not status.run.uncounted_sources:
+                return status
+        last = self._last
+        if last is None or last.name != status.name:
+            last = read_status(self._brokers, status.name)
+        return continued(status, last)
 
     def _links_of(self, status: JobStatus) -> tuple[Link, ...]:
         """Return the links that fit into a report."""
@@ -196,7 +191,26 @@ def encode(status: JobStatus) -> bytes:
     del fields["name"], fields["reported_ms"], fields["health"]
     if status.state == "differs":
         fields |= {"state": "retrying", "differs": True}
-    return json.dumps({"version": VERSION, **fields}).encode()
+    while True:
+        value = json.dumps({"version": VERSION, **fields}).encode()
+        if len(value) <= REPORT_BYTES_MAX or not _halve_largest_list(fields):
+            return value
+
+
+def _halve_largest_list(fields: dict[str, Any]) -> bool:
+    """Shorten a report. Return False if that is impossible: each list keeps its first item."""
+    places = [
+        (parent, name)
+        for parent in (fields, fields["run"])
+        for name, items in parent.items()
+        if isinstance(items, tuple) and len(items) > 1
+    ]
+    if not places:
+        return False
+    sizes = [len(json.dumps(parent[name])) for parent, name in places]
+    parent, name = places[sizes.index(max(sizes))]
+    parent[name] = parent[name][: len(parent[name]) // 2]
+    return True
 
 
 def decode(name: str, record: Record) -> JobStatus | None:

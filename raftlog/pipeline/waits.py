@@ -31,6 +31,8 @@ class WaitWatch:
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
         self._clock = WaitClock()
+        # A sink has no offsets at the start of each attempt. That must not count as a move.
+        self._table_offsets: dict[str, Mapping[int, Offset]] = {}
 
     def observed(self, job: JobStatus) -> JobStatus:
         """Return the report with its waits, unless the cluster does not tell them."""
@@ -57,10 +59,14 @@ class WaitWatch:
 
     def _committed(self, job: JobStatus) -> dict[TopicPartition, Offset]:
         if job.kind == "sink":  # It commits into its tables. Its groups only have a copy.
-            return {
-                TopicPartition(link.source, partition): offset
+            self._table_offsets = {
+                link.source: link.offsets or self._table_offsets.get(link.source, {})
                 for link in job.links
-                for partition, offset in link.offsets.items()
+            }
+            return {
+                TopicPartition(topic, partition): offset
+                for topic, offsets in self._table_offsets.items()
+                for partition, offset in offsets.items()
             }
         return {
             key: commit.offset

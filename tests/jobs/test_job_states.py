@@ -74,6 +74,23 @@ def test_a_new_attempt_is_healthy_only_after_progress() -> None:
     assert health.state(now_s=3) == ("running", "disk full")
 
 
+def test_only_progress_ends_a_series_of_failures() -> None:
+    health = Health(now_s=0)
+    health.note_failure(FULL, now_s=10)
+    health.note_report(WorkReport(failure=FULL), now_s=20)
+    assert health.failing_s(now_s=30) == 20
+    health.note_report(WorkReport(copied_count=1, failure=FULL), now_s=40)
+    assert health.failing_s(now_s=41) == 1
+
+
+def test_staging_before_each_failure_is_no_progress() -> None:
+    health = Health(now_s=0)
+    for now_s in range(0, 200, 10):
+        health.note_report(WorkReport(staged_count=1), now_s=now_s)
+        health.note_failure(FULL, now_s=now_s + 1)
+    assert health.failing_s(now_s=200) == 190
+
+
 def test_a_difference_outlasts_a_failure_and_the_end() -> None:
     health = Health(now_s=0)
     health.note_report(WorkReport(problems=(DIFFERS,)), now_s=0)

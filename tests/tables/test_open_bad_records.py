@@ -6,12 +6,15 @@ import json
 import shlex
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from raftlog import Admin, Record
 from raftlog.jobs.runtime.runner import Reporter
+from raftlog.jobs.runtime.work import Stopped
 from raftlog.jobs.sink.bad_records import errors_table
+from raftlog.jobs.sink.sink import Sink
 from raftlog.pipeline.bad_records import BadRecords
 from raftlog.pipeline.problems import Cause
 from tests.in_process import run_here
@@ -78,6 +81,9 @@ def test_a_job_need_not_read_its_dismissals(
     lake.sink(name, *options)
     admin.produce(name, [Record("{", key="a")])
     lake.sink(name, *options)
+    with monkeypatch.context() as early_stop:  # It reports, but has not read its tables.
+        early_stop.setattr(Sink, "_load", Mock(side_effect=Stopped))
+        lake.refusal(name, *options, status=130)
     assert dismiss(name) == 1
     lake.sink(name, *options)
     assert open_count(admin, name) == 0

@@ -32,9 +32,10 @@ class Health:
         self._reported_s = now_s
         self._progress_s = now_s
         self._staged_s = -math.inf
+        self._stages_in_vain = False  # True if a retry has staged records, and failed again.
         self._last_failure: Problem | None = None
         self.failed_s: float | None = None  # When the last failure was noted.
-        self._is_failing = False
+        self._failing_since_s: float | None = None  # None unless it is failing.
         self._has_ended = False
 
     @property
@@ -45,15 +46,13 @@ class Health:
         has_delivered = report.copied_count > self._report.copied_count
         if has_delivered or report.lag_records == 0 or report.is_idle:
             self._progress_s = now_s
-            self._is_failing = False
-        elif report.staged_count > self._report.staged_count:
+            self._failing_since_s = None
+            self._stages_in_vain = False
+        if report.staged_count > self._report.staged_count and not self._stages_in_vain:
             self._progress_s = now_s
-        if report.staged_count > self._report.staged_count:
             self._staged_s = now_s
         if report.failure is not None:
-            self._last_failure = report.failure
-            self.failed_s = now_s
-            self._is_failing = True
+            self._fail(report.failure, now_s)
         if report.retained_wal_bytes is not None:
             self.retained_wal_bytes = report.retained_wal_bytes
         self.links = report.links or self.links
@@ -66,18 +65,31 @@ class Health:
 
     def note_failure(self, failure: Problem, *, now_s: float) -> None:
         """An attempt has failed. The next one counts its records from zero."""
+        if self._failing_since_s is not None and self._staged_s > self._failing_since_s:
+            self._stages_in_vain = True
         self._report = self._lasting()
         self._reported_s = now_s
+        self._fail(failure, now_s)
+
+    def _fail(self, failure: Problem, now_s: float) -> None:
         self._last_failure = failure
         self.failed_s = now_s
-        self._is_failing = True
+        if self._failing_since_s is None:
+            self._failing_since_s = now_s
+
+    def failing_s(self, *, now_s: float) -> float:
+        """Return for how long the work has failed without any progress."""
+        since_s = self._failing_since_s
+        return 0 if since_s is None else max(now_s - max(since_s, self._progress_s), 0)
 
     def note_loss(self, error: str) -> None:
         # The error may only sum up the losses that the work has reported.
         problems = self._report.problems
         if error not in self._report.losses:
             problems = (Problem(Cause.POSSIBLE_LOSS, detail=error), *problems)
-        self._report = WorkReport(problems=problems)
+        self._report = WorkReport(
+            problems=problems, uncounted_sources=self._report.uncounted_sources
+        )
 
     def note_end(self) -> None:
         self._report = self._lasting()
@@ -87,7 +99,10 @@ class Health:
         """Return the part of the last report that stays true after the work has ended."""
         last = self._report
         return WorkReport(
-            problems=last.problems, notes=last.notes, ended_sources=last.ended_sources
+            problems=last.problems,
+            notes=last.notes,
+            ended_sources=last.ended_sources,
+            uncounted_sources=last.uncounted_sources,
         )
 
     def state(self, *, now_s: float) -> tuple[JobState, str | None]:
@@ -99,7 +114,7 @@ class Health:
             return "ended", self._last_error
         if (silent_s := now_s - self._reported_s) > STUCK_AFTER_S:
             return "stuck", f"the work has not responded for {duration_text(silent_s)}"
-        if self._is_failing:
+        if self._failing_since_s is not None:
             return "retrying", self._last_error
         if (stalled_s := now_s - self._progress_s) > STUCK_AFTER_S:
             return "stuck", f"no record was delivered for {duration_text(stalled_s)}"

@@ -84,7 +84,7 @@ class _PlainReporter(Reporter):
     def note(self, report: WorkReport) -> None:
         self._observed.note(report)
         knows_lag = report.lag_records is not None or report.lag_s is not None
-        has_result = report.copied_count or report.staged_count or report.losses
+        has_result = report.copied_count or report.losses
         if self._task.name or has_result or (knows_lag and report.failure is None):
             self._has_worked = True
         self._has_failed |= report.failure is not None

@@ -18,7 +18,13 @@ from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
-from raftlog.pipeline.reports import LIVE_STATES, JobStatus, with_failure, without_details
+from raftlog.pipeline.reports import (
+    LIVE_STATES,
+    JobStatus,
+    continued,
+    with_failure,
+    without_details,
+)
 from raftlog.pipeline.status import REPORT_INTERVAL_S, StatusWriter, stored_status
 from raftlog.system.clocks import monotonic_s
 
@@ -105,6 +111,7 @@ class Relay:
             topics=topics,
             busy_sources=(),
             ended_sources=(),
+            uncounted_sources=(),
             bad_tables=(),
         )
         return replace(status, links=(), destination=None, target=None, query=None, run=run)
@@ -126,7 +133,7 @@ class Relay:
 
 def _continued(last: JobStatus, status: JobStatus) -> JobStatus:
     if not status.problems:
-        return replace(status, links=last.links)
+        return continued(status, last)
     # The bad records stay in the report, and a dismissal needs their marks.
     run = replace(
         status.run, bad_tables=last.run.bad_tables, dismissals_end=last.run.dismissals_end

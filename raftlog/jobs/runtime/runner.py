@@ -356,6 +356,8 @@ class Reporter:
                 shares_target=self._task.shares_target,
                 busy_sources=report.busy_sources,
                 ended_sources=report.ended_sources,
+                uncounted_sources=report.uncounted_sources,
+                failing_s=worker.health.failing_s(now_s=time.monotonic()),
                 bad_tables=bad_tables_in(problems[:PROBLEMS_MAX], self._public),
                 dismissals_end=dismissals_end,
             ),
@@ -388,6 +390,10 @@ def _tables_of(status: JobStatus) -> list[str]:
     return list(dict.fromkeys(each.table for each in status.differences))
 
 
-def _gist(status: JobStatus) -> tuple[JobState, bool, list[str]]:
-    """Return what is worth an early report: the state, whether the lag is known, what differs."""
-    return status.state, status.lag_s is None, _tables_of(status)
+def _gist(status: JobStatus) -> tuple[JobState, bool, set[tuple[Cause, str]]]:
+    """Return what is worth an early report: the state, whether the lag is known, the problems."""
+    return (
+        status.state,
+        status.lag_s is None,
+        {(each.code, each.subject) for each in status.problems},
+    )

@@ -63,11 +63,13 @@ class WorkReport:
     problems: tuple[Problem, ...] = ()
     notes: tuple[str, ...] = ()  # What is worth knowing, but needs no action.
     links: tuple[Link, ...] = ()  # Also those of parts that have stopped.
-    staged_count: int = 0  # The records that wait on the disk for one large commit.
+    staged_count: int = 0  # It grows with the work for one large commit, such as staged records.
     # These explain why a position does not move. A busy source waits for its turn, or for a large
     # commit, so the job's health is unknown. An ended one has only records that nobody needs.
     busy_sources: tuple[str, ...] = ()
     ended_sources: tuple[str, ...] = ()
+    # It has not counted the bad records from these yet, so those of the last status stay open.
+    uncounted_sources: tuple[str, ...] = ()
 
     @property
     def error(self) -> str | None:

@@ -41,6 +41,7 @@ class OpenRecords:
 
     def __init__(self, output: Output, unresolved: UnresolvedRecords | None) -> None:
         self.problem: BadRecords | None = None
+        self.is_counted = False  # True once `problem` includes the records of earlier runs.
         self._output = output
         self._unresolved = unresolved
         self._own: Arrays = {}
@@ -70,8 +71,9 @@ class OpenRecords:
         """Call it after `UnresolvedRecords.update`. Raises Unreachable."""
         output = self._output
         known = (output.cursor.topic_id, output.bad_count, output.removed_count)
-        # The user may have deleted records.
-        is_due = self.problem is not None and time.monotonic() >= self._reload_due_s
+        # The user may have deleted records, or made their table readable again.
+        may_change = self.problem is not None or not self.is_counted
+        is_due = may_change and time.monotonic() >= self._reload_due_s
         if known != self._known or is_due:
             self._reload()
             self._known = known
@@ -85,6 +87,7 @@ class OpenRecords:
         try:
             parts = errors.tables(COLUMNS) if errors.state else ()
             self._add(parts, replaces=True)
+            self.is_counted = True
         except Unreachable:
             raise
         except ClientError as error:  # That is no reason to hold back the good records.
@@ -128,6 +131,7 @@ class OpenRecords:
             unresolved=found,
             wrong=events,
             repair_mode=self._repair_mode(),
+            source=output.cursor.topic.name,
         )
 
     def _detail(self, found: Arrays) -> str:

@@ -65,6 +65,7 @@ class Progress:
         problems: Iterable[Problem],
         *,
         has_source_ended: bool = False,
+        has_counted_bad: bool = True,
     ) -> None:
         now_s = time.monotonic()
         self._due_s = now_s + REPORT_INTERVAL_S
@@ -83,6 +84,7 @@ class Progress:
                 notes=tuple(notes),
                 problems=tuple(problems),
                 ended_sources=(self.link.source,) if has_source_ended else (),
+                uncounted_sources=() if has_counted_bad else (self.link.source,),
                 links=(self.link,),
             )
         )

@@ -342,12 +342,14 @@ class Sink:
             else None
         )
         has_ended = self._copy is not None and self._copy.has_ended
+        has_no_table = self.output.is_loaded and store.state is None
         progress.report(
             store.state,
             0 if lag and has_ended else lag,
             self._copy.warnings() if self._copy else (),
             self._problems(),
             has_source_ended=has_ended,
+            has_counted_bad=self._bad.is_counted or has_no_table,
         )
 
     def _problems(self) -> Iterator[Problem]:

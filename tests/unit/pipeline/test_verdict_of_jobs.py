@@ -10,11 +10,21 @@ from typing import Any
 import pytest
 
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.bad_records import BadTable, Mark
 from raftlog.pipeline.evidence import Evidence, JobEvidence, Reading
 from raftlog.pipeline.links import Difference, Link
+from raftlog.pipeline.own_topics import BATCH_BYTES_MAX
 from raftlog.pipeline.positions import Backlog, Position, Source
 from raftlog.pipeline.problems import CAUSES, Cause, Problem
-from raftlog.pipeline.reports import LIVE_STATES, STUCK_AFTER_S, JobStatus, Run, Wait, with_problems
+from raftlog.pipeline.reports import (
+    LIVE_STATES,
+    STUCK_AFTER_S,
+    JobStatus,
+    Run,
+    Wait,
+    continued,
+    with_problems,
+)
 from raftlog.pipeline.status import DEAD_AFTER_S, KEY, as_seen_at, decode, encode
 from raftlog.pipeline.verdict import verdict
 from raftlog.pipeline.waits import WAITS_MAX, WaitClock
@@ -128,6 +138,34 @@ def test_silence_replaces_a_failure_but_no_bad_records(sign: int, cause: Cause) 
     job = report(state="retrying", reported_ms=NOW_MS - sign * int(DEAD_AFTER_S + 1) * 1000)
     job = with_problems(job, [Problem(Cause.UNREACHABLE), Problem(Cause.BAD_RECORDS, "totals")])
     assert codes(judged(as_seen_at(job, now_ms=NOW_MS))) == [cause, Cause.BAD_RECORDS]
+
+
+@pytest.mark.parametrize(
+    ("failing_s", "lag", "health"),
+    [(1, None, "warning"), (LATE_S, None, "problem"), (LATE_S, 0, "warning")],
+)
+def test_a_lasting_error_is_a_problem(failing_s: float, lag: int | None, health: str) -> None:
+    job = report(kind="capture", state="retrying", lag_records=lag, run=Run(failing_s=failing_s))
+    (found,) = verdict(Evidence(now_ms=NOW_MS, jobs=[JobEvidence(job)]))
+    assert found.health == health
+
+
+def test_a_runners_cluster_has_no_margin_for_an_ended_mirror() -> None:
+    job = report(kind="mirror", state="ended", links=(), retention_left_s=0, run=Run(cluster="b"))
+    (found,) = verdict(Evidence(now_ms=NOW_MS, jobs=[JobEvidence(job)]))
+    assert (found.health, found.retention_left_s) == ("idle", None)
+
+
+def test_bad_records_stay_open_until_their_table_is_counted_again() -> None:
+    def with_bad(sources: str, **fields: Any) -> JobStatus:
+        tables = tuple(BadTable(each, Mark(each, {0: 1}, 1), source=each) for each in sources)
+        problems = [Problem(Cause.BAD_RECORDS, each) for each in sources]
+        return with_problems(report(run=Run(bad_tables=tables, **fields)), problems)
+
+    last = with_bad("abc", dismissals_end=5)
+    job = continued(with_bad("a", uncounted_sources=("a", "b"), dismissals_end=9), last)
+    assert (job, job.run.dismissals_end) == (with_bad("ab"), 5)
+    assert continued(report(links=()), last) == last
 
 
 def test_an_ended_job_shows_what_waits() -> None:
@@ -270,6 +308,13 @@ def test_all_codes_and_fields_survive_storing() -> None:
     )
     job = with_problems(report(run=run, last_error_ms=7), problems)
     assert asdict(decoded(stored(job))) == asdict(job)
+
+
+def test_a_huge_report_stays_readable_and_unhealthy() -> None:
+    problems = [Problem(Cause.DIFFERS, f"{'ö' * 200}{number}", "why") for number in range(500)]
+    job = with_problems(report(), problems)
+    assert len(encode(job)) < BATCH_BYTES_MAX
+    assert judged(decoded(stored(job))).health == "problem"
 
 
 def test_a_stored_health_is_ignored() -> None:

@@ -57,7 +57,7 @@ class _Table:
         self.place = topic  # Until its table is known.
         self.link = link
         self.sink: Sink | None = None
-        self.report = WorkReport()
+        self.report = WorkReport(uncounted_sources=(topic,))
         self.reported_s = time.monotonic()
         self.has_turn = False
         self.is_running = False  # False while its turn waits for a thread.
@@ -294,6 +294,9 @@ class PatternSink:
             links=tuple(table.link for table in tables if table.link),
             busy_sources=tuple(table.topic for table in tables if table.is_busy(now_s)),
             ended_sources=tuple(each for table in tables for each in table.report.ended_sources),
+            uncounted_sources=tuple(
+                each for table in tables for each in table.report.uncounted_sources
+            ),
         )
 
     def _first_error(self) -> Problem | None:
@@ -376,7 +379,9 @@ class PatternSink:
             self._warn(f"{table.topic}: {error}; {then}, and the other tables continue")
         table.copied_count += table.report.copied_count
         table.report = WorkReport(
-            problems=table.report.problems, ended_sources=table.report.ended_sources
+            problems=table.report.problems,
+            ended_sources=table.report.ended_sources,
+            uncounted_sources=table.report.uncounted_sources,
         )
         table.sink = None
         table.failure = explained(error, topic=table.topic)
