@@ -11,6 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from typing import Final
 
 import numpy as np
@@ -26,6 +27,7 @@ from raftlog.jobs.runtime.work import (
     Stopped,
     WorkReport,
 )
+from raftlog.pipeline.bad_records import BadRecords
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
@@ -94,6 +96,7 @@ class ContinuousQuery:
         self._goal: Offsets = {}  # It reads to the end of these. `until_end` keeps the first.
         self._goal_ms = 0  # The source had these offsets at this time, or a little later.
         self._read_count = 0
+        self._redone_count = 0  # The commits of windows that were computed again.
         self._lag: int | None = None
         self._done_s: float | None = None  # All that the source had then is committed.
         self._retries = Retries(until_end=options.until_end)
@@ -157,7 +160,11 @@ class ContinuousQuery:
 
     def _report(self) -> WorkReport:
         target = self._options.target
-        problems = list(self._output.problems)
+        source = self._query.topic if target else ""
+        problems: list[Problem] = [
+            replace(each, source=source) if isinstance(each, BadRecords) else each
+            for each in self._output.problems
+        ]
         reasons = list(self._lookups.problems) if self._lookups else []
         if self._view and self._view.problem:
             reasons.append(self._view.problem)
@@ -170,7 +177,15 @@ class ContinuousQuery:
             failure=self._retries.failure,
             problems=tuple(problems),
             links=self._links(target) if target else (),
+            staged_count=self._prepared_count(),
+            uncounted_sources=(source,) if self._lag is None else (),
         )
+
+    def _prepared_count(self) -> int:
+        """Measure the work of a start, which may take long and moves no offset."""
+        if self._done_s is not None or self._lookups is None or self._retries.failure:
+            return 0
+        return self._redone_count + sum(table.read_count for table in self._lookups.tables)
 
     def _links(self, target: str) -> tuple[Link, ...]:
         """A stream's lookups have no offsets in the group."""
@@ -315,6 +330,7 @@ class ContinuousQuery:
 
     def _commit_redone(self, next_ms: int | None) -> None:
         self._position = self._position.with_facts(redo_ms=next_ms)
+        self._redone_count += 1
         topic = self._find()
         self._step(topic, {number: each[:0] for number, each in self._unread(topic).items()})
         self._retries.note_progress()
