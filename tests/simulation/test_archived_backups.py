@@ -402,9 +402,11 @@ async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_ke
     await until_backed_up(scene)
     scene.store.set_fault(StoreFault.DOWN)
     await put(scene, b"0", None)
-    while not scene.log().purge_count:
-        await scene.write(3, key=b"other")
-        await asyncio.sleep(1)
+    # A renewal that fails keeps the tombstone for this many intervals.
+    with mock.patch.object(copying, "RENEWAL_INTERVALS", 10):
+        while not scene.log().purge_count:
+            await scene.write(3, key=b"other")
+            await asyncio.sleep(1)
     scene.store.set_fault(None)
     await until_backed_up(scene)
     assert (await restored(scene))[0] == scene.written[1]

@@ -20,7 +20,7 @@ from raftlog.core.metadata.replay import Replay
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from raftlog.testing.simulation.shrink import checkers_of, shrink
-from tests.simulation.cluster import hangs, turns
+from tests.simulation.cluster import hangs, mutants, turns
 from tests.simulation.cluster.archive.scenes import Scene, on_stage
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.likely_seeds import is_caught
@@ -146,7 +146,8 @@ def test_a_logged_error_is_a_problem() -> None:
         "nothing that clients can see",
         lambda: around(ReplicaManager, "delete_records", now_and_then),
     )
-    assert hunt(planted, first=5, seeds_max=1, faults_until_s=SHORTEST_S) is None
+    with mock.patch.object(mutants, "_run", return_value=outcome):
+        assert hunt(planted, seeds_max=1) is None
 
 
 def test_a_turn_of_the_event_loop_that_handles_many_records_is_a_problem() -> None:

@@ -15,6 +15,7 @@ from tests.simulation.cluster.overload_runs import (
     StarvedRun,
     StuckQuorumRun,
 )
+from tests.simulation.cluster.simulate import ending_at_first_problem
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -59,6 +60,7 @@ def test_a_hung_voter_is_excused_only_without_a_majority() -> None:
 @pytest.mark.parametrize("name", CAUGHT_BY)
 @pytest.mark.halved
 def test_a_planted_bug_is_caught(name: str) -> None:
-    caught = hunt(MUTANTS[name], seeds_max=1)
+    with ending_at_first_problem(CAUGHT_BY[name]):
+        caught = hunt(MUTANTS[name], seeds_max=1)
     assert caught is not None
     assert CAUGHT_BY[name] in caught.checkers

@@ -949,7 +949,10 @@ def test_a_gap_that_all_replicas_have_is_no_loss(
             if are_sources_late:
                 patch.setattr(ReplicaReads, "can_ask", lambda *_: False)
             await cluster.scrub(3)
-        await asyncio.sleep(600)
+        for _ in range(10):
+            await asyncio.sleep(60)  # Twice the longest backoff of a repair.
+            if not open_damage(cluster, 3):
+                break
         assert not open_damage(cluster, 3)
         await require_whole(cluster, COMPACTED)
 

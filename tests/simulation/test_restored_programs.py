@@ -23,7 +23,7 @@ from tests.simulation.cluster.planting import around
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
-SEEDS_MAX = 8
+HUNTED_SEEDS = (*range(2, 9), 1)  # Seed 1 is last, because it misses some of the bugs.
 
 
 @pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=1))
@@ -89,6 +89,4 @@ def test_a_planted_bug_is_caught(
     symptom: str,
 ) -> None:
     with planted():
-        assert any(
-            symptom in problem for seed in range(1, SEEDS_MAX + 1) for problem in simulate(seed)
-        )
+        assert any(symptom in problem for seed in HUNTED_SEEDS for problem in simulate(seed))

@@ -18,6 +18,7 @@ from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.history import Recorder
 from tests.simulation.cluster.machine_runs import run_machines
 from tests.simulation.cluster.mutants import MUTANTS
+from tests.simulation.cluster.simulate import ending_at_first_problem
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -38,7 +39,7 @@ def test_a_machine_fails_with_all_its_brokers_and_nothing_is_lost(seed: int) -> 
     ],
 )
 def test_a_planted_bug_is_caught(name: str, checker: str) -> None:
-    with MUTANTS[name].planted():
+    with MUTANTS[name].planted(), ending_at_first_problem(checker):
         assert any(checker in checkers_of(run_machines(seed)) for seed in range(1, 4))
 
 

@@ -150,8 +150,9 @@ def explain(shrunk: Shrunk) -> str:
     return "\n".join([*lines, *trace[-TRACE_LINES_MAX:]])
 
 
-def ending_at_first_problem() -> contextlib.AbstractContextManager[object]:
-    return mock.patch.object(Run, "ends_at_first_problem", True)
+def ending_at_first_problem(checker: str = "") -> contextlib.AbstractContextManager[object]:
+    """End each run at the first problem of this checker, by default of any."""
+    return mock.patch.object(Run, "ending_prefixes", (checker,))
 
 
 @contextlib.contextmanager
@@ -174,8 +175,9 @@ class Run:
 
     # The nodes get these besides the settings of the plan.
     settings: tuple[tuple[str, str], ...] = ()
-    # True in the hunt for a planted bug. A broken cluster would else run until its time limit.
-    ends_at_first_problem = False
+    # A problem that starts with one of these ends the run. The hunt for a planted bug sets them,
+    # because a broken cluster would run until its time limit.
+    ending_prefixes: tuple[str, ...] = ()
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -259,8 +261,9 @@ class Run:
         )
 
     def _can_end(self, watch: Watch) -> bool:
-        return self.ends_at_first_problem and any(
-            not problem.startswith(logged.CHECKER) for problem in self._problems(watch)
+        return any(
+            problem.startswith(self.ending_prefixes) and not problem.startswith(logged.CHECKER)
+            for problem in self._problems(watch)
         )
 
     @contextlib.contextmanager
