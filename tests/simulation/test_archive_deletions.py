@@ -295,7 +295,11 @@ async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(
     assert records_of(await backup_of(scene)) == scene.written
 
 
-@pytest.mark.parametrize("overlaps", [False, True], ids=["no overlap", "overlapping segments"])
+@pytest.mark.parametrize(
+    "overlaps",
+    [pytest.param(False, marks=pytest.mark.soak), True],
+    ids=["no overlap", "overlapping segments"],
+)
 @on_stage(3, replica_fetch_max_bytes=400)
 async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene, overlaps: bool) -> None:
     await scene.create(2, **PLAIN, segment_bytes=8000, follower_replication_throttled_replicas="*")

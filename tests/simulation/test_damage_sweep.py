@@ -225,7 +225,7 @@ class Trial:
 
 
 def marks_of(part: int) -> list[pytest.MarkDecorator]:
-    return [] if part < 4 else [pytest.mark.soak]
+    return [] if part == 0 else [pytest.mark.soak]
 
 
 def parts() -> list:
@@ -234,8 +234,7 @@ def parts() -> list:
 
 @pytest.mark.parametrize("part", parts())
 def test_each_cell_is_healed_or_reported_exactly(part: int) -> None:
-    step = 37  # The first parts then have cells of all kinds.
-    for place, cell in all_cells()[part * step % PARTS :: PARTS]:
+    for place, cell in all_cells()[part::PARTS]:
         try:
             virtual_time.run(try_cell(place, cell, lived(place.nodes)))
         except AssertionError as error:

@@ -42,7 +42,15 @@ CAUGHT_BY = {
 @pytest.mark.parametrize(
     "seed", [1, pytest.param(2, marks=pytest.mark.long)], ids=["default", "durable"]
 )
-@pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun, StarvedRun, CutOffLeaderRun, FloodedRun])
+@pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun])
+def test_the_cluster_copes_with_a_bad_disk(run: type[OverloadRun], seed: int) -> None:
+    assert not run.of_seed(seed).problems
+
+
+@pytest.mark.parametrize(
+    "seed", [1, pytest.param(2, marks=pytest.mark.soak)], ids=["default", "durable"]
+)
+@pytest.mark.parametrize("run", [StarvedRun, CutOffLeaderRun, FloodedRun])
 def test_the_cluster_copes(run: type[OverloadRun], seed: int) -> None:
     assert not run.of_seed(seed).problems
 

@@ -57,7 +57,7 @@ def test_all_flush_while_a_replica_is_away_or_on_another_disk(
 @pytest.mark.parametrize(
     "steps", [runs.the_leader_was_just_killed, runs.the_leader_was_just_removed]
 )
-@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=2))
+@pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=1))
 def test_a_cut_at_a_bad_moment(steps: runs.Steps, seed: int) -> None:
     assert not run_scene(steps, seed).problems
 

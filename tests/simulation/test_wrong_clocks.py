@@ -67,7 +67,9 @@ def test_a_planted_bug_is_caught(name: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("measure", [0.1, 0.9], ids=["behind", "ahead"])
+@pytest.mark.parametrize(
+    "measure", [pytest.param(0.1, marks=pytest.mark.soak), 0.9], ids=["behind", "ahead"]
+)
 def test_wrong_clocks_beside_all_clients(measure: float) -> None:
     faults = (
         Fault(1.0, "wrong clock at a start", 5.0, (1,), measure),

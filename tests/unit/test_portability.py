@@ -95,11 +95,16 @@ def test_the_plain_installation_has_wheels(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    "names",
+    [("google-crc32c",), pytest.param(BUILT_WITHOUT_COMPILER, marks=pytest.mark.soak)],
+    ids=["one", "all"],
+)
 def test_the_other_packages_are_built_without_a_compiler(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    names: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CC", str(tmp_path / "missing"))
-    wanted = [requirements()[name] for name in BUILT_WITHOUT_COMPILER]
+    wanted = [requirements()[name] for name in names]
     from_source = [
         "--use-pep517",
         "--no-cache-dir",

@@ -440,13 +440,13 @@ def applied(image: MetadataImage, batch: CommittedBatch) -> tuple[MetadataImage,
     )
 
 
-@pytest.mark.parametrize("seed", seeds(40, short=5))
+@pytest.mark.parametrize("seed", seeds(40, short=5, long=10))
 def test_random_history(seed: int) -> None:
     world = run(simulate(seed))
     assert world.image.offset > 50, f"seed {seed}"
 
 
-@pytest.mark.parametrize("seed", seeds(100, 110, short=5))
+@pytest.mark.parametrize("seed", seeds(100, 110, short=5, long=5))
 def test_random_history_in_small_entries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Decisions larger than an entry use metadata transactions.
 

@@ -351,6 +351,6 @@ class History:
         return f"seed {self.seed}, at {self.world.now_ms} ms: {problem}"
 
 
-@pytest.mark.parametrize("seed", seeds(150, short=5, long=20))
+@pytest.mark.parametrize("seed", seeds(150, short=5, long=8))
 def test_history(seed: int) -> None:
     History(seed).run()

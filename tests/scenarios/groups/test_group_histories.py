@@ -262,6 +262,6 @@ class History:
         return f"seed {self.seed}, at {self.world.now_ms} ms: {problem}"
 
 
-@pytest.mark.parametrize("seed", seeds(150, short=15))
+@pytest.mark.parametrize("seed", seeds(150, short=15, long=40))
 def test_history(seed: int) -> None:
     History(seed).run()

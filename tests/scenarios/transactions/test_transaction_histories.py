@@ -184,7 +184,7 @@ class History:
             )
 
 
-@pytest.mark.parametrize("seed", seeds(100, short=10))
+@pytest.mark.parametrize("seed", seeds(100, short=10, long=25))
 @pytest.mark.halved
 def test_history(seed: int) -> None:
     history = History(seed)

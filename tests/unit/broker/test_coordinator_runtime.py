@@ -508,7 +508,7 @@ class Tally:
     attempted: Counter[str] = dataclasses.field(default_factory=Counter)
 
 
-@pytest.mark.parametrize("seed", seeds(30, short=6))
+@pytest.mark.parametrize("seed", seeds(30, short=6, long=10))
 def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
     rng = random.Random(seed)
     tally = Tally()

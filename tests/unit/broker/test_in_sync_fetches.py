@@ -217,7 +217,7 @@ async def history(directory: Path, seed: int, *, is_fast: bool) -> tuple[list[An
 
 @needs_source
 @pytest.mark.parametrize(
-    "seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 7))]
+    "seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 7))]
 )
 def test_the_responses_and_logs_are_those_of_the_general_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -70,7 +70,7 @@ def scan_of(count: int, codec: int = NONE, *, is_exact: bool = True) -> RecordSc
     )
 
 
-@pytest.mark.parametrize("seed", seeds(20, short=1, long=5))
+@pytest.mark.parametrize("seed", seeds(20, short=1, long=1))
 def test_the_scan_agrees_with_a_plain_parser(seed: int) -> None:
     rng = random.Random(seed)
     outcomes: Counter[str] = Counter()

@@ -76,7 +76,7 @@ def add_snapshot(files: MemoryFiles, end_offset: int, epoch: int) -> str:
     return path
 
 
-@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.long)], ids="step={}".format)
+@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.soak)], ids="step={}".format)
 def test_each_flipped_bit_of_a_segment_or_snapshot_is_corrected(step: int) -> None:
     files = killed()
     for path in (SEGMENT, add_snapshot(files, 7, 1)):

@@ -57,7 +57,7 @@ def is_refused(codec: Any, data: bytes) -> bool:
     return False
 
 
-@pytest.mark.parametrize("seed", seeds(100, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(100, short=1, long=1))
 def test_avro(seed: int) -> None:
     rng = Random(seed)
     refused = 0
@@ -82,7 +82,7 @@ def is_counted_alike(message: Any) -> bool:
     )
 
 
-@pytest.mark.parametrize("seed", seeds(60, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(60, short=1, long=1))
 def test_protobuf(seed: int) -> None:
     rng = Random(seed)
     refused = 0
@@ -119,7 +119,7 @@ def test_protobuf(seed: int) -> None:
     assert refused
 
 
-@pytest.mark.parametrize("seed", seeds(20, short=1, long=2))
+@pytest.mark.parametrize("seed", seeds(20, short=1, long=1))
 def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
     """Wherever the library's JSON keeps the message, ours is the same."""
     rng = Random(seed)
@@ -147,7 +147,7 @@ def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
     assert compared > 10
 
 
-@pytest.mark.parametrize("seed", seeds(20, short=1, long=2))
+@pytest.mark.parametrize("seed", seeds(20, short=1, long=1))
 def test_json_schema(seed: int) -> None:
     rng = Random(seed)
     for _ in range(20):

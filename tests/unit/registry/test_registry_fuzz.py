@@ -321,10 +321,9 @@ def fuzz(cluster: Cluster, seed: int, count: int) -> Counter[int]:
     "seeds",
     [
         range(2),
-        pytest.param(range(2, 10), marks=pytest.mark.long),
-        pytest.param(range(10, 30), marks=pytest.mark.soak),
+        pytest.param(range(2, 30), marks=pytest.mark.soak),
     ],
-    ids=["few", "more", "many"],
+    ids=["few", "many"],
 )
 def test_random_requests(seeds: range) -> None:
     with Cluster(1) as cluster:

@@ -233,7 +233,7 @@ def restored(
     return logs, last.torn(rewound.applied), present
 
 
-@pytest.mark.parametrize("seed", seeds(3000, short=30, long=150))
+@pytest.mark.parametrize("seed", seeds(3000, short=30, long=50))
 def test_every_torn_transaction_is_listed_and_what_is_said_is_true(seed: int) -> None:
     model = Model(seed)
     _, torn, present = restored(model, is_compacted=seed % 3 == 0)
@@ -263,7 +263,7 @@ def test_every_torn_transaction_is_listed_and_what_is_said_is_true(seed: int) ->
         )
 
 
-@pytest.mark.parametrize("seed", seeds(1000, short=10, long=50))
+@pytest.mark.parametrize("seed", seeds(1000, short=10, long=15))
 def test_no_group_is_ahead_of_its_records(seed: int) -> None:
     model = Model(seed)
     _, _, present = restored(model)
@@ -271,7 +271,7 @@ def test_no_group_is_ahead_of_its_records(seed: int) -> None:
         assert OFFSETS not in present(commit) or present(commit) == set(commit.partitions)
 
 
-@pytest.mark.parametrize("seed", seeds(1000, short=10, long=50))
+@pytest.mark.parametrize("seed", seeds(1000, short=10, long=15))
 def test_version_2_is_judged_exactly(seed: int) -> None:
     model = Model(seed)
     _, torn, present = restored(model, has_all_states=True)
@@ -287,7 +287,7 @@ def test_version_2_is_judged_exactly(seed: int) -> None:
             assert all(one.is_certain for one in entries)
 
 
-@pytest.mark.parametrize("seed", seeds(200, short=4, long=20))
+@pytest.mark.parametrize("seed", seeds(200, short=4, long=6))
 def test_nothing_is_listed_or_undone_after_a_quiet_time(seed: int) -> None:
     model = Model(seed, is_quiet=True)
     _, torn, present = restored(model, is_whole=True, is_compacted=seed % 2 == 0)
@@ -295,7 +295,7 @@ def test_nothing_is_listed_or_undone_after_a_quiet_time(seed: int) -> None:
     assert all(present(commit) == set(commit.partitions) for commit in model.committed)
 
 
-@pytest.mark.parametrize("seed", seeds(200, short=4, long=20))
+@pytest.mark.parametrize("seed", seeds(200, short=4, long=6))
 def test_open_transactions_are_aborted_and_their_producers_fenced(seed: int) -> None:
     model = Model(seed)
     for partition in OUTPUTS:

@@ -71,7 +71,7 @@ async def fetch(log: Log, offset: int, end_offset: int, *, size_bytes_max: int) 
     return bytes(data)
 
 
-@pytest.mark.parametrize("seed", seeds(40, short=5))
+@pytest.mark.parametrize("seed", seeds(40, short=5, long=10))
 def test_every_read_below_the_end_has_a_record(seed: int) -> None:
     rng = random.Random(seed)
     log = compacted(rng, count=60)

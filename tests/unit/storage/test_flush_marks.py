@@ -47,7 +47,9 @@ from tests.simulation.cluster.flush_mark_runs import (
 )
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize(
+    "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(5, 20))]
+)
 def test_power_losses_between_appends_cuts_and_marks(seed: int) -> None:
     assert run_marks(seed)
 

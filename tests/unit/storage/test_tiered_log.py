@@ -165,7 +165,7 @@ async def extract_of(log: Log, start: int, end: int) -> UploadRange:
     )
 
 
-@pytest.mark.parametrize("seed", seeds(20, short=5))
+@pytest.mark.parametrize("seed", seeds(20, short=5, long=5))
 def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,7 +22,7 @@ from tests.unit.storage.storage_helpers import config_of
 NAME = ArchiveName("flights", uuid.UUID(int=7), 3)
 END = 40
 RECORD_BYTES = 10
-each_seed = pytest.mark.parametrize("seed", seeds(20, short=5))
+each_seed = pytest.mark.parametrize("seed", seeds(20, short=5, long=5))
 
 
 def starts_of(history: list[int], start: int, end: int) -> tuple[tuple[int, int], ...]:

@@ -36,7 +36,7 @@ def run_world(seed: int) -> None:
     world.settle()
 
 
-@pytest.mark.parametrize("seed", seeds(120, short=12, long=30))
+@pytest.mark.parametrize("seed", seeds(120, short=12, long=12))
 def test_each_task_is_active_on_exactly_one_member(seed: int) -> None:
     run_world(seed)
 

@@ -10,7 +10,7 @@ import typing
 import uuid
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from kio.serial.readers import read_unsigned_varint
 
@@ -18,6 +18,7 @@ from raftlog.core.metadata import records as r
 from raftlog.protocol.declarations import Layout, declared_fields
 from raftlog.protocol.primitives import read_uvarint, write_uvarint
 from raftlog.protocol.structures import without_none
+from tests.seeds import SEED
 
 TOPIC_ID = uuid.UUID("00112233-4455-6677-8899-aabbccddeeff")
 ONE = "00000000000000000000000000000001"
@@ -195,6 +196,7 @@ def test_round_trip(record: r.MetadataRecord) -> None:
 )
 @pytest.mark.seeded
 def test_every_version_is_read(cls: type[r.MetadataRecord], version: int) -> None:
+    @settings(max_examples=settings().max_examples if SEED else 15)
     @given(structures(cls, version))
     def check(record: r.MetadataRecord) -> None:
         out = bytearray((1, cls.api_key, version))

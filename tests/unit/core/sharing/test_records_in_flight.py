@@ -343,7 +343,7 @@ class Coordinator:
         ]
 
 
-@pytest.mark.parametrize("seed", seeds(300, short=60))
+@pytest.mark.parametrize("seed", seeds(300, short=60, long=60))
 def test_every_record_is_finished_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Random members, failing writes and new leaders: no record is with two members, and none comes
     again when it is finished.
