@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Generator
 from typing import Any
 from zlib import crc32
@@ -38,6 +39,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if is_among(item.nodeid, outside):
             item.add_marker(pytest.mark.outside_ci)
     leave_halves_to_soak(config, items)
+    leave_combinations_to_soak(items)
     if hasattr(config, "workerinput"):
         sort_for_workers(config, items)
 
@@ -47,18 +49,43 @@ def leave_halves_to_soak(config: pytest.Config, items: list[pytest.Item]) -> Non
 
     The function's name decides which. So with two versions or formats, CI still runs both.
     """
-    functions = grouped(
-        (item.nodeid.partition("[")[0], item)
-        for item in items
-        if item.get_closest_marker("halved") and not item.get_closest_marker("soak")
-    )
-    for name, cases in functions.items():
+    for name, cases in cases_by_function(items, "halved").items():
         if is_among(name, listed_tests(config.rootpath / SHORT)):
             continue
         if crc32(name.encode()) % 2:
             cases.reverse()
         for case in cases[: len(cases) // 2]:
             case.add_marker(pytest.mark.soak)
+
+
+def leave_combinations_to_soak(items: list[pytest.Item]) -> None:
+    """Keep enough cases of each `diagonal` function to use each value of each parameter."""
+    for cases in cases_by_function(items, "diagonal").values():
+        for case in further_combinations(cases):
+            case.add_marker(pytest.mark.soak)
+
+
+def further_combinations(cases: list[pytest.Item]) -> list[pytest.Item]:
+    """Pick the cases with the least used values until all values are used. Return the others."""
+    values_of = {case: list(map(repr, case.callspec.params.items())) for case in cases}
+    uses: Counter[str] = Counter()
+
+    def uses_of(case: pytest.Item) -> list[int]:
+        return [uses[value] for value in values_of[case]]
+
+    while with_new_value := [case for case in values_of if 0 in uses_of(case)]:
+        picked = min(with_new_value, key=lambda case: sum(uses_of(case)))
+        uses.update(values_of.pop(picked))
+    return list(values_of)
+
+
+def cases_by_function(items: list[pytest.Item], mark: str) -> dict[str, list[pytest.Item]]:
+    """Return the cases that have this mark and are not left to `--soak`."""
+    return grouped(
+        (item.nodeid.partition("[")[0], item)
+        for item in items
+        if item.get_closest_marker(mark) and not item.get_closest_marker("soak")
+    )
 
 
 def sort_for_workers(config: pytest.Config, items: list[pytest.Item]) -> None:

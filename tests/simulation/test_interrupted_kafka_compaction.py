@@ -80,6 +80,7 @@ async def check_records(scene: Scene, removed: set[int]) -> None:
         pytest.param(False, 0, id="crash, recovery point 0"),
     ],
 )
+@pytest.mark.diagonal
 @on_stage(**SETTINGS)
 async def test_readers_get_all_that_is_left(
     scene: Scene, removed: set[int], is_clean: bool, point: int

@@ -67,7 +67,7 @@ def test_a_selection_keeps_all_records(family: Family) -> None:
 @pytest.mark.parametrize("count_max", [8, pytest.param(None, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.halved
+@pytest.mark.diagonal
 def test_each_history_keeps_all_records(
     family: Family, history: Steps, count_max: int | None
 ) -> None:
