@@ -185,7 +185,6 @@ class History:
 
 
 @pytest.mark.parametrize("seed", seeds(100, short=10, long=25))
-@pytest.mark.halved
 def test_history(seed: int) -> None:
     history = History(seed)
     history.run()
