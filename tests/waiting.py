@@ -53,7 +53,7 @@ def eventually(
     pause_s = PAUSE_S_MIN
     while True:
         problem = None
-        began_cpu_s = time.thread_time()
+        began_cpu_s = _cpu_s()
         try:
             if found := condition():
                 return found
@@ -62,9 +62,15 @@ def eventually(
         if time.monotonic() > deadline_s:
             raise GaveUp(f"gave up after waiting {timeout_s:.0f} s for {what}") from problem
         # A condition that runs a command must leave the processor to the work that it waits for.
-        rest_s = REST_PER_CPU_S * (time.thread_time() - began_cpu_s)
+        rest_s = REST_PER_CPU_S * (_cpu_s() - began_cpu_s)
         time.sleep(max(pause_s, min(rest_s, REST_S_MAX)))
         pause_s = min(1.2 * pause_s, PAUSE_S_MAX)
+
+
+def _cpu_s() -> float:
+    """Return the CPU time of this thread, and of the child processes that have ended."""
+    times = os.times()
+    return time.thread_time() + times.children_user + times.children_system
 
 
 async def until(condition: Callable[[], Found]) -> Found:

@@ -205,12 +205,15 @@ class LocalCluster:
                         f"its log is {node.log}"
                     )
             return all(
-                len(self.metadata(node).brokers) >= wanted
-                for node in self.nodes.values()
-                if node.running
+                self._broker_count(node) >= wanted for node in self.nodes.values() if node.running
             )
 
         wait_until(ready, what=f"{wanted} brokers to be ready", timeout_s=timeout_s)
+
+    def _broker_count(self, node: Node) -> int:
+        without_topics = {"topics": [], "allow_auto_topic_creation": False}
+        with self.client(node) as client:
+            return len(client.request(METADATA, without_topics).brokers)
 
     def client(self, node: Node | None = None) -> WireClient:
         """Connect to this node, or to the first that responds. Raises Unreachable."""
