@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -45,6 +45,7 @@ from total_loss.compare import Comparison, Event, read_all
 HELD: Final = "held"
 # It is not tiered, because the transaction would then hold all moments back.
 QUIET_EXTRA_S: Final = 2.0
+PAUSE_S: Final = 0.5
 PROBLEMS_SHOWN: Final = 20
 SETTINGS: Final = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -102,7 +103,7 @@ class Run:
             return False
 
         try:
-            wait_until(is_ready, what=f"the {name} cluster", timeout_s=TIMEOUT_S)
+            _wait_for(is_ready, f"the {name} cluster")
             yield process
         finally:
             stop_processes([process])
@@ -136,7 +137,7 @@ class Run:
                 ("record", "commit", "begin", "end", "schema", "acl")
             )
 
-        wait_until(all_work, what="the clients", timeout_s=TIMEOUT_S)
+        _wait_for(all_work, "the clients")
         time.sleep(self.options.seconds)
         all_work()
         if self.options.quiet:
@@ -147,17 +148,9 @@ class Run:
         safe_ms = now_ms()
         acl_count = sum(event["kind"] == "acl" for event in self._history())
         if not self.options.quiet:
-            wait_until(
-                lambda: all_work() and self._has_markers(safe_ms),
-                what="the next transactions",
-                timeout_s=TIMEOUT_S,
-            )
+            _wait_for(lambda: all_work() and self._has_markers(safe_ms), "the next transactions")
         marked_ms = now_ms()
-        wait_until(
-            lambda: time.sleep(0.2) or asyncio.run(self._is_archived(marked_ms, acl_count)),
-            what="the archive",
-            timeout_s=TIMEOUT_S,
-        )
+        _wait_for(lambda: asyncio.run(self._is_archived(marked_ms, acl_count)), "the archive")
         return safe_ms
 
     def _has_markers(self, time_ms: int) -> bool:
@@ -295,6 +288,16 @@ class Run:
         )
         if list(found.values()) != [("key", "new")]:
             yield f"the topic {HELD} has {found}"
+
+
+def _wait_for(condition: Callable[[], bool], what: str) -> None:
+    """Poll rarely, because a condition may read the whole history or archive."""
+
+    def after_a_pause() -> bool:
+        time.sleep(PAUSE_S)
+        return condition()
+
+    wait_until(after_a_pause, what=what, timeout_s=TIMEOUT_S)
 
 
 def _kill_all(up: subprocess.Popen[bytes]) -> None:

@@ -10,13 +10,14 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from raftlog import Admin
 from raftlog.testing import Cluster
+from tests.waiting import eventually
 
 TIMEOUT_S = 60
 COUNT = 3000
 START_MS = int(time.time() + 3000) * 1000  # Later than the markers of the transactions.
 TIERED = {
     "remote.storage.enable": "true",
-    "segment.bytes": 100_000,
+    "segment.bytes": 200_000,
     "local.retention.bytes": 1,
     "retention.ms": -1,
 }
@@ -65,7 +66,7 @@ def fill(cluster: Cluster) -> list[bytes]:
         else:
             producer.commit_transaction(TIMEOUT_S)
             committed += values
-    cluster.wait_until(
+    eventually(
         lambda: all(
             log_of(cluster, node_id).log_start_offset > COUNT * 0.9 for node_id in cluster.running
         )
@@ -111,7 +112,7 @@ def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster)
     cluster.kill(late)
     committed = fill(cluster)
     cluster.restart(late)
-    cluster.wait_until(lambda: late in cluster.in_sync_replicas("orders"))
+    eventually(lambda: late in cluster.in_sync_replicas("orders"))
     assert log_of(cluster, late).earliest_offset == 0
     assert log_of(cluster, late).log_start_offset > COUNT * 0.9
     cluster.stop(leader)
@@ -128,13 +129,13 @@ def test_retention_deletes_from_the_archive(cluster: Cluster, tmp_path: Path) ->
         # Otherwise deleted records stay for a day.
         admin.alter_configs("broker", "default", configs={"archive.history.ms": 0})
         admin.alter_configs("topic", "orders", configs={"retention.bytes": "1000000"})
-    cluster.wait_until(
+    eventually(
         lambda: all(
             log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running
         )
     )
     log = log_of(cluster, cluster.leader_of("orders"))
-    cluster.wait_until(
+    eventually(
         lambda: (
             min(int(path.name[:20]) for path in tmp_path.glob("archive/orders-*/0/*.log"))
             == log.earliest_offset

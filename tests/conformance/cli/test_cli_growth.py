@@ -48,8 +48,7 @@ def started(directory: Path, cli: CommandLine, node_id: int) -> Iterator[subproc
 
 
 def wait_for_state(cli: CommandLine, node_id: int, state: str) -> None:
-    assert isinstance(cli.cluster, Cluster)
-    cli.cluster.wait_until(
+    eventually(
         lambda: (
             {row["broker"]: row["state"] for row in cli.json("cluster", "brokers")}.get(node_id)
             == state
@@ -189,14 +188,14 @@ def test_a_lost_machine_is_replaced(
         "cluster", "replace", "3", *place
     )
     with started(tmp_path / "three", cli, 3):
-        cluster.wait_until(
+        eventually(
             lambda: cli.json("topics", "elect-leaders", "--unclean", "v:0", "--dry-run")["at_risk"][
                 0
             ]["logs"]
         )
         cli("topics", "delete", "v")
-        cluster.wait_until(lambda: not cli.json("topics", "reassign"))
-        cluster.wait_until(
+        eventually(lambda: not cli.json("topics", "reassign"))
+        eventually(
             lambda: all(
                 row["in_sync"] == row["replicas"] >= 4
                 for row in cli.json("cluster", "describe")["brokers"]
@@ -255,7 +254,7 @@ def test_moves_can_be_stopped_continued_and_taken_back(cli: CommandLine) -> None
     assert "The same command continues" in errors
     assert throttles() == []
 
-    cli.cluster.wait_until(lambda: not moving())
+    eventually(lambda: not moving())
     before = [item["replicas"] for item in cli.json("topics", "describe", topic)["partitions"]]
     assert cli.json(*slowly)["state"] == "started"
     assert moving()

@@ -33,6 +33,7 @@ ROUNDS = int(os.environ.get("HOSTILE_ROUNDS", "2"))
 HOST = "127.0.0.1"
 ANSWER_TIMEOUT_S = 120.0
 BYSTANDER_TIMEOUT_S = 120.0
+BYSTANDER_PAUSE_S = 0.05
 MEMORY_GROWTH_BYTES_MAX = 150 * 2**20
 # These APIs may wait as long as the request allows, which may be weeks.
 WAITS_FOR_OTHERS = frozenset({ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
@@ -119,7 +120,8 @@ class NormalClient:
             self._producer.produce(self._topic, value=str(self._sent), on_delivery=self._delivered)
             self._sent += 1
             self._producer.poll(0)
-            self._consume(0.01)
+            self._stop.wait(BYSTANDER_PAUSE_S)
+            self._consume(0)
         if self._producer.flush(BYSTANDER_TIMEOUT_S):
             self._errors.append("some records were not acknowledged")
         deadline_s = time.monotonic() + BYSTANDER_TIMEOUT_S

@@ -10,6 +10,7 @@ DNS.
 from __future__ import annotations
 
 import ctypes
+import functools
 import http.client
 import json
 import os
@@ -125,6 +126,7 @@ def pod(number: int, *, bootstrapped_at: str | None) -> Spec:
     )
 
 
+@functools.cache
 def probe_of_pods(kind: str) -> tuple[int, str]:
     """Return the port and the path of `livenessProbe` or `readinessProbe`."""
     *_, stateful_set = yaml.safe_load_all(KUBERNETES_FILE)
