@@ -25,6 +25,7 @@ from raftlog.registry.embedded import stopping_registries
 from raftlog.testing import plugin
 from raftlog.testing.cluster import Cluster, running_clusters
 from raftlog.testing.nodes import TEST_SETTINGS
+from tests.internal_topics import FEW_PARTITIONS_VARIABLES
 from tests.seeds import SEED
 from tests.waiting import PATIENCE, PATIENT
 
@@ -185,6 +186,13 @@ def own_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
     """Keep the commands away from the profiles and other files of the user who runs the tests."""
     with mock.patch.dict("os.environ", XDG_CONFIG_HOME=str(tmp_path_factory.mktemp("config"))):
         yield
+
+
+@pytest.fixture
+def few_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give small internal topics to the nodes that the test starts as processes."""
+    for variable, value in FEW_PARTITIONS_VARIABLES.items():
+        monkeypatch.setenv(variable, value)
 
 
 # librdkafka writes to standard error from its own threads. The clients of raftlog's commands have

@@ -109,6 +109,7 @@ def read_all(servers: str) -> set[str]:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("few_partitions")
 def test_no_acknowledged_record_is_lost_when_all_nodes_lose_power(tmp_path: Path) -> None:
     from benchmarks.client import admin_of
 

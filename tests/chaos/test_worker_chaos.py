@@ -36,6 +36,7 @@ raftlog.work("jobs", bill, group="billing", threads=4, bootstrap_servers=sys.arg
 
 @pytest.mark.long
 @pytest.mark.parametrize("kills", [False, True], ids=["deployments", "kills"])
+@pytest.mark.usefixtures("few_partitions")
 def test_each_job_is_done_or_a_dead_letter(tmp_path: Path, kills: bool) -> None:
     def start() -> subprocess.Popen[bytes]:
         command = [sys.executable, "-c", WORKER, cluster.bootstrap_servers]

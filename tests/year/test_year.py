@@ -25,6 +25,7 @@ def year(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("few_partitions")
 def test_a_power_cut_fails_without_flushing(tmp_path: Path) -> None:
     done = year(tmp_path, "power-cut", "--no-durable")
     assert done.returncode == 1
@@ -38,6 +39,7 @@ def test_a_power_cut_fails_without_flushing(tmp_path: Path) -> None:
         pytest.param("one-slow-job", "bills", marks=pytest.mark.soak),
     ],
 )
+@pytest.mark.usefixtures("few_partitions")
 def test_the_year_fails_with_a_plain_share_consumer(tmp_path: Path, event: str, place: str) -> None:
     done = year(tmp_path, event, f"--worker={Path(__file__).with_name('plain_worker.py')}")
     assert done.returncode == 1

@@ -24,6 +24,7 @@ TIMEOUT_S = 600
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("few_partitions")
 def test_the_demo_loses_no_flight_and_keeps_running() -> None:
     with subprocess.Popen(
         [sys.executable, "-m", "flights_demo.demo", "--flights", str(FLIGHTS), "--keep-running"],

@@ -28,6 +28,7 @@ from raftlog_cli.main import run
 import raftlog
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
+from tests.internal_topics import FEW_PARTITIONS_VARIABLES
 from tests.manual_pages import ROOT, blocks, steps
 from tests.waiting import PATIENT, WAIT_S, eventually
 
@@ -69,6 +70,7 @@ class Reader:
             if not name.startswith(("RAFTLOG_", "KAFKA_"))
         }
         self.variables = kept | {
+            **FEW_PARTITIONS_VARIABLES,
             "PATH": os.pathsep.join((str(Path(sys.executable).parent), kept["PATH"])),
             "KAFKA_BOOTSTRAP_SERVERS": self.with_own_ports(
                 "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094"

@@ -72,6 +72,7 @@ def database_url() -> Iterator[str]:
         yield server.url("shop")
 
 
+@pytest.mark.usefixtures("few_partitions")
 def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     first, *_ = free_ports(12)
     monkeypatch.chdir(tmp_path)

@@ -602,6 +602,7 @@ def stop_up(process: subprocess.Popen[str]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("few_partitions")
 def test_up_continues_with_the_data_of_the_last_start(tmp_path: Path) -> None:
     process, ready = start_up(tmp_path, "--nodes", "3", "--base-port", str(free_ports(9)[0]))
     cli = [sys.executable, "-m", "raftlog_cli", "-b", ready["bootstrap_servers"], "--timeout", "60"]

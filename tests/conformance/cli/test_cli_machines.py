@@ -130,6 +130,7 @@ def read_all(servers: str, count: int) -> list[int]:
     return sorted(values)
 
 
+@pytest.mark.usefixtures("few_partitions")
 def test_a_machine_is_killed_with_all_its_brokers_and_nothing_is_lost(machines: Machines) -> None:
     for number in MACHINES:
         machines.start(number)

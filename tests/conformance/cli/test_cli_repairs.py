@@ -45,6 +45,7 @@ def started(config: Path) -> Iterator[None]:
             process.kill()
 
 
+@pytest.mark.usefixtures("few_partitions")
 def test_a_vanished_node_of_up(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     first = ["--nodes", "3", "--base-port", str(free_ports(9)[0]), "--no-console"]
     process, ready = start_up(tmp_path, *first)

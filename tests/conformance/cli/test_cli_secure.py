@@ -257,6 +257,7 @@ def check_schema_permissions(admin: Path, url: str) -> None:
     assert "schema.registry.acls.enable=true" in doctor.stdout
 
 
+@pytest.mark.usefixtures("few_partitions")
 def test_a_secure_cluster(tmp_path: Path) -> None:
     first_port = free_ports(2)[0]
     registry_port = free_ports(1)[0]

@@ -23,6 +23,7 @@ from raftlog.local.processes import raftlog_command, stop_processes
 from raftlog.local.up.running import stop_cluster
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.internal_topics import FEW_PARTITIONS_VARIABLES
 from tests.waiting import WAIT_S, eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
@@ -69,7 +70,7 @@ class Box:
         command = raftlog_command("up", "--json", "--no-console", *place, *options)
         output = self.home / "up.out"
         with output.open("w") as file:
-            variables = os.environ | {"PYTHONPATH": str(self.home)}
+            variables = os.environ | FEW_PARTITIONS_VARIABLES | {"PYTHONPATH": str(self.home)}
             self._up = subprocess.Popen(command, env=variables, stdout=file)
 
         def readiness() -> list[str]:

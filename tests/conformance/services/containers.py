@@ -28,6 +28,7 @@ from typing import Any, Final
 import yaml
 from raftlog_cli.commands.docs import read_page
 
+from tests.internal_topics import FEW_PARTITIONS_VARIABLES
 from tests.manual_pages import blocks
 from tests.waiting import PATIENT, WAIT_S, eventually
 
@@ -241,6 +242,7 @@ class Container:
         self._variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "HOME": str(engine.directory),
+            **FEW_PARTITIONS_VARIABLES,
         }
         self._variables |= {
             f"RAFTLOG_{name.upper().replace('.', '_')}": value for name, value in PATIENT.items()
