@@ -22,14 +22,17 @@ SEED = 1
 # One round of a few seconds each; the scenarios that come with raftlog wait longer between their
 # steps.
 SCENARIOS = {
-    "kill-leader": (
-        '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "leader"\n[[steps]]\nafter_s = 2\n'
-        'do = "start"\n'
-    ),
-    "kill-controller": (
-        '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "controller"\n[[steps]]\nafter_s = 2\n'
-        'do = "start"\n'
-    ),
+    "kill-one": """
+        [[parts]]
+        name = "kill-controller"
+        title = "the active controller is killed"
+        steps = [{ after_s = 1, do = "kill", nodes = "controller" }, { after_s = 2, do = "start" }]
+
+        [[parts]]
+        name = "kill-leader"
+        title = "the leader of most partitions is killed"
+        steps = [{ after_s = 1, do = "kill", nodes = "leader" }, { after_s = 2, do = "start" }]
+    """,
     "pause-leader": (
         '[[steps]]\nafter_s = 1\ndo = "pause"\nnodes = "leader"\n[[steps]]\nafter_s = 5\n'
         'do = "resume"\n'
@@ -76,7 +79,8 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], 
     return done.returncode, [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 
 
-SHORT = "kill-leader"
+SHORT = "kill-one"
+PARTS = {SHORT: ["kill-controller", "kill-leader"]}
 COPYING = "kill-everything"  # It also has transactions, and consumers that read from followers.
 
 
@@ -101,7 +105,7 @@ def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
         [],
     ), "\n".join([complaints, *map(str, lines)])
     assert verdict["sends_acknowledged"] > 200
-    assert [one["scenario"] for one in verdict["resumptions"]] == [name]
+    assert [one["scenario"] for one in verdict["resumptions"]] == PARTS.get(name, [name])
     assert ("records_from_followers" in verdict) == (name == COPYING)
     assert (" repaired, 0 still damaged" in complaints + str(lines)) == (name == "disk-errors")
     assert verdict.get("records_from_followers", 1) > 0

@@ -28,7 +28,7 @@ from stored_cluster import (
 )
 
 from raftlog import Admin, Record
-from tests.in_process import run_here
+from tests.in_process import outcome_of, run_here
 from tests.waiting import eventually
 
 HOME = "/srv/released"
@@ -91,10 +91,7 @@ class StoredNodes:
 
     def doctor(self, *options: str) -> str:
         """Return the report, whatever the exit status is."""
-        command = [*COMMAND, "-b", self.server, "--timeout", "60", "doctor", *options]
-        return subprocess.run(
-            command, capture_output=True, text=True, timeout=TIMEOUT_S, env=ENVIRONMENT, check=False
-        ).stdout
+        return outcome_of("-b", self.server, "--timeout", "60", "doctor", *options)[1]
 
     def http(self, path: str, body: object = None) -> list[Any]:
         return ask_registry(self.registry + path, body)

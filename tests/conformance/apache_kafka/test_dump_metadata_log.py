@@ -89,7 +89,7 @@ def write_metadata(directory: Path) -> None:
         voter.close()
 
 
-def dump(path: Path, classpath: str) -> str:
+def dump(classpath: str, *paths: Path) -> str:
     command = [
         *JAVA,
         "-cp",
@@ -97,7 +97,7 @@ def dump(path: Path, classpath: str) -> str:
         "org.apache.kafka.tools.DumpLogSegments",
         "--cluster-metadata-decoder",
         "--files",
-        str(path),
+        ",".join(map(str, paths)),
     ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
@@ -113,12 +113,12 @@ def test_kafka_dump_log_decodes_the_metadata(tmp_path: Path) -> None:
         pytest.skip("kafka-dump-log needs java and KAFKA_CLASSPATH")
     write_metadata(tmp_path)
     log = tmp_path / "__cluster_metadata-0"
-    segments = "".join(dump(path, classpath) for path in sorted(log.glob("*.log")))
+    segments = dump(classpath, *sorted(log.glob("*.log")))
     assert f'"name":"topic-2-{TOPICS - 1}"' in segments
     assert "LeaderChange" in segments
-    snapshot = dump(max(log.glob("*.checkpoint")), classpath)
+    snapshot = dump(classpath, max(log.glob("*.checkpoint")))
     assert "SnapshotHeader" in snapshot
     assert "SnapshotFooter" in snapshot
     assert '"name":"topic-1-0"' in snapshot
-    bootstrap = dump(tmp_path / "bootstrap.checkpoint", classpath)
+    bootstrap = dump(classpath, tmp_path / "bootstrap.checkpoint")
     assert "metadata.version" in bootstrap

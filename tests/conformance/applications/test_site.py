@@ -16,7 +16,7 @@ from urllib.parse import urljoin
 from urllib.request import urlopen
 
 import pytest
-from playwright.sync_api import Page, Route, expect, sync_playwright
+from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
 
 from tests.browser import CHROMIUM, QUIET, needs_chromium
 from tests.manual_pages import ROOT
@@ -54,8 +54,16 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         thread.join()
 
 
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        launched = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
+        yield launched
+        launched.close()
+
+
 @pytest.fixture
-def page(address: str) -> Iterator[Page]:
+def page(address: str, browser: Browser) -> Iterator[Page]:
     """A page whose scripts must not fail, and which must request only files of the site."""
     problems: list[str] = []
 
@@ -67,18 +75,16 @@ def page(address: str) -> Iterator[Page]:
             route.abort()
 
     expect.set_options(timeout=TIMEOUT_MS)
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
-        context = browser.new_context(base_url=address)
-        context.route("**/*", allow_only_the_site)
-        opened = context.new_page()
-        opened.set_default_timeout(TIMEOUT_MS)
-        opened.on("pageerror", lambda error: problems.append(str(error)))
-        yield opened
-        # The theme loads its search index late. Closing would make that request fail.
-        opened.wait_for_load_state("networkidle")
-        context.unroute_all(behavior="wait")
-        browser.close()
+    context = browser.new_context(base_url=address)
+    context.route("**/*", allow_only_the_site)
+    opened = context.new_page()
+    opened.set_default_timeout(TIMEOUT_MS)
+    opened.on("pageerror", lambda error: problems.append(str(error)))
+    yield opened
+    # The theme loads its search index late. Closing would make that request fail.
+    opened.wait_for_load_state("networkidle")
+    context.unroute_all(behavior="wait")
+    context.close()
     assert problems == []
 
 

@@ -14,13 +14,14 @@ from pathlib import Path
 import pytest
 from clusters.local_cluster import LocalCluster, running_cluster
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
-from matrix.programs import JVM, SOURCES
+from matrix.programs import SOURCES
 
 from raftlog import Admin
 from raftlog.local.files.node_files import edit_properties
 from raftlog.local.processes import kill_processes, start_process
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.kafka_node import JAVA
 from tests.released.test_upgrade import former_python  # noqa: F401 - a fixture
 from tests.waiting import eventually
 
@@ -69,7 +70,7 @@ def released_by_librdkafka(servers: str) -> dict[int, float]:
 
 def lines_of_java(name: str, *arguments: str) -> list[str]:
     source = SOURCES / "share_jobs" / f"{name}.java"
-    command = [*JVM, "-cp", os.environ["KAFKA_CLASSPATH"], str(source), *arguments]
+    command = [*JAVA, "-Xmx256m", "-cp", os.environ["KAFKA_CLASSPATH"], str(source), *arguments]
     return subprocess.check_output(command, text=True, timeout=300).splitlines()
 
 
@@ -168,7 +169,7 @@ def stopped(tmp_path: Path) -> LocalCluster:
 def test_apache_kafka_continues_a_wide_window(stopped: LocalCluster) -> None:
     node = stopped.nodes[1]
     migrated = json.loads(run_here("--json", "migrate", "to-kafka", str(node.directory))[0])
-    java = [*JVM, "-Xmx600m", "-cp", os.environ["KAFKA_CLASSPATH"]]
+    java = [*JAVA, "-Xmx600m", "-cp", os.environ["KAFKA_CLASSPATH"]]
     finish_the_window([*java, "kafka.Kafka", migrated["settings"]], node.address, node.log)
 
 
