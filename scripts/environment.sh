@@ -36,6 +36,15 @@ show_progress() {  # shows the last line of its input, if standard error is a te
   if [[ -t 2 ]]; then printf '\r\033[K' >&2; fi
 }
 
+install_editable() {  # install_editable PYTHON REQUIREMENT
+  # uv takes far less CPU time. It is used only on request, because it ignores pip's settings.
+  if [[ "${UV_PROGRAM:-}" ]] && "$UV_PROGRAM" pip install --quiet --python "$1" --editable "$2"; then
+    return 0
+  fi
+  (set -o pipefail && "$1" -m pip install --disable-pip-version-check \
+    --progress-bar off --no-compile --prefer-binary --editable "$2" | show_progress)
+}
+
 # prepare_environment EXTRA...: install raftlog with these extras (all, test, check) if needed.
 prepare_environment() {
   local directory stamps link python output
@@ -50,9 +59,7 @@ prepare_environment() {
       output=$("$python" -m venv "$directory" 2>&1) || { echo "$output" >&2; return 1; }
     fi
     echo "installing raftlog and its packages for $* into $directory; this takes a minute" >&2
-    (set -o pipefail && "$directory/bin/python" -m pip install --disable-pip-version-check \
-      --progress-bar off --no-compile --prefer-binary --editable ".[$(IFS=,; echo "$*")]" |
-      show_progress) || return
+    install_editable "$directory/bin/python" ".[$(IFS=,; echo "$*")]" || return
     # Most modules of the packages are never imported, so compile only what commands need.
     # With PYTHONDONTWRITEBYTECODE, each start would do it.
     "$directory/bin/python" -m compileall -qq raftlog cli \

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -33,7 +34,8 @@ WITH_SCHEMA = (
     "echo '{}' | raftlog produce payments --registry local --schema payment.avsc",
 )
 
-pytestmark = pytest.mark.long
+# CI sets UV_PROGRAM for the first installation of each test. `--soak` repeats them with pip alone.
+pytestmark = [pytest.mark.long, pytest.mark.seeded]
 
 
 @pytest.fixture
@@ -142,7 +144,9 @@ def test_the_tour(tree: Path) -> None:
 
 def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", tree / ".venv"], check=True, timeout=TIMEOUT_S)
-    shell("pip install -e . pytest confluent-kafka", tree)
+    uv = os.environ.get("UV_PROGRAM")
+    pip = shlex.join([uv, "pip"]) if uv else "pip"
+    shell(f"{pip} install -e . pytest confluent-kafka", tree)
     shell("pytest test_example.py", tree)
     # The installation follows later changes of the clone.
     (tree / "raftlog" / "docs" / "later.md").write_text("# Later\n", encoding="utf-8")
