@@ -64,11 +64,12 @@ def register(url: str, name: str) -> int:
 
 
 class Clients:
-    def __init__(self, servers: str, registry_url: str) -> None:
+    def __init__(self, servers: str, registry_url: str, *, slowdown: int) -> None:
         self.is_over = threading.Event()
         self._config = {"bootstrap.servers": servers, "log_level": 0}
         self._servers = servers
         self._registry_url = registry_url
+        self._slowdown = slowdown
         self._schema_id = 0
         self._lock = threading.Lock()
 
@@ -95,7 +96,7 @@ class Clients:
             {
                 **self._config,
                 "enable.idempotence": True,
-                "linger.ms": 30,
+                "linger.ms": 30 * self._slowdown,
                 "on_delivery": self._acknowledged,
             }
         )
@@ -117,7 +118,7 @@ class Clients:
             }
         )
         consumer.subscribe([EVENTS])
-        for _ in self._turns(0.1):
+        for _ in self._turns(0.1 * self._slowdown):
             if consumer.consume(1000, 0.05):
                 with suppress(KafkaException):
                     for one in consumer.commit(asynchronous=False):
@@ -134,7 +135,7 @@ class Clients:
         consumer = Consumer({**self._config, "group.id": name, "enable.auto.commit": False})
         consumer.assign([TopicPartition(EVENTS, 0, 0)] if name == COPIER else [])
         producer.init_transactions()
-        for number in self._turns(0.05):
+        for number in self._turns(0.05 * self._slowdown):
             read = [
                 message.offset()
                 for message in consumer.consume(1000, 0.02)
@@ -168,7 +169,7 @@ class Clients:
 
     def administer(self) -> None:
         with Admin(self._servers, timeout_s=TIMEOUT_S) as admin:
-            for number in self._turns(0.3):
+            for number in self._turns(0.3 * self._slowdown):
                 self._schema_id = register(self._registry_url, f"subject{number}")
                 self._note("schema", subject=f"subject{number}", id=self._schema_id)
                 admin.create_acls(f"user{number}", operations="read", topics=EVENTS)
@@ -181,7 +182,8 @@ def main() -> None:
         os._exit(1)
 
     threading.excepthook = fail
-    clients = Clients(*sys.argv[1:])
+    servers, registry_url, slowdown = sys.argv[1:]
+    clients = Clients(servers, registry_url, slowdown=int(slowdown))
     threads = [
         threading.Thread(target=work)
         for work in (clients.produce, clients.consume, clients.administer)

@@ -123,6 +123,7 @@ class Run:
         """
         output = stack.enter_context((self.directory / "history.jsonl").open("wb"))
         command = [sys.executable, "-m", "total_loss.clients", self.servers, self.registry_url]
+        command.append(str(self.options.slowdown))
         clients = stack.enter_context(
             subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=output, cwd=Path(__file__).parents[1]
@@ -344,6 +345,13 @@ def main() -> int:
         default=10.0,
         metavar="S",
         help="archive.interval.ms, in seconds (default 10)",
+    )
+    parser.add_argument(
+        "--slowdown",
+        type=int,
+        default=1,
+        metavar="N",
+        help="the clients pause N times as long between their requests (default 1)",
     )
     parser.add_argument("--quiet", action="store_true", help="stop the clients before the loss")
     parser.add_argument(

@@ -14,10 +14,13 @@ from typing import Any
 import pytest
 
 from raftlog.chaos.checking import histories
+from tests.seeds import sized
 
 # A run takes about 20 s, and its own waits end earlier with a better message.
 RUN_TIMEOUT_S = 600.0
 SEED = 1
+RATE = 120  # Writes per second. The disk errors need so many to fill segments.
+LOWER_RATES = {"kill-one": 60, "pause-leader": 60, "growth": 40, "kill-everything": 60}
 
 # One round of a few seconds each; the scenarios that come with raftlog wait longer between their
 # steps.
@@ -41,7 +44,8 @@ SCENARIOS = {
     '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
     '[[steps]]\nafter_s = 3\ndo = "corrupt"\nnodes = "leader"\n[[steps]]\ndo = "scrub"\n'
     '[[steps]]\ndo = "corrupt"\nnodes = "follower"\n[[steps]]\ndo = "scrub"\n',
-    "growth": 'spare_nodes = 2\n[[steps]]\nafter_s = 1\ndo = "grow"\n[[steps]]\ndo = "shrink"\n'
+    "growth": f"spare_nodes = {sized(ci=1, soak=2)}\n"
+    '[[steps]]\nafter_s = 1\ndo = "grow"\n[[steps]]\ndo = "shrink"\n'
     '[[steps]]\ndo = "replace"\nnodes = "leader"\n[[steps]]\ndo = "fail_disk"\nnodes = "chosen"\n'
     '[[steps]]\nafter_s = 6\ndo = "repair_disks"\n',
     "kill-everything": 'measure = "cure"\ncopies = true\nreads_resume_within_s = 60\n'
@@ -66,8 +70,6 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], 
         str(SEED),
         "--minutes",
         "0",
-        "--rate",
-        "120",
     ]
     done = subprocess.run(
         [*command, "--dir", str(directory / "run"), *arguments],
@@ -87,14 +89,23 @@ COPYING = "kill-everything"  # It also has transactions, and consumers that read
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name != SHORT)) for name in SCENARIOS]
 )
+@pytest.mark.seeded
 def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
     scenario = tmp_path / f"{name}.toml"
     history = tmp_path / "history.jsonl"
     report = tmp_path / "report.html"
     head = f'title = "{name}"\nabout = "a short round"\nwrites_resume_within_s = 60\n'
     scenario.write_text(head + SCENARIOS[name], encoding="utf-8")
+    rate = sized(ci=LOWER_RATES.get(name, RATE), soak=RATE)
     status, lines, complaints = chaos(
-        tmp_path, "--scenario", str(scenario), "--history", str(history), "--report", str(report)
+        tmp_path,
+        f"--rate={rate}",
+        "--scenario",
+        str(scenario),
+        "--history",
+        str(history),
+        "--report",
+        str(report),
     )
     assert lines, complaints
     verdict = lines[-1]

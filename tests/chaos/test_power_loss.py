@@ -14,11 +14,12 @@ from clusters.local_cluster import LocalCluster, Node
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from raftlog.local.processes import kill_processes
+from tests.seeds import sized
 
 TOPIC = "orders"
 PARTITIONS = 3
 RECORDS = 20_000
-LOSSES = 2
+LOSSES = sized(ci=1, soak=2)
 WAIT_S = 120.0
 
 # Runs a node that notes for each file how long it was when its last fsync began.
@@ -109,6 +110,7 @@ def read_all(servers: str) -> set[str]:
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 @pytest.mark.usefixtures("few_partitions")
 def test_no_acknowledged_record_is_lost_when_all_nodes_lose_power(tmp_path: Path) -> None:
     from benchmarks.client import admin_of

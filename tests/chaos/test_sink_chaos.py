@@ -23,10 +23,14 @@ from confluent_kafka import KafkaException, Producer
 
 from raftlog import Admin, ClientError
 from raftlog.system.signals import ask_to_stop
+from tests.seeds import sized
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import WAIT_S, eventually
 
 TOPIC = "orders"
+COMMIT_INTERVAL_S = sized(ci=2.0, soak=0.2)
+TRANSACTION_PAUSE_S = sized(ci=0.5, soak=0.1)
+TRANSACTIONS_PER_FIELD = sized(ci=8, soak=20)
 
 
 class Running:
@@ -43,7 +47,7 @@ class Running:
             TOPIC,
             *lake.option,
             "--interval",
-            "0.2",
+            str(COMMIT_INTERVAL_S),
             "--json",
             "-b",
             servers,
@@ -76,9 +80,10 @@ def produce(servers: str, name: str, is_done: Event) -> tuple[set[str], set[str]
     aborted: set[str] = set()
     producer = None
     for number in count():
-        if is_done.wait(0.1):
+        if is_done.wait(TRANSACTION_PAUSE_S):
             break
         keys = [f"{name}-{number}-{index}" for index in range(10)]
+        field = f"x{number // TRANSACTIONS_PER_FIELD}"
         try:
             if producer is None:
                 producer = Producer(
@@ -92,9 +97,7 @@ def produce(servers: str, name: str, is_done: Event) -> tuple[set[str], set[str]
                 producer.init_transactions(WAIT_S)
             producer.begin_transaction()
             for index, key in enumerate(keys):
-                producer.produce(
-                    TOPIC, json.dumps({"n": index, f"x{number // 20}": 1}) if index else "bad", key
-                )
+                producer.produce(TOPIC, json.dumps({"n": index, field: 1}) if index else "bad", key)
             producer.flush(WAIT_S)
             (producer.commit_transaction if number % 3 else producer.abort_transaction)(WAIT_S)
             (committed if number % 3 else aborted).update(keys)
@@ -144,7 +147,8 @@ def test_each_committed_record_arrives_once(
         for number in range(rounds):
             for sink in sinks:
                 sink.wait_for_commit()
-                time.sleep(rng.uniform(0, 0.5))  # The kill falls anywhere between two commits.
+                # The kill falls before, into or after the next commit.
+                time.sleep(COMMIT_INTERVAL_S + rng.uniform(-0.2, 0.3))
                 sink.kill()
                 sink.start()
             for sink in sinks:

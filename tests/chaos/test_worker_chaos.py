@@ -13,9 +13,10 @@ from clusters.local_cluster import running_cluster
 
 from raftlog import Admin, ClientError, Record
 from tests.queues.workers import QUICK_RETRIES
+from tests.seeds import sized
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-ROUNDS = 6
+ROUNDS = sized(ci=3, soak=6)
 JOBS_PER_ROUND = 300
 WORKER = """
 import sys, time, raftlog
@@ -35,6 +36,7 @@ raftlog.work("jobs", bill, group="billing", threads=4, bootstrap_servers=sys.arg
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 @pytest.mark.parametrize("kills", [False, True], ids=["deployments", "kills"])
 @pytest.mark.usefixtures("few_partitions")
 def test_each_job_is_done_or_a_dead_letter(tmp_path: Path, kills: bool) -> None:
@@ -55,7 +57,8 @@ def test_each_job_is_done_or_a_dead_letter(tmp_path: Path, kills: bool) -> None:
         else:
             worker.kill()
             worker.wait()
-            nodes = list(cluster.nodes) if turn == 3 else [rng.choice(list(cluster.nodes))]
+            kills_all = turn == ROUNDS // 2
+            nodes = list(cluster.nodes) if kills_all else [rng.choice(list(cluster.nodes))]
             for node_id in nodes:
                 cluster.kill(node_id)
             cluster.start(*nodes)

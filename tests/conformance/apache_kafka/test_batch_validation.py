@@ -14,7 +14,7 @@ from raftlog.testing import Cluster
 from tests import odd_batches
 from tests.kafka_node import running_kafka
 from tests.odd_batches import ACCEPTED, BADLY_COMPRESSED, GOOD, GZIP, MALFORMED, batch_of
-from tests.seeds import SEED
+from tests.seeds import SEED, sized
 from tests.waiting import eventually
 
 
@@ -33,7 +33,7 @@ def answers(address: str, batches: dict[str, bytes]) -> dict[str, ErrorCode]:
 def test_the_first_batch_of_a_connection_gets_kafkas_answer(tmp_path: Path) -> None:
     batches = ACCEPTED | MALFORMED | BADLY_COMPRESSED
     rng = random.Random(SEED)
-    for _ in range(600):
+    for _ in range(sized(ci=150, soak=600)):
         content, count = odd_batches.mutated_records(rng)
         batches[f"{count} plain {content.hex()}"] = batch_of(content, count=count)
         batches[f"{count} gzip {content.hex()}"] = batch_of(

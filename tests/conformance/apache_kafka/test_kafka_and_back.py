@@ -24,6 +24,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from tests.kafka_node import JAVA
+from tests.seeds import sized
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "released"))
 
@@ -34,7 +35,7 @@ NODES = (1, 2, 3)
 RECORDS = 1500
 WRITTEN = "written"  # The topic that a client writes to all the time.
 DEFAULTS = "configs of broker default"
-PAUSE_S = 0.02
+PAUSE_S = sized(ci=0.5, soak=0.02)
 START_TIMEOUT_S = 300
 SETTINGS = {
     "log.retention.ms": -1,
@@ -163,6 +164,7 @@ def without_own_setting(found: dict[str, Any]) -> dict[str, Any]:
     shutil.which("java") is None or "KAFKA_CLASSPATH" not in os.environ,
     reason="Apache Kafka needs java and KAFKA_CLASSPATH",
 )
+@pytest.mark.seeded
 def test_to_apache_kafka_and_back(tmp_path: Path) -> None:
     directory = tmp_path / "cluster"
     settings = (word for name, value in SETTINGS.items() for word in ("--set", f"{name}={value}"))

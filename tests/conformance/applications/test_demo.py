@@ -16,14 +16,17 @@ from pathlib import Path
 import pytest
 
 from tests.in_process import outcome_of
+from tests.seeds import sized
 from tests.waiting import WAIT_S, eventually
 
 SCRIPTS = Path(__file__).parents[3] / "scripts"
-FLIGHTS = 30_000
+FLIGHTS = sized(ci=5000, soak=30_000)
+ROWS = sized(ci=310, soak=1808)  # One for each airport and hour.
 TIMEOUT_S = 600
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 @pytest.mark.usefixtures("few_partitions")
 def test_the_demo_loses_no_flight_and_keeps_running() -> None:
     with subprocess.Popen(
@@ -38,7 +41,7 @@ def test_the_demo_loses_no_flight_and_keeps_running() -> None:
                 printed += line
                 if line.startswith("The console is at "):
                     break
-            assert "All 1,808 rows of delays equal those computed from the file" in printed
+            assert f"All {ROWS:,} rows of delays equal those computed from the file" in printed
             assert "The console is at " in printed
 
             (servers,) = re.findall(r"KAFKA_BOOTSTRAP_SERVERS=(\S+)", printed)

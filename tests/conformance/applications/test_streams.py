@@ -34,6 +34,7 @@ from matrix.programs import JVM
 from matrix.reference import Reference
 
 from raftlog.client.errors import ClientError
+from tests.seeds import sized
 from tests.waiting import WAIT_S, eventually
 
 PROGRAMS = Path(__file__).parents[1] / "clients"
@@ -86,9 +87,12 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("program", PROGRAM_NAMES)
+@pytest.mark.seeded
 def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path: Path) -> None:
-    flights = list(events(FLIGHTS))
-    lives = flights[: FLIGHTS // 2], flights[FLIGHTS // 2 :]
+    step = sized(ci=10, soak=1)  # Each half keeps a cancelled flight.
+    flights = list(events(FLIGHTS))[::step]
+    half = len(flights) // 2
+    lives = flights[:half], flights[half:]
     for number, life in enumerate(lives):
         # A new directory each time, so that no local state is left.
         with running(program, cluster, tmp_path / f"state-{number}") as process:

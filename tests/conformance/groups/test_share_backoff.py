@@ -23,11 +23,13 @@ from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.kafka_node import JAVA
 from tests.released.test_upgrade import former_python  # noqa: F401 - a fixture
+from tests.seeds import sized
 from tests.waiting import eventually
 
 CONFIGS = {"share.auto.offset.reset": "earliest", "share.release.backoff.mode": "exponential"}
-WINDOW = 1_000_000
-UNFINISHED = (0, 500_000, WINDOW - 2)
+WINDOW = sized(ci=50_000, soak=1_000_000)
+REJECTED_EVERY = WINDOW // 1000  # So many spans are merged.
+UNFINISHED = (0, WINDOW // 2, WINDOW - 2)
 HOUR_MS = 3_600_000
 SETTINGS = {
     "group.share.max.release.backoff.ms": str(HOUR_MS),
@@ -132,7 +134,7 @@ def leave_a_wide_window(servers: str) -> None:
                     count += 1
                     if job.offset() in UNFINISHED:
                         consumer.acknowledge(job, AcknowledgeType.RELEASE)
-                    elif job.offset() % 1000 == 1:  # So many spans are merged.
+                    elif job.offset() % REJECTED_EVERY == 1:
                         consumer.acknowledge(job, AcknowledgeType.REJECT)
                     else:
                         consumer.acknowledge(job)
@@ -166,6 +168,7 @@ def stopped(tmp_path: Path) -> LocalCluster:
 
 @needs_kafka
 @pytest.mark.long
+@pytest.mark.seeded
 def test_apache_kafka_continues_a_wide_window(stopped: LocalCluster) -> None:
     node = stopped.nodes[1]
     migrated = json.loads(run_here("--json", "migrate", "to-kafka", str(node.directory))[0])
@@ -175,6 +178,7 @@ def test_apache_kafka_continues_a_wide_window(stopped: LocalCluster) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("former_python", ["775b18c8"], indirect=True)
+@pytest.mark.seeded
 def test_an_earlier_release_continues_a_wide_window(
     stopped: LocalCluster,
     former_python: Path,  # noqa: F811

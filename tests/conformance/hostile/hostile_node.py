@@ -29,7 +29,7 @@ from tests import seeds
 
 SEED = int(os.environ.get("HOSTILE_SEED", seeds.SEED))
 # Per round, each API and version gets one valid and two damaged requests.
-ROUNDS = int(os.environ.get("HOSTILE_ROUNDS", "2"))
+ROUNDS = int(os.environ.get("HOSTILE_ROUNDS", seeds.sized(ci=1, soak=2)))
 HOST = "127.0.0.1"
 ANSWER_TIMEOUT_S = 120.0
 BYSTANDER_TIMEOUT_S = 120.0
