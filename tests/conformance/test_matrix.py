@@ -37,10 +37,21 @@ KILLS = re.compile("kill -9|elect leaders|too few replicas")
 # A short run has these for each Python client, and all features that kill no node for
 # confluent-kafka.
 BASICS = {"acks=all", "from the beginning", "commit and resume", "commit, with offsets", "create"}
+# CI has each feature that kills a node with one client, and `--soak` with the others.
+CLIENT_IN_CI = {
+    "refused: too few replicas in sync": Kcat.name,
+    "kill -9 of the leader, idempotent": KafkaPython.name,
+    "kill -9 of the coordinator": Aiokafka.name,
+    "kill -9 of the coordinators": Confluent.name,
+    "elect leaders: preferred": Confluent.name,
+    "elect leaders: unclean": KafkaPython.name,
+}
 
 
 def cells(*, killing: bool) -> list[object]:
     def marks(client: str, feature: str) -> list[pytest.MarkDecorator]:
+        if killing and client != CLIENT_IN_CI[feature]:
+            return [pytest.mark.soak]
         if client == Kcat.name:
             return [pytest.mark.long]
         return (

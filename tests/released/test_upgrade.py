@@ -36,10 +36,10 @@ nodes = 1
 pytestmark = pytest.mark.long
 
 
-# CI has the first release and the last two. Those between them run with `--soak`.
+# CI has the last release. The earlier ones run with `--soak`.
 @pytest.fixture(
     params=[
-        pytest.param(release, marks=[pytest.mark.soak] if release in RELEASES[1:-2] else [])
+        pytest.param(release, marks=[pytest.mark.soak] if release in RELEASES[:-1] else [])
         for release in RELEASES
     ]
 )

@@ -115,7 +115,12 @@ def test_the_address_of_a_merged_page_leads_to_its_new_place(address: str) -> No
 
 @needs_chromium
 @pytest.mark.parametrize(
-    "path", ["recovering/troubleshooting", "concepts/replication", "reference/configuration"]
+    "path",
+    [
+        pytest.param("recovering/troubleshooting", marks=pytest.mark.soak),
+        "concepts/replication",
+        "reference/configuration",
+    ],
 )
 def test_a_page_fits_on_a_phone(page: Page, path: str) -> None:
     page.set_viewport_size(PHONE)

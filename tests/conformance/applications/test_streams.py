@@ -54,11 +54,7 @@ IN_PYTHON = pytest.mark.skipif(
 IN_JAVA = pytest.mark.skipif(
     CLASSPATH is None, reason="Kafka Streams runs in scripts/conformance --all only"
 )
-PROGRAM_NAMES = [
-    pytest.param("quix", marks=IN_PYTHON),
-    pytest.param("faust", marks=IN_PYTHON),
-    pytest.param("kafka-streams", marks=IN_JAVA),
-]
+KAFKA_STREAMS = pytest.param("kafka-streams", marks=IN_JAVA)
 SETTINGS = {
     "offsets.topic.num.partitions": "2",
     "transaction.state.log.num.partitions": "2",
@@ -86,7 +82,15 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", PROGRAM_NAMES)
+@pytest.mark.parametrize(
+    "program",
+    [
+        # In CI, test_exactly_once checks the same results of this program.
+        pytest.param("quix", marks=[IN_PYTHON, pytest.mark.soak]),
+        pytest.param("faust", marks=IN_PYTHON),
+        KAFKA_STREAMS,
+    ],
+)
 @pytest.mark.seeded
 def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path: Path) -> None:
     step = sized(ci=10, soak=1)  # Each half keeps a cancelled flight.
@@ -112,7 +116,7 @@ def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", [name for name in PROGRAM_NAMES if name.values != ("faust",)])
+@pytest.mark.parametrize("program", [pytest.param("quix", marks=IN_PYTHON), KAFKA_STREAMS])
 def test_exactly_once(program: str, cluster: LocalCluster, tmp_path: Path) -> None:
     """Kill a node while the program works, and then the program (kill -9).
 
