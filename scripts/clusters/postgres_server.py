@@ -106,7 +106,18 @@ class PostgresServer:
 
     def create_database(self, name: str) -> None:
         with self.connect() as connection:
-            connection.execute(f'CREATE DATABASE "{name}"')
+            # The default strategy would write each page of the template to the WAL.
+            connection.execute(f'CREATE DATABASE "{name}" STRATEGY FILE_COPY')
+
+    def clone(self) -> PostgresServer:
+        """Return a server with the files of this stopped one, which is cheaper than initdb.
+
+        Both have the same system identifier.
+        """
+        assert self.process is None
+        clone = PostgresServer(self.version, self.settings, superuser=self.superuser)
+        subprocess.run(["cp", "-a", self.data, clone.data], check=True)
+        return clone
 
     def run_program(self, name: str, *arguments: str) -> None:
         """Run one of PostgreSQL's programs as the user of the server."""

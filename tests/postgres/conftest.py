@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache
 
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
@@ -38,9 +40,23 @@ def each_version(request: pytest.FixtureRequest) -> int:
     return installed(request.param)
 
 
+@pytest.fixture(scope="session")
+def template_of() -> Iterator[Callable[[int], PostgresServer]]:
+    """A function that returns an empty and stopped server of a version."""
+
+    @cache
+    def template(version: int) -> PostgresServer:
+        created = servers.enter_context(PostgresServer(version))
+        created.stop()
+        return created
+
+    with ExitStack() as servers:
+        yield template
+
+
 @pytest.fixture(scope="module")
-def server(version: int) -> Iterator[PostgresServer]:
-    with PostgresServer(version) as running:
+def server(version: int, template_of: Callable[[int], PostgresServer]) -> Iterator[PostgresServer]:
+    with template_of(version).clone() as running:
         yield running
 
 
