@@ -10,7 +10,7 @@ from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 
 NUMBERS = itertools.count()
-CLEANING = {"log.cleaner.backoff.ms": 100, "log.retention.check.interval.ms": 100}
+CLEANING = {"log.cleaner.backoff.ms": 100, "log.retention.check.interval.ms": 500}
 
 
 @pytest.fixture(scope="module")

@@ -90,6 +90,13 @@ class Table:
 
 
 @pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """Its cleaner comes often, because tests keep adding segments while they wait for it."""
+    with Cluster(1, PATIENT | {"log.cleaner.backoff.ms": 500}) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
 def admin(cluster: Cluster) -> Iterator[Admin]:
     with Admin(cluster.bootstrap_servers) as opened, pytest.MonkeyPatch.context() as patch:
         patch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)

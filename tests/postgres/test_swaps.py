@@ -36,7 +36,7 @@ from tests.tables.envelopes import COLUMNS, UNCHANGED, change
 from tests.waiting import eventually
 
 from .databases import Database
-from .test_following import SINKS, Table, admin, table  # noqa: F401 - fixtures
+from .test_following import SINKS, Table, admin, cluster, table  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.long
 each_sink = pytest.mark.parametrize("table", SINKS, indirect=True)
@@ -134,7 +134,9 @@ def test_the_old_rows_stay_until_the_snapshot_is_complete(source: Source) -> Non
 
 @each_sink
 def test_a_copy_continues_after_its_topic_has_moved(
-    source: Source, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    source: Source,
+    cluster: Cluster,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(promotion, "QUIET_S", 0)
     copy = source.copy
