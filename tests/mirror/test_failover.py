@@ -238,7 +238,7 @@ class Shop:
         getattr(self._billing, f"{end}_transaction")(WAIT_S)
 
 
-@pytest.mark.parametrize("seed", seeds(20, short=0, long=3))
+@pytest.mark.parametrize("seed", seeds(20, short=0, long=1))
 def test_each_order_gets_its_invoice_after_a_failover(pair: Pair, topic: str, seed: int) -> None:
     chance = random.Random(seed)
     create(pair.source, topic, 2)

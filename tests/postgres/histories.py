@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
 
+from tests.seeds import SEED
+
 if TYPE_CHECKING:
     from .captures import Event
     from .databases import Database
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
 WRITER_COUNT = 4
 WRITER_PAUSE_S = 0.05
 FULL_SPEED_S = 10
+SLOWDOWN_MIN = 1 if SEED else 4  # Only `--soak` begins at full speed.
 HOT_KEY_COUNT = 30
 # The collation orders these keys differently from their bytes. No version is used twice.
 TABLE = """
@@ -103,7 +106,8 @@ def writing(database: Database, *, key_count: int, seed: int) -> Iterator[None]:
 
     def pause_s() -> float:
         """On a busy machine, a capture catches up only if the writers slow down."""
-        return WRITER_PAUSE_S * max(1, (time.monotonic() - began_s) / FULL_SPEED_S) ** 2
+        slowdown = ((time.monotonic() - began_s) / FULL_SPEED_S) ** 2
+        return WRITER_PAUSE_S * max(SLOWDOWN_MIN, slowdown)
 
     def write(rng: Random) -> None:
         while not is_done.wait(WRITER_PAUSE_S):

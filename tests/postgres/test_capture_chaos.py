@@ -36,6 +36,7 @@ long = pytest.mark.long
 ROW_COUNT = 4000
 LARGE_ROW_COUNT = 1200
 PARTITION_COUNT = 3
+SINK_INTERVAL_S = 1 if SEED else 3  # Each commit to a lake rewrites most of its rows.
 BATCH_BYTES = 32 * 1024  # About 50 events, so that small tables take many commits.
 # The pause keeps snapshots and transactions long enough to be killed in, also on a fast machine.
 CAPTURE_IN_SMALL_STEPS = f"""
@@ -252,7 +253,7 @@ class Chaos:
     def start_sinks(self) -> None:
         places = {lake.form: lake.option for lake in self._lakes}
         places["postgres"] = ("--postgres", self._copy.url)
-        options = ("--upsert", "--interval", "1", "-b", self._pipeline.servers)
+        options = ("--upsert", f"--interval={SINK_INTERVAL_S}", "-b", self._pipeline.servers)
         for name, place in places.items():
             command = raftlog_command("sink", self._pipeline.topic("items"), *place, *options)
             self._sinks.append(self._start(name, command))

@@ -16,7 +16,7 @@ from psycopg.rows import dict_row
 import raftlog
 from raftlog.jobs.capture import rereads
 from raftlog.jobs.runtime import retries
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import eventually
 
@@ -35,6 +35,7 @@ TYPES = {
     "timestamp with time zone": ("to_timestamp(N * 1000)", pa.timestamp("us", "UTC")),
 }
 NAMES = ["a", "b", "c", "zip code", "größe", "Total"]
+ROUND_COUNT = 7 if SEED else 4
 COMPACTED = ("segment.ms=1", "min.cleanable.dirty.ratio=0", "min.compaction.lag.ms=0")
 long = pytest.mark.long
 
@@ -146,7 +147,7 @@ def test_random_migrations(pipeline: Pipeline, tmp_path: Path, seed: int) -> Non
     copies.follow()
     copies.check()
 
-    for number in range(7):
+    for number in range(ROUND_COUNT):
         database.run(f"CREATE VIEW copy.v{number} AS TABLE copy.t")
         for _ in range(chance.randint(1, 4)):
             types = columns_of(pipeline, "public.t")

@@ -150,7 +150,7 @@ def odd_record(chance: random.Random, key: int) -> Record:
     )
 
 
-@pytest.mark.parametrize("seed", seeds(2, short=1))
+@pytest.mark.parametrize("seed", seeds(2, short=1, long=1))
 @pytest.mark.parametrize("options", ["", "--upsert"])
 def test_the_fast_path_gives_the_same_table(
     target: Target,

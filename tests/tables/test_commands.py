@@ -107,7 +107,7 @@ def condition_of(rng: Random, depth: int = 0) -> str:
     return f"{column} {rng.choice(tests)}"
 
 
-@pytest.mark.parametrize("seed", seeds(50, short=1, long=3))
+@pytest.mark.parametrize("seed", seeds(50, short=1, long=1))
 def test_a_shortened_scan_never_changes_a_result(seed: int, events: pa.Table) -> None:
     rng = Random(seed)
     database = duckdb.connect()

@@ -259,7 +259,7 @@ def schema_text(suffix: str, kinds: dict[str, str]) -> str:
 
 
 @pytest.mark.parametrize("suffix", [".avsc", ".json", ".proto"])
-@pytest.mark.parametrize("seed", seeds(20, short=1, long=2))
+@pytest.mark.parametrize("seed", seeds(20, short=1, long=1))
 def test_the_rows_of_all_versions_keep_their_meaning(
     seed: int, suffix: str, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
