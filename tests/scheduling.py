@@ -39,6 +39,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if is_among(item.nodeid, outside):
             item.add_marker(pytest.mark.outside_ci)
     leave_halves_to_soak(config, items)
+    leave_other_values_to_soak(config, items)
     leave_combinations_to_soak(items)
     if hasattr(config, "workerinput"):
         sort_for_workers(config, items)
@@ -56,6 +57,26 @@ def leave_halves_to_soak(config: pytest.Config, items: list[pytest.Item]) -> Non
             cases.reverse()
         for case in cases[: len(cases) // 2]:
             case.add_marker(pytest.mark.soak)
+
+
+def leave_other_values_to_soak(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep one value of the parameter that the mark `sampled` names, if a function has it.
+
+    The function's name decides which. So the functions of a file use different formats.
+    """
+    for name, cases in cases_by_function(items, "sampled").items():
+        first = cases[0]
+        if not hasattr(first, "callspec") or first.get_closest_marker("unsampled"):
+            continue
+        if is_among(name, listed_tests(config.rootpath / SHORT)):
+            continue
+        (parameter,) = first.get_closest_marker("sampled").args
+        value_of = {case: repr(case.callspec.params.get(parameter)) for case in cases}
+        values = sorted(set(value_of.values()))
+        kept = values[crc32(name.encode()) % len(values)]
+        for case in cases:
+            if value_of[case] != kept:
+                case.add_marker(pytest.mark.soak)
 
 
 def leave_combinations_to_soak(items: list[pytest.Item]) -> None:

@@ -92,6 +92,20 @@ def test_a_halved_function_keeps_a_case_and_leaves_the_rest_to_soak(path):
         assert len(results.read(path)) == count
 
 
+def test_a_sampled_function_keeps_one_value_of_its_parameter(path):
+    inventory.SHORT.touch()
+    write_tests(
+        "pytestmark = pytest.mark.sampled('form')\n"
+        "forms = pytest.mark.parametrize('form', list('abc'))\n"
+        "faults = pytest.mark.parametrize('fault', range(2))\n"
+        "@forms\n@faults\ndef test_both(form, fault): pass\n"
+        "@faults\ndef test_faults(fault): pass\n"
+        "@forms\n@pytest.mark.unsampled\ndef test_forms(form): pass"
+    )
+    assert verdict.run(path, [*PYTEST, "-p", "tests.scheduling", "-m", "not soak"])
+    assert len(results.read(path)) == 1 + 2 + 2 + 3
+
+
 def test_a_run_that_gives_up_before_its_last_test_fails(path):
     write_tests("def test_odd():\n    if is_first('odd'): os._exit(1)\ndef test_later(): pass")
     assert not verdict.run(path, [*PYTEST, *WORKER, "--max-worker-restart=0"])
