@@ -16,6 +16,8 @@ from tests.manual_pages import blocks
 
 from .captures import Pipeline
 
+pytestmark = pytest.mark.sampled("each_version")
+
 (GRANTS,) = (text for kind, text in blocks(read_page("copy-a-database")) if kind == "sql")
 COLUMNS = "(id int PRIMARY KEY, n int)"
 ROWS = "INSERT INTO @ VALUES (1, 1), (2, 2)"
@@ -126,6 +128,7 @@ def has_all_rows(pipeline: Pipeline, table: str) -> bool:
     )
 
 
+@pytest.mark.unsampled
 def test_the_first_set_up_needs_no_superuser(pipeline: Pipeline) -> None:
     database = pipeline.database
     name = database.name
@@ -176,6 +179,7 @@ def test_other_readers_may_not_publish_tables(pipeline: Pipeline) -> None:
         database.run(f"SET ROLE pg_read_all_data; SELECT raftlog_{database.name}.publish('t')")
 
 
+@pytest.mark.unsampled
 def test_with_the_set_up_each_migration_works_and_is_followed(pipeline: Pipeline) -> None:
     database = pipeline.database
     migrations = MIGRATIONS | (VIRTUAL_MIGRATIONS if database.server.version >= 18 else {})
@@ -240,6 +244,7 @@ def test_new_tables_wait_for_no_other_migration_and_fire_no_other_trigger(
     assert database.run("TABLE audit") == [("CREATE TABLE AS",), *[("CREATE TABLE",)] * 2]
 
 
+@pytest.mark.unsampled
 def test_without_it_the_first_start_says_how_to_change_a_key(pipeline: Pipeline) -> None:
     database = pipeline.database
     tables = {

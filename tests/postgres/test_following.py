@@ -35,6 +35,8 @@ from tests.waiting import PATIENT, WAIT_S, eventually
 
 from .databases import Database
 
+pytestmark = pytest.mark.sampled("table")
+
 NUMBERS = itertools.count()
 SINKS = (*FORMATS, "postgres")
 long = pytest.mark.long
@@ -113,6 +115,7 @@ def table(request: pytest.FixtureRequest, cluster: Cluster, admin: Admin, tmp_pa
     return found
 
 
+@pytest.mark.unsampled
 def test_a_table_has_the_newest_row_of_each_key(table: Table) -> None:
     table.follow(*(change("r", key, n=0, partition=key % 2) for key in range(4)))
     assert table.values() == dict.fromkeys(range(4), 0)
@@ -162,6 +165,7 @@ def test_a_null_payload_is_a_tombstone(table: Table) -> None:
 
 
 @long
+@pytest.mark.unsampled
 def test_a_placeholder_keeps_the_earlier_value_or_is_named(table: Table) -> None:
     table.follow(change("r", 1, big="a"), change("r", 2, big="b"), change("r", 4, big="d"))
     table.follow(
@@ -193,6 +197,7 @@ def test_a_topic_without_its_first_records_causes_a_warning(table: Table, cluste
 
 
 @long
+@pytest.mark.unsampled
 def test_columns_are_added_dropped_and_retyped(table: Table) -> None:
     table.follow(change("r", 1, n=1, big="a"))
     columns = {"id": "bigint", "n": "numeric(8,2)", "at": "timestamp without time zone"}
@@ -282,6 +287,7 @@ def test_avro_envelopes_of_debezium(table: Table, tmp_path: Path) -> None:
 
 @long
 @only_sinks
+@pytest.mark.unsampled
 def test_a_repair_revives_no_old_row(table: Table) -> None:
     table.follow(*(change("r", key, n=0) for key in range(5)))
     table.follow(*(change("u", key, n="many") for key in range(4)), unreadable(4), status=1)
@@ -424,6 +430,7 @@ def test_a_table_remembers_that_it_has_upserts(table: Table) -> None:
 
 @long
 @only_sinks
+@pytest.mark.unsampled
 def test_a_slow_second_sink_does_not_write_older_rows(
     table: Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -463,6 +470,7 @@ def _crash(*_: object) -> None:
 
 @long
 @pytest.mark.parametrize("table", FORMATS, indirect=True)
+@pytest.mark.unsampled
 def test_a_commit_writes_only_the_files_with_changed_keys(table: Table) -> None:
     assert isinstance(table.place, Lake)
     store = table.place.store()
@@ -547,6 +555,8 @@ def test_an_earlier_copy_of_the_cluster_is_noticed(
     [("postgres", False), ("postgres", True), ("delta", True)],
     indirect=["table"],
 )
+@pytest.mark.unsampled
+@pytest.mark.diagonal
 def test_a_long_pause_matters_only_if_compaction_has_removed_unread_records(
     table: Table, is_whole: bool, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -33,6 +33,8 @@ from tests.waiting import eventually
 from .captures import Pipeline
 from .databases import Database
 
+pytestmark = pytest.mark.sampled("copies")
+
 NUMBERS = itertools.count()
 long = pytest.mark.long
 only_postgres = pytest.mark.parametrize("copies", ["postgres"], indirect=True)
@@ -125,6 +127,7 @@ def test_a_pattern_leaves_out_definitions_and_internal_topics() -> None:
     assert matching("*", ["a.b.c", "a._definitions", "_jobs.a", "_schemas"]) == ["a.b.c"]
 
 
+@pytest.mark.unsampled
 def test_each_topic_gets_its_own_table(copies: Copies) -> None:
     copies.add("public.orders", change("c", 1, n=1))
     copies.add("sales.orders", change("c", 1, n=2))

@@ -38,7 +38,7 @@ from tests.waiting import eventually
 from .databases import Database
 from .test_following import SINKS, Table, admin, cluster, table  # noqa: F401 - fixtures
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.sampled("table")]
 each_sink = pytest.mark.parametrize("table", SINKS, indirect=True)
 in_postgres = pytest.mark.parametrize("table", ["postgres"], indirect=True)
 RETYPED = COLUMNS | {"n": "date"}
@@ -119,6 +119,7 @@ def dated(op: str, key: int, **more: Any) -> Record:
 
 
 @each_sink
+@pytest.mark.unsampled
 def test_the_old_rows_stay_until_the_snapshot_is_complete(source: Source) -> None:
     copy = source.copy
     source.begin(truncates=True)
@@ -191,6 +192,7 @@ def test_changes_between_the_rows_of_a_snapshot(
 
 
 @each_sink
+@pytest.mark.unsampled
 def test_a_crash_begins_again(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
     def crash(*_: object) -> None:
         raise raftlog.ClientError("crashed")
@@ -207,6 +209,7 @@ def test_a_crash_begins_again(source: Source, monkeypatch: pytest.MonkeyPatch) -
 
 
 @each_sink
+@pytest.mark.unsampled
 def test_columns_change_in_place_without_a_snapshot(source: Source) -> None:
     columns = {"id": "integer", "n": "bigint", "more": "text"}
     source.copy.produce(change("u", 1, n=5, big=UNCHANGED))
@@ -241,6 +244,8 @@ def test_a_snapshot_beyond_the_topic_empties_no_copy(source: Source) -> None:
 
 @pytest.mark.parametrize("table", ["postgres", "iceberg"], indirect=True)
 @pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.unsampled
+@pytest.mark.diagonal
 def test_a_column_that_the_copy_has_lost_gets_its_values_again(
     source: Source, monkeypatch: pytest.MonkeyPatch, is_running: bool
 ) -> None:

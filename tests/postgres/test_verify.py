@@ -23,6 +23,8 @@ from tests.waiting import PATIENT, WAIT_S, eventually
 from .captures import Pipeline
 from .databases import Database
 
+pytestmark = pytest.mark.sampled("format")
+
 FORMATS = ["postgres", "delta", "iceberg"]
 ORDERS = (
     "CREATE TABLE orders (id int PRIMARY KEY, note text, total numeric(8,2))",
@@ -149,6 +151,8 @@ def test_missing_tables_and_columns_are_found(copies: Copies) -> None:
 
 @pytest.mark.parametrize("events", ["json", pytest.param("avro", marks=pytest.mark.long)])
 @pytest.mark.parametrize("format", FORMATS)
+@pytest.mark.unsampled
+@pytest.mark.diagonal
 def test_values_of_every_type_are_equal(copies: Copies, format: str, events: str) -> None:
     copies.source.run(Path(__file__).with_name("every_type.sql").read_text(encoding="utf-8"))
     if format != "postgres":  # A lake can't hold the others, such as infinite dates.

@@ -280,7 +280,7 @@ def test_a_larger_sample_is_advised_only_if_it_may_help(topic_with: TopicWith) -
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command", ["consume", "sql"])
+@pytest.mark.parametrize("command", ["consume", pytest.param("sql", marks=pytest.mark.soak)])
 def test_an_export_has_late_shapes_and_fields(
     command: str, topic_with: TopicWith, tmp_path: Path
 ) -> None:
@@ -377,6 +377,7 @@ def test_read_survives_retention_during_the_check(expiring: str) -> None:
 
 
 @pytest.mark.parametrize("options", [[], ["--upsert"]], ids=str)
+@pytest.mark.diagonal
 def test_a_new_sink_survives_retention_during_the_check(
     options: list[str], lake: Lake, expiring: str
 ) -> None:
@@ -408,7 +409,7 @@ def test_the_last_attempt_checks_all_records(
 
 @pytest.mark.long
 @pytest.mark.parametrize("options", [[], ["--upsert"]], ids=str)
-@pytest.mark.halved
+@pytest.mark.diagonal
 def test_a_new_table_covers_the_backlog(
     options: list[str], lake: Lake, topic_with: TopicWith
 ) -> None:
@@ -421,7 +422,7 @@ def test_a_new_table_covers_the_backlog(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command", ["consume", "sql"])
+@pytest.mark.parametrize("command", [pytest.param("consume", marks=pytest.mark.soak), "sql"])
 def test_an_export_starts_again(command: str, topic_with: TopicWith, tmp_path: Path) -> None:
     values = [*range(70_000), "12B", *range(6000)]
     topic = topic_with(*objects("x", *values))

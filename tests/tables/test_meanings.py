@@ -19,7 +19,7 @@ from tests.tables.test_types import objects, sql
 
 TopicWith = Callable[..., str]
 ADVICE = re.compile(r"read_\w+\('.*?'\)")
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.usefixtures("cluster"), pytest.mark.sampled("lake")]
 
 
 @pytest.fixture(autouse=True)

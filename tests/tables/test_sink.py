@@ -37,6 +37,8 @@ from tests.tables.sink_runs import before_commit, follow, numbered
 from tests.tables.test_read import avro_file
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.sampled("lake")
+
 TopicWith = Callable[..., str]
 
 
@@ -253,6 +255,7 @@ def test_avro_grows_with_its_subject(
     }
 
 
+@pytest.mark.unsampled
 def test_types_that_the_formats_lack_keep_their_digits(
     lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
@@ -293,6 +296,7 @@ def test_text_and_unknown_schemas(lake: Lake, topic_with: TopicWith) -> None:
 
 
 @pytest.mark.parametrize("method", ["_create", "_commit"])
+@pytest.mark.unsampled
 def test_a_second_writer_duplicates_nothing(
     lake: Lake, topic_with: TopicWith, cluster: Cluster, admin: Admin, method: str
 ) -> None:
@@ -319,6 +323,7 @@ def test_two_writers_agree_on_a_new_column(
     assert lake.column("x") == [None, 1.0, 1.5]
 
 
+@pytest.mark.unsampled
 def test_a_crash_between_the_two_tables(
     lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -397,6 +402,7 @@ def test_retention_stops_it(lake: Lake, topic_with: TopicWith, admin: Admin) -> 
     assert gaps() == []
 
 
+@pytest.mark.unsampled
 def test_small_files_and_snapshots_stay_few(
     lake: Lake,
     topic_with: TopicWith,
@@ -494,6 +500,7 @@ def test_a_main_table_is_never_a_table_of_bad_records(
     assert "bad records of another table" in second.errors.refusal(other, "--accept-loss")
 
 
+@pytest.mark.unsampled
 def test_a_directory_with_other_files_is_refused(lake: Lake, topic_with: TopicWith) -> None:
     topic = topic_with(*numbered(1))
     other = Lake(next(form for form in FORMATS if form != lake.form), lake.path)
@@ -594,6 +601,7 @@ def json_schema_file(directory: Path, **properties: Any) -> Path:
 
 @pytest.mark.parametrize("has_schema", [False, True], ids="has_schema={}".format)
 @pytest.mark.parametrize("ends", [(303,), (150, 250, 303)], ids=["one-batch", "three-batches"])
+@pytest.mark.diagonal
 def test_a_struct_has_one_limit_for_any_batches(
     ends: tuple[int, ...], has_schema: bool, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
@@ -702,6 +710,7 @@ def test_a_writer_that_is_overtaken_commits_no_bad_records(
     assert (lake.column("x"), lake.errors.path.exists()) == ([None, 1], False)
 
 
+@pytest.mark.unsampled
 def test_names_that_iceberg_confuses_are_bad(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:

@@ -99,6 +99,7 @@ class Flushes:
 
 
 @pytest.mark.parametrize("options", [(), ("--upsert",), ("--partition-by", "day")], ids=" ".join)
+@pytest.mark.diagonal
 def test_every_kind_of_commit_is_flushed(
     lake: Lake,
     topic_with: TopicWith,
@@ -160,6 +161,7 @@ def test_iceberg_flushes_before_the_catalog_commits(
 
 
 @pytest.mark.parametrize("lost_count", [1, 2])
+@pytest.mark.diagonal
 def test_a_sink_copies_the_records_of_unflushed_commits_again(
     lake: Lake, topic_with: TopicWith, admin: Admin, lost_count: int
 ) -> None:
@@ -353,6 +355,7 @@ def roll_back_as_advised(lake: Lake, refusal: str) -> None:
     ],
 )
 @pytest.mark.parametrize("fault", ["incomplete", "missing"])
+@pytest.mark.diagonal
 def test_a_sink_names_the_version_before_an_incomplete_file(
     tmp_path: Path, topic_with: TopicWith, admin: Admin, form: str, pattern: str, fault: str
 ) -> None:

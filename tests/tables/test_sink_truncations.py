@@ -27,6 +27,8 @@ from tests.tables.lakes import Lake
 from tests.tables.sink_runs import follow
 from tests.waiting import WAIT_S
 
+pytestmark = pytest.mark.sampled("lake")
+
 TOPIC = "orders"
 ORDERS = TopicPartition(TOPIC, 0)
 
@@ -77,6 +79,7 @@ def sink(lake: Lake, cluster: Cluster, *options: str, status: int = 0) -> str:
     return lake.refusal(TOPIC, "-b", cluster.bootstrap_servers, *options, status=status)
 
 
+@pytest.mark.unsampled
 def test_a_sink_stops_after_a_restore_and_then_writes_all_new_records(
     lake: Lake, tmp_path: Path
 ) -> None:

@@ -27,6 +27,8 @@ from tests.tables.sink_runs import STORES, before_commit, follow, numbered
 from tests.tables.test_read import MILLIS, NOON, NOON_MS, avro_file, write
 from tests.tables.test_types import decimal
 
+pytestmark = pytest.mark.sampled("lake")
+
 TopicWith = Callable[..., str]
 REPAIR = ("--types", "n=double", "--repair")
 
@@ -210,6 +212,7 @@ def check_repaired(lake: Lake) -> None:
     assert (lake.column(), lake.errors.column("_raw_value")) == ([1, 1.5, 2, 2.5], [b"text"])
 
 
+@pytest.mark.unsampled
 def test_a_repair_adds_each_record_once(lake: Lake, with_bad_records: str, admin: Admin) -> None:
     topic = with_bad_records
     admin.delete_records({(topic, 0): 4, (topic, 1): 1})
@@ -269,7 +272,8 @@ def crash() -> None:
 
 @pytest.mark.parametrize("step", ["retype", "add", "remove"])
 @pytest.mark.parametrize("event", ["crash", "rival"])
-@pytest.mark.halved
+@pytest.mark.diagonal
+@pytest.mark.unsampled
 def test_a_repair_that_is_disturbed_adds_each_record_once(
     lake: Lake, with_bad_records: str, step: str, event: str
 ) -> None:
@@ -330,6 +334,7 @@ def set_back(lake: Lake) -> Callable[[], object]:
     return lambda: lake.open().manage_snapshots().rollback_to_snapshot(snapshot_id).commit()
 
 
+@pytest.mark.unsampled
 def test_a_table_that_is_set_back_loses_no_repaired_record(
     lake: Lake, with_bad_records: str
 ) -> None:
@@ -432,6 +437,7 @@ CHANGES = {
 @pytest.mark.usefixtures("old_tables")
 @pytest.mark.parametrize("needed", CHANGES)
 @pytest.mark.halved
+@pytest.mark.unsampled
 def test_a_large_table_stops_at_a_type_that_it_cannot_hold(
     needed: str, lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
@@ -592,6 +598,7 @@ def partitions_of(lake: Lake) -> set[tuple[str, ...]]:
     return {tuple(part for part in Path(file).parts if "=" in part) for file in files}
 
 
+@pytest.mark.unsampled
 def test_a_table_is_partitioned_by_day_and_by_a_column(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
@@ -644,6 +651,7 @@ def test_no_type_is_advised_that_a_partition_refuses(
     assert lake.column() == [1, 2]
 
 
+@pytest.mark.unsampled
 def test_the_days_of_a_table_are_not_written_back(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
@@ -669,6 +677,7 @@ def test_a_field_with_other_days_is_written_back(
     assert [record.value for record in admin.consume(copy)] == [b'{"_day": "2020-01-01"}']
 
 
+@pytest.mark.unsampled
 def test_small_files_are_merged_in_their_partitions(
     lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

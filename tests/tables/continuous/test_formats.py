@@ -188,6 +188,7 @@ def test_a_second_query_follows_the_first(pipeline: Pipeline) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.sampled("lake")
 def test_an_upserting_sink_follows_it(pipeline: Pipeline, lake: Lake) -> None:
     for records in (Clicks(0).take(110), [at(0, id=0, page="/new", ms=100_000)]):
         pipeline.send(*records)

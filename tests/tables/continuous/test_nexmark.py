@@ -144,6 +144,7 @@ def site(cluster: Cluster, admin: Admin) -> Pipeline:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", PER_RECORD)
+@pytest.mark.halved
 def test_a_query_of_single_records_is_equal(pipeline: Pipeline, tmp_path: Path, name: str) -> None:
     (labels := tmp_path / "labels.csv").write_text("code,label\n0,art\n1,cars\n1,boats\n")
     query = PER_RECORD[name].replace("LABELS", labels.as_posix())
@@ -153,6 +154,7 @@ def test_a_query_of_single_records_is_equal(pipeline: Pipeline, tmp_path: Path, 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", PER_WINDOW)
+@pytest.mark.halved
 def test_a_query_of_windows_is_equal(pipeline: Pipeline, name: str) -> None:
     query, window_ms, key = PER_WINDOW[name]
     run_twice(pipeline, query, "--window", f"{window_ms}ms", *(("--key", key) if key else ()))
@@ -168,5 +170,6 @@ def test_without_a_window_it_is_refused(site: Pipeline, name: str) -> None:
 
 @pytest.mark.parametrize("name", OF_TWO_STREAMS)
 @pytest.mark.parametrize("options", [(), ("--window", "1m")])
+@pytest.mark.diagonal
 def test_a_join_of_streams_is_refused(site: Pipeline, name: str, options: tuple[str, ...]) -> None:
     assert "reads one topic" in site.run(OF_TWO_STREAMS[name], *options, status=2)
