@@ -10,46 +10,47 @@ STOPS: Final = "stops"  # It stops with advice. After that advice, it is exact.
 GAP: Final = "gap"  # It stops with advice. The loss then stays reported until the user clears it.
 SAYS: Final = "says"  # It continues without the lost records, and says so.
 
-# A cell with a star runs only with `--soak`. Another sink meets that event in each run, and the
-# chain has a filter and a window. tests/queues has more events for the ordered worker.
+# A cell with a star runs only with `--soak`. In each run, a similar reader meets that event, or
+# this reader meets a similar one. The chain has a filter and a window. tests/queues has more events
+# for the ordered worker, and tests/mirror for the mirrors.
 TABLE: Final = """
                 kill   rival  outage partitions ten_days near   no_right upstream first_copy
-group           exact  exact  exact  exact      exact    warns  warns    (a)      exact
-queue           exact  exact  exact  exact      exact    warns  warns    (a)      exact
+group           exact  exact  exact  exact*     exact    warns  warns    (a)      exact
+queue           exact  exact  exact  exact      exact    warns  warns    (a)      exact*
 ordered         exact  exact* exact* exact*     exact*   warns* warns*   (a)      exact*
 filter          exact* exact* exact* exact*     exact*   warns* warns*   warns*   exact*
-window          exact* exact* exact* exact*     exact*   warns* warns*   (b)      exact
+window          exact* exact* exact* exact*     exact*   warns* warns*   (b)      exact*
 chain           exact  exact  exact  exact      exact    warns  warns    warns    exact
 view            exact* exact  exact* exact*     exact*   warns* warns*   warns*   exact*
-delta_append    exact  exact* exact* exact      exact*   warns* warns*   warns*   exact
+delta_append    exact  exact* exact* exact*     exact*   warns* warns*   warns*   exact
 delta_upsert    exact* exact  exact* exact*     exact    warns* warns*   warns*   exact*
 iceberg_append  exact* exact  exact* exact*     exact*   warns* warns*   warns*   exact*
 iceberg_upsert  exact  exact* exact* exact*     exact*   warns* warns*   warns*   exact*
-postgres_append exact  exact* exact* exact*     exact*   warns  warns*   warns*   exact*
+postgres_append exact  exact* exact* exact*     exact*   warns* warns*   warns*   exact*
 postgres_upsert exact* exact  exact  exact      exact*   warns* warns    warns    exact
-pattern         exact* exact* exact  exact*     exact*   warns  warns    warns    exact*
-mirror_same     exact  exact  exact  exact      exact    warns  warns    (c)      exact
-mirror_into     exact  exact  exact  exact      exact    warns  warns    (c)      exact
+pattern         exact* exact* exact* exact*     exact*   warns* warns    warns    exact*
+mirror_same     exact  exact  exact  exact*     exact*   warns  warns*   (c)      exact
+mirror_into     exact  exact  exact* exact      exact    warns* warns    (c)      exact*
 capture         exact  exact  exact  (d)        exact    (d)    (d)      warns    (d)
 
                 overtaken compacted recreated truncation older_files restore lagging failover move
-group           says      (e)       exact     warns      exact       exact   exact   exact    exact
-queue           says      (e)       exact     exact      exact       exact   exact   exact    exact
+group           says      (e)       exact     warns      exact       exact*  exact   exact    exact*
+queue           says      (e)       exact     exact      exact*      exact   exact   exact    exact
 ordered         says      (e)       exact*    exact      exact*      exact*  exact*  exact*   exact*
 filter          gap*      gap       gap*      gap*       exact*      exact*  exact*  exact*   exact*
-window          gap       (b)       gap       stops      exact*      exact*  exact*  exact*   exact*
-chain           gap       exact     gap       gap        exact       exact   exact   exact    exact
+window          gap       (b)       gap*      stops      exact*      exact*  exact*  exact*   exact*
+chain           gap       exact     gap       gap        exact*      exact   exact   exact    exact*
 view            gap       exact     stops*    exact*     exact*      exact*  exact*  exact*   exact*
 delta_append    gap*      exact*    gap*      stops*     stops       stops*  stops   exact*   exact*
 delta_upsert    gap*      exact     stops*    stops      stops*      stops*  stops*  exact*   exact
-iceberg_append  gap       exact*    gap*      stops*     stops*      stops*  stops   exact*   exact*
-iceberg_upsert  gap*      exact     stops*    stops*     stops*      stops   stops*  exact*   exact*
+iceberg_append  gap       exact*    gap*      stops*     stops*      stops*  stops*  exact*   exact*
+iceberg_upsert  gap*      exact*    stops*    stops*     stops*      stops   stops*  exact*   exact*
 postgres_append gap*      exact     gap*      stops      stops*      stops*  stops*  exact    exact*
-postgres_upsert gap       exact     stops     stops*     stops       stops*  stops   exact*   exact*
-pattern         gap*      exact*    gap       stops*     stops*      stops   stops*  exact*   exact*
-mirror_same     gap       gap       stops     stops      stops       stops   stops   exact    exact
-mirror_into     gap       gap       gap       gap        gap         gap     gap     exact    exact
-capture         (d)       (d)       stops     (d)        stops       stops   stops   exact    exact
+postgres_upsert gap       exact     stops     stops*     stops*      stops*  stops   exact*   exact*
+pattern         gap*      exact*    gap       stops*     stops*      stops*  stops*  exact*   exact*
+mirror_same     gap       gap       stops     stops      stops*      stops   stops   exact    exact*
+mirror_into     gap       gap       gap       gap        gap         gap*    gap*    exact    exact
+capture         (d)       (d)       stops     (d)        stops*      stops   stops   exact    exact
 """
 
 # Why a cell does not apply.
