@@ -201,7 +201,6 @@ def test_a_view_has_the_answer_of_postgres(pipeline: Pipeline, tmp_path: Path, s
         (Bug("raftlog.jobs.query.table_rows:TableRows.remove"), "DELETE FROM orders"),
     ],
 )
-@pytest.mark.sampled("event")
 def test_a_planted_bug_is_noticed(pipeline: Pipeline, tmp_path: Path, bug: Bug, event: str) -> None:
     with closing(Shop(pipeline, tmp_path, 0, bug)) as shop:
         shop.judge()
