@@ -32,6 +32,7 @@ def version(each_version: int) -> int:
 
 
 @pytest.mark.parametrize("key_type", ["citext", pytest.param("text", marks=pytest.mark.long)])
+@pytest.mark.sampled("key_type")
 def test_a_snapshot_continues_in_steps_while_the_table_changes(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, key_type: str
 ) -> None:

@@ -300,6 +300,7 @@ def test_an_export_has_late_shapes_and_fields(
 
 @pytest.mark.parametrize("sample", [2, 100])
 @pytest.mark.parametrize("index", [0, 2])
+@pytest.mark.diagonal
 def test_a_superseded_value_widens_no_type(index: int, sample: int, topic_with: TopicWith) -> None:
     values: list[Any] = [("a", 1), ("b", 2), ("c", 3), ("d", 4)]
     values.insert(index, ("c", "n/a"))

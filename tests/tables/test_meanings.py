@@ -209,6 +209,7 @@ def write_column(name: str, *cells: Any) -> None:
         ([1] * 21_000 + [0.5], "0.5"),
     ],
 )
+@pytest.mark.diagonal
 def test_all_values_decide(name: str, cells: list[Any], first: str) -> None:
     write_column(name, *cells)
     query = f"select min(x)::varchar from '{name}' where iso = date '2026-01-05'"

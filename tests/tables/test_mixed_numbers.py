@@ -94,6 +94,7 @@ def test_the_result_is_that_of_the_declared_types(query: str) -> None:
         ("select list_sort(list(x)), max(x) from {0}", [[0, 10, 10, 100, None]]),
     ],
 )
+@pytest.mark.halved
 def test_the_spelling_in_a_file_does_not_matter(
     query: str, expected: list[Any], tmp_path: Path
 ) -> None:

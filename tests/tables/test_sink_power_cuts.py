@@ -264,6 +264,7 @@ def test_delta_begins_again_after_an_empty_first_commit(
         ("*02.json", "move the files of version 2 and later out of", "*0[2-9].json"),
     ],
 )
+@pytest.mark.diagonal
 def test_delta_says_how_to_repair_a_damaged_log(
     tmp_path: Path,
     topic_with: TopicWith,
@@ -409,6 +410,7 @@ def test_no_file_of_a_healthy_table_counts_as_missing(lake: Lake, topic_with: To
 
 
 @pytest.mark.parametrize("prefix", ["file://", "file:"])
+@pytest.mark.diagonal
 def test_a_file_that_is_named_by_a_url_does_not_count_as_missing(
     lake: Lake, topic_with: TopicWith, prefix: str
 ) -> None:

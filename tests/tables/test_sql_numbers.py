@@ -188,6 +188,7 @@ def test_mostly_text_stays_text_beside_a_schema(
         "summarize {}",
     ],
 )
+@pytest.mark.halved
 def test_comparing_unnamed_columns_gets_a_warning(query: str, prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text(CSV)
     assert "price has numbers in strings" in sql(query.format(prices))[1]
@@ -205,6 +206,7 @@ def test_comparing_unnamed_columns_gets_a_warning(query: str, prices: str, tmp_p
         "select max(b) from (select a b from (select price a from {}))",
     ],
 )
+@pytest.mark.halved
 def test_a_column_is_followed_through_a_query(query: str, prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text(CSV)
     assert "price has numbers in strings" in sql(query.format(prices))[1]

@@ -84,6 +84,7 @@ def test_the_advice_of_the_manual_and_of_errors_works() -> None:
     ],
     ids=range(7),
 )
+@pytest.mark.halved
 def test_a_csv_file_is_parsed_as_by_produce(content: bytes, tmp_path: Path) -> None:
     (path := tmp_path / "täxes.csv").write_bytes(content)
     assert rows_of(

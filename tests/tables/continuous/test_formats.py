@@ -142,6 +142,7 @@ def test_it_waits_for_the_first_record(pipeline: Pipeline) -> None:
         ),
     ],
 )
+@pytest.mark.halved
 def test_a_join_with_a_file(
     pipeline: Pipeline,
     tmp_path: Path,

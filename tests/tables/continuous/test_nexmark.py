@@ -162,6 +162,7 @@ def test_a_query_of_windows_is_equal(pipeline: Pipeline, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [*PER_WINDOW, "q11 sessions"])
+@pytest.mark.halved
 def test_without_a_window_it_is_refused(site: Pipeline, name: str) -> None:
     query = PER_WINDOW[name][0] if name in PER_WINDOW else SESSIONS
     assert judge.answer(query, site.read("bids"))

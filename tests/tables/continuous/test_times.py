@@ -65,6 +65,7 @@ def test_a_start_names_utc_where_it_matters(
         "select * replace (epoch_ms(ms) as _timestamp), page as _key from {topic}",
     ],
 )
+@pytest.mark.halved
 def test_a_named_time_and_key_win_over_a_star(pipeline: Pipeline, query: str) -> None:
     pipeline.send(at(0, page="a", ms=TEN_MS - DAY_MS))
     assert "has no retention.ms" in pipeline.run(query)

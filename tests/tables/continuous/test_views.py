@@ -248,6 +248,7 @@ def test_the_star_of_a_join_writes_no_offsets_as_fields(
         "select *, s._timestamp as _timestamp from {topic} s join {names} n on {match}",
     ],
 )
+@pytest.mark.halved
 def test_a_star_writes_the_key_and_time_of_the_stream(
     pipeline: Pipeline, names: Pipeline, query: str
 ) -> None:
@@ -261,6 +262,7 @@ def test_a_star_writes_the_key_and_time_of_the_stream(
 
 @pytest.mark.parametrize("is_view", [True, False])
 @pytest.mark.parametrize("match", ["using (_key)", "on buyer = n._key"])
+@pytest.mark.diagonal
 def test_a_join_in_a_subquery_writes_one_key(
     pipeline: Pipeline, names: Pipeline, match: str, is_view: bool
 ) -> None:

@@ -78,6 +78,7 @@ def test_any_error_of_a_record_sets_it_aside(pipeline: Pipeline) -> None:
         ("u.a, items[1].a b, len(items) n", {"a": 1, "b": 1, "n": 1}),
     ],
 )
+@pytest.mark.halved
 def test_a_later_field_of_an_object_arrives(
     pipeline: Pipeline, columns: str, row: dict[str, Any]
 ) -> None:
