@@ -99,6 +99,7 @@ class Flushes:
 
 
 @pytest.mark.parametrize("options", [(), ("--upsert",), ("--partition-by", "day")], ids=" ".join)
+@pytest.mark.diagonal
 def test_every_kind_of_commit_is_flushed(
     lake: Lake,
     topic_with: TopicWith,
@@ -160,6 +161,7 @@ def test_iceberg_flushes_before_the_catalog_commits(
 
 
 @pytest.mark.parametrize("lost_count", [1, 2])
+@pytest.mark.diagonal
 def test_a_sink_copies_the_records_of_unflushed_commits_again(
     lake: Lake, topic_with: TopicWith, admin: Admin, lost_count: int
 ) -> None:
@@ -262,6 +264,7 @@ def test_delta_begins_again_after_an_empty_first_commit(
         ("*02.json", "move the files of version 2 and later out of", "*0[2-9].json"),
     ],
 )
+@pytest.mark.diagonal
 def test_delta_says_how_to_repair_a_damaged_log(
     tmp_path: Path,
     topic_with: TopicWith,
@@ -353,6 +356,7 @@ def roll_back_as_advised(lake: Lake, refusal: str) -> None:
     ],
 )
 @pytest.mark.parametrize("fault", ["incomplete", "missing"])
+@pytest.mark.diagonal
 def test_a_sink_names_the_version_before_an_incomplete_file(
     tmp_path: Path, topic_with: TopicWith, admin: Admin, form: str, pattern: str, fault: str
 ) -> None:
@@ -406,6 +410,7 @@ def test_no_file_of_a_healthy_table_counts_as_missing(lake: Lake, topic_with: To
 
 
 @pytest.mark.parametrize("prefix", ["file://", "file:"])
+@pytest.mark.diagonal
 def test_a_file_that_is_named_by_a_url_does_not_count_as_missing(
     lake: Lake, topic_with: TopicWith, prefix: str
 ) -> None:

@@ -142,6 +142,7 @@ def test_it_waits_for_the_first_record(pipeline: Pipeline) -> None:
         ),
     ],
 )
+@pytest.mark.halved
 def test_a_join_with_a_file(
     pipeline: Pipeline,
     tmp_path: Path,
@@ -188,6 +189,7 @@ def test_a_second_query_follows_the_first(pipeline: Pipeline) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.sampled("lake")
 def test_an_upserting_sink_follows_it(pipeline: Pipeline, lake: Lake) -> None:
     for records in (Clicks(0).take(110), [at(0, id=0, page="/new", ms=100_000)]):
         pipeline.send(*records)
