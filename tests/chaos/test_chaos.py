@@ -14,22 +14,28 @@ from typing import Any
 import pytest
 
 from raftlog.chaos.checking import histories
+from tests.seeds import sized
 
 # A run takes about 20 s, and its own waits end earlier with a better message.
 RUN_TIMEOUT_S = 600.0
 SEED = 1
+RATE = 120  # Writes per second. The disk errors need so many to fill segments.
+LOWER_RATES = {"kill-one": 60, "pause-leader": 60, "growth": 40, "kill-everything": 60}
 
 # One round of a few seconds each; the scenarios that come with raftlog wait longer between their
 # steps.
 SCENARIOS = {
-    "kill-leader": (
-        '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "leader"\n[[steps]]\nafter_s = 2\n'
-        'do = "start"\n'
-    ),
-    "kill-controller": (
-        '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "controller"\n[[steps]]\nafter_s = 2\n'
-        'do = "start"\n'
-    ),
+    "kill-one": """
+        [[parts]]
+        name = "kill-controller"
+        title = "the active controller is killed"
+        steps = [{ after_s = 1, do = "kill", nodes = "controller" }, { after_s = 2, do = "start" }]
+
+        [[parts]]
+        name = "kill-leader"
+        title = "the leader of most partitions is killed"
+        steps = [{ after_s = 1, do = "kill", nodes = "leader" }, { after_s = 2, do = "start" }]
+    """,
     "pause-leader": (
         '[[steps]]\nafter_s = 1\ndo = "pause"\nnodes = "leader"\n[[steps]]\nafter_s = 5\n'
         'do = "resume"\n'
@@ -38,7 +44,8 @@ SCENARIOS = {
     '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
     '[[steps]]\nafter_s = 3\ndo = "corrupt"\nnodes = "leader"\n[[steps]]\ndo = "scrub"\n'
     '[[steps]]\ndo = "corrupt"\nnodes = "follower"\n[[steps]]\ndo = "scrub"\n',
-    "growth": 'spare_nodes = 2\n[[steps]]\nafter_s = 1\ndo = "grow"\n[[steps]]\ndo = "shrink"\n'
+    "growth": f"spare_nodes = {sized(ci=1, soak=2)}\n"
+    '[[steps]]\nafter_s = 1\ndo = "grow"\n[[steps]]\ndo = "shrink"\n'
     '[[steps]]\ndo = "replace"\nnodes = "leader"\n[[steps]]\ndo = "fail_disk"\nnodes = "chosen"\n'
     '[[steps]]\nafter_s = 6\ndo = "repair_disks"\n',
     "kill-everything": 'measure = "cure"\ncopies = true\nreads_resume_within_s = 60\n'
@@ -63,8 +70,6 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], 
         str(SEED),
         "--minutes",
         "0",
-        "--rate",
-        "120",
     ]
     done = subprocess.run(
         [*command, "--dir", str(directory / "run"), *arguments],
@@ -76,21 +81,31 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], 
     return done.returncode, [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 
 
-SHORT = "kill-leader"
+SHORT = "kill-one"
+PARTS = {SHORT: ["kill-controller", "kill-leader"]}
 COPYING = "kill-everything"  # It also has transactions, and consumers that read from followers.
 
 
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name != SHORT)) for name in SCENARIOS]
 )
+@pytest.mark.seeded
 def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
     scenario = tmp_path / f"{name}.toml"
     history = tmp_path / "history.jsonl"
     report = tmp_path / "report.html"
     head = f'title = "{name}"\nabout = "a short round"\nwrites_resume_within_s = 60\n'
     scenario.write_text(head + SCENARIOS[name], encoding="utf-8")
+    rate = sized(ci=LOWER_RATES.get(name, RATE), soak=RATE)
     status, lines, complaints = chaos(
-        tmp_path, "--scenario", str(scenario), "--history", str(history), "--report", str(report)
+        tmp_path,
+        f"--rate={rate}",
+        "--scenario",
+        str(scenario),
+        "--history",
+        str(history),
+        "--report",
+        str(report),
     )
     assert lines, complaints
     verdict = lines[-1]
@@ -101,7 +116,7 @@ def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
         [],
     ), "\n".join([complaints, *map(str, lines)])
     assert verdict["sends_acknowledged"] > 200
-    assert [one["scenario"] for one in verdict["resumptions"]] == [name]
+    assert [one["scenario"] for one in verdict["resumptions"]] == PARTS.get(name, [name])
     assert ("records_from_followers" in verdict) == (name == COPYING)
     assert (" repaired, 0 still damaged" in complaints + str(lines)) == (name == "disk-errors")
     assert verdict.get("records_from_followers", 1) > 0

@@ -15,6 +15,7 @@ from tests.simulation.cluster.overload_runs import (
     StarvedRun,
     StuckQuorumRun,
 )
+from tests.simulation.cluster.simulate import ending_at_first_problem
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -41,7 +42,15 @@ CAUGHT_BY = {
 @pytest.mark.parametrize(
     "seed", [1, pytest.param(2, marks=pytest.mark.long)], ids=["default", "durable"]
 )
-@pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun, StarvedRun, CutOffLeaderRun, FloodedRun])
+@pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun])
+def test_the_cluster_copes_with_a_bad_disk(run: type[OverloadRun], seed: int) -> None:
+    assert not run.of_seed(seed).problems
+
+
+@pytest.mark.parametrize(
+    "seed", [1, pytest.param(2, marks=pytest.mark.soak)], ids=["default", "durable"]
+)
+@pytest.mark.parametrize("run", [StarvedRun, CutOffLeaderRun, FloodedRun])
 def test_the_cluster_copes(run: type[OverloadRun], seed: int) -> None:
     assert not run.of_seed(seed).problems
 
@@ -59,6 +68,7 @@ def test_a_hung_voter_is_excused_only_without_a_majority() -> None:
 @pytest.mark.parametrize("name", CAUGHT_BY)
 @pytest.mark.halved
 def test_a_planted_bug_is_caught(name: str) -> None:
-    caught = hunt(MUTANTS[name], seeds_max=1)
+    with ending_at_first_problem(CAUGHT_BY[name]):
+        caught = hunt(MUTANTS[name], seeds_max=1)
     assert caught is not None
     assert CAUGHT_BY[name] in caught.checkers

@@ -34,6 +34,7 @@ from matrix.programs import JVM
 from matrix.reference import Reference
 
 from raftlog.client.errors import ClientError
+from tests.seeds import sized
 from tests.waiting import WAIT_S, eventually
 
 PROGRAMS = Path(__file__).parents[1] / "clients"
@@ -53,11 +54,7 @@ IN_PYTHON = pytest.mark.skipif(
 IN_JAVA = pytest.mark.skipif(
     CLASSPATH is None, reason="Kafka Streams runs in scripts/conformance --all only"
 )
-PROGRAM_NAMES = [
-    pytest.param("quix", marks=IN_PYTHON),
-    pytest.param("faust", marks=IN_PYTHON),
-    pytest.param("kafka-streams", marks=IN_JAVA),
-]
+KAFKA_STREAMS = pytest.param("kafka-streams", marks=IN_JAVA)
 SETTINGS = {
     "offsets.topic.num.partitions": "2",
     "transaction.state.log.num.partitions": "2",
@@ -85,10 +82,21 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", PROGRAM_NAMES)
+@pytest.mark.parametrize(
+    "program",
+    [
+        # In CI, test_exactly_once checks the same results of this program.
+        pytest.param("quix", marks=[IN_PYTHON, pytest.mark.soak]),
+        pytest.param("faust", marks=IN_PYTHON),
+        KAFKA_STREAMS,
+    ],
+)
+@pytest.mark.seeded
 def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path: Path) -> None:
-    flights = list(events(FLIGHTS))
-    lives = flights[: FLIGHTS // 2], flights[FLIGHTS // 2 :]
+    step = sized(ci=10, soak=1)  # Each half keeps a cancelled flight.
+    flights = list(events(FLIGHTS))[::step]
+    half = len(flights) // 2
+    lives = flights[:half], flights[half:]
     for number, life in enumerate(lives):
         # A new directory each time, so that no local state is left.
         with running(program, cluster, tmp_path / f"state-{number}") as process:
@@ -108,7 +116,7 @@ def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", [name for name in PROGRAM_NAMES if name.values != ("faust",)])
+@pytest.mark.parametrize("program", [pytest.param("quix", marks=IN_PYTHON), KAFKA_STREAMS])
 def test_exactly_once(program: str, cluster: LocalCluster, tmp_path: Path) -> None:
     """Kill a node while the program works, and then the program (kill -9).
 

@@ -14,19 +14,22 @@ from pathlib import Path
 import pytest
 from clusters.local_cluster import LocalCluster, running_cluster
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
-from matrix.programs import JVM, SOURCES
+from matrix.programs import SOURCES
 
 from raftlog import Admin
 from raftlog.local.files.node_files import edit_properties
 from raftlog.local.processes import kill_processes, start_process
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.kafka_node import JAVA
 from tests.released.test_upgrade import former_python  # noqa: F401 - a fixture
+from tests.seeds import sized
 from tests.waiting import eventually
 
 CONFIGS = {"share.auto.offset.reset": "earliest", "share.release.backoff.mode": "exponential"}
-WINDOW = 1_000_000
-UNFINISHED = (0, 500_000, WINDOW - 2)
+WINDOW = sized(ci=50_000, soak=1_000_000)
+REJECTED_EVERY = WINDOW // 1000  # So many spans are merged.
+UNFINISHED = (0, WINDOW // 2, WINDOW - 2)
 HOUR_MS = 3_600_000
 SETTINGS = {
     "group.share.max.release.backoff.ms": str(HOUR_MS),
@@ -69,7 +72,7 @@ def released_by_librdkafka(servers: str) -> dict[int, float]:
 
 def lines_of_java(name: str, *arguments: str) -> list[str]:
     source = SOURCES / "share_jobs" / f"{name}.java"
-    command = [*JVM, "-cp", os.environ["KAFKA_CLASSPATH"], str(source), *arguments]
+    command = [*JAVA, "-Xmx256m", "-cp", os.environ["KAFKA_CLASSPATH"], str(source), *arguments]
     return subprocess.check_output(command, text=True, timeout=300).splitlines()
 
 
@@ -131,7 +134,7 @@ def leave_a_wide_window(servers: str) -> None:
                     count += 1
                     if job.offset() in UNFINISHED:
                         consumer.acknowledge(job, AcknowledgeType.RELEASE)
-                    elif job.offset() % 1000 == 1:  # So many spans are merged.
+                    elif job.offset() % REJECTED_EVERY == 1:
                         consumer.acknowledge(job, AcknowledgeType.REJECT)
                     else:
                         consumer.acknowledge(job)
@@ -165,15 +168,17 @@ def stopped(tmp_path: Path) -> LocalCluster:
 
 @needs_kafka
 @pytest.mark.long
+@pytest.mark.seeded
 def test_apache_kafka_continues_a_wide_window(stopped: LocalCluster) -> None:
     node = stopped.nodes[1]
     migrated = json.loads(run_here("--json", "migrate", "to-kafka", str(node.directory))[0])
-    java = [*JVM, "-Xmx600m", "-cp", os.environ["KAFKA_CLASSPATH"]]
+    java = [*JAVA, "-Xmx600m", "-cp", os.environ["KAFKA_CLASSPATH"]]
     finish_the_window([*java, "kafka.Kafka", migrated["settings"]], node.address, node.log)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("former_python", ["775b18c8"], indirect=True)
+@pytest.mark.seeded
 def test_an_earlier_release_continues_a_wide_window(
     stopped: LocalCluster,
     former_python: Path,  # noqa: F811

@@ -10,6 +10,7 @@ DNS.
 from __future__ import annotations
 
 import ctypes
+import functools
 import http.client
 import json
 import os
@@ -27,6 +28,7 @@ from typing import Any, Final
 import yaml
 from raftlog_cli.commands.docs import read_page
 
+from tests.internal_topics import FEW_PARTITIONS_VARIABLES
 from tests.manual_pages import blocks
 from tests.waiting import PATIENT, WAIT_S, eventually
 
@@ -125,6 +127,7 @@ def pod(number: int, *, bootstrapped_at: str | None) -> Spec:
     )
 
 
+@functools.cache
 def probe_of_pods(kind: str) -> tuple[int, str]:
     """Return the port and the path of `livenessProbe` or `readinessProbe`."""
     *_, stateful_set = yaml.safe_load_all(KUBERNETES_FILE)
@@ -239,6 +242,7 @@ class Container:
         self._variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "HOME": str(engine.directory),
+            **FEW_PARTITIONS_VARIABLES,
         }
         self._variables |= {
             f"RAFTLOG_{name.upper().replace('.', '_')}": value for name, value in PATIENT.items()

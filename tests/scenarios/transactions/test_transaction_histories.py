@@ -184,8 +184,7 @@ class History:
             )
 
 
-@pytest.mark.parametrize("seed", seeds(100, short=10))
-@pytest.mark.halved
+@pytest.mark.parametrize("seed", seeds(100, short=10, long=25))
 def test_history(seed: int) -> None:
     history = History(seed)
     history.run()
