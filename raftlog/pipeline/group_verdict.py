@@ -19,13 +19,25 @@ class GroupVerdict(NamedTuple):
 
 
 def group_verdict(
-    kind: str, *, has_members: bool, lag: int | None, partition_count: int, still_s: float
+    kind: str,
+    *,
+    has_members: bool,
+    lag: int | None,
+    partition_count: int,
+    still_s: float,
+    has_ended: bool = False,
+    is_unknown: bool = False,
 ) -> GroupVerdict:
-    """`still_s` is how long the group has lagged at one offset."""
+    """`still_s` is how long the group has lagged at one offset.
+
+    `has_ended` is True if its members have left on purpose. `is_unknown` is True if the doctor has
+    lately found waiting records, and no sign of progress.
+    """
+    is_unknown = lag is None or (is_unknown and lag > 0)
     # The last offset of each partition may be a transaction's marker.
     is_behind = lag is not None and lag > partition_count
     if kind not in ("consumer", "queue"):  # The others have no members while they run.
-        may_be_down = kind in ("sink", "sql") and (is_behind or lag is None)
+        may_be_down = kind in ("sink", "sql") and (is_behind or is_unknown)
         return GroupVerdict("no status", "unknown" if may_be_down else "idle")
 
     if not has_members:
@@ -34,6 +46,8 @@ def group_verdict(
             return GroupVerdict(state, "unknown")
         if not is_behind:
             return GroupVerdict(state, "idle")
+        if has_ended:
+            return GroupVerdict("ended", "idle")
         code = Cause.NO_WORKER if kind == "queue" else Cause.NO_CONSUMER
         return GroupVerdict(state, "warning", Problem(code, figures={"records": lag}))
 
@@ -42,4 +56,4 @@ def group_verdict(
         return GroupVerdict("no commits", "warning", problem)
     if kind == "consumer" and still_s > NO_COMMITS_S:
         return GroupVerdict("no commits", "unknown")
-    return GroupVerdict("running", "unknown" if lag is None else "good")
+    return GroupVerdict("running", "unknown" if is_unknown else "good")
