@@ -44,7 +44,7 @@ class GroupWork(JsonReport, frozen=True):
 
     topics: tuple[TopicWork, ...] = ()
     ended_ago_ms: int | None = None
-    longest_ms: int | None = None  # The longest time that a partition has needed to end a job.
+    longest_ms: int | None = None  # The longest time that a partition has needed for a success.
 
     def format(self) -> str:
         topics = sorted(self.topics, key=lambda each: (each.raised is None, -each.still_ms))

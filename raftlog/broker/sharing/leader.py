@@ -513,7 +513,9 @@ class SharePartitionLeader:
 
     def _note_ended(self, ended: Acknowledged, *, now_ms: int) -> None:
         counts = self.counts
-        counts.longest_ms = max(counts.longest_ms or 0, now_ms - self._moved_ms)
+        # A handler that hangs fails at its time limit. That must not excuse the next one.
+        if ended.kind is Acknowledgement.ACCEPT:
+            counts.longest_ms = max(counts.longest_ms or 0, now_ms - self._moved_ms)
         counts.ended_ms = now_ms
         self._moved_ms = now_ms
         if ended.kind is Acknowledgement.RELEASE and (text := ended.failure.exception):

@@ -74,6 +74,10 @@ def test_only_time_without_progress_counts_as_a_standstill(tmp_path: pathlib.Pat
         report = world.groups.work_of("g")
         assert report.topics[0].still_ms < 200_000 <= (report.longest_ms or 0)
 
+        world.clock.skip(1_800_000)
+        await member.acknowledge(1, 2, RELEASE)
+        assert world.groups.work_of("g").longest_ms == report.longest_ms
+
     with_world(tmp_path, test)
 
 
