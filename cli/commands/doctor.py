@@ -12,7 +12,7 @@ import typer
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.doctor.diagnosis import check_names, diagnose_cluster, diagnose_directory
-from raftlog.doctor.findings import Finding, Level
+from raftlog.doctor.findings import Diagnosis, Finding, Level
 from raftlog.text.display import counted
 
 from ..command import CommandSession, command
@@ -85,13 +85,20 @@ def doctor(
             if note not in found.routine_notes:
                 print_text(note)
 
-        levels = Counter(finding.level for finding in found)
-        counts = [counted(levels[level], level) for level in Level if levels[level]]
-        print_text(", ".join(counts) or "nothing is wrong")
+        print_text(summary_of(found))
         for reason in dict.fromkeys(each.reason for each in found.skipped):
             checks = [each.check for each in found.skipped if each.reason == reason]
             print_text(f"not checked: {', '.join(checks)} ({reason})")
     return exit_status([finding.level for finding in found], is_complete=not found.skipped)
+
+
+def summary_of(found: Diagnosis) -> str:
+    if levels := Counter(finding.level for finding in found):
+        return ", ".join(counted(levels[level], level) for level in Level if levels[level])
+    if found.unknown_subjects:
+        steps = counted(len(found.unknown_subjects), "step")
+        return f"no problem was found, but the state of {steps} is unknown"
+    return "nothing is wrong"
 
 
 def exit_status(levels: list[Level], *, is_complete: bool) -> int:

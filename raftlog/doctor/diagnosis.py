@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -19,12 +19,12 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
-from .checks.clients import backlog_notes, loss_notes, unreported_notes
+from .checks.clients import backlog_notes, loss_notes, unreported_backlogs, unreported_notes
 from .checks.damage import repair_notes, scrub_notes
 from .checks.erasure import erasure_notes
-from .checks.jobs import job_notes, unknown_job_notes
+from .checks.jobs import job_notes, unknown_job_notes, unknown_jobs
 from .checks.power import power_notes
-from .checks.queues import dead_letter_notes, long_job_notes
+from .checks.queues import dead_letter_notes, groups_with_long_jobs, long_job_notes
 from .checks.settings import replication_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
@@ -46,6 +46,8 @@ NOTES: Final = (
 )
 # The checks of jobs and queues use these parts of the facts too, if they are known.
 SUPPORTING_PARTS: Final = ("broker_settings", "topic_settings", "health", "groups")
+# Only their notes and fixes use these.
+ADVICE_PARTS: Final = ("partitions", "readings")
 
 
 def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
@@ -56,15 +58,33 @@ def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
     return _diagnosis(gather(session), ignored)
 
 
+def diagnose_for_console(session: Session) -> Diagnosis:
+    """Do what `diagnose_cluster` does, but withhold what the pages of jobs withhold."""
+    from .gathering import gather
+
+    facts = gather(session, withholds=True)
+    found = _diagnosis(facts, ())
+    # A cluster that is not durable would show the note on power cuts for ever.
+    hidden = {*found.routine_notes, *power_notes(facts)}
+    notes = tuple(note for note in found.notes if note not in hidden)
+    return replace(found, notes=notes, routine_notes=())
+
+
 def diagnose_pipeline(session: Session) -> Diagnosis:
     """Run only the checks of jobs and queues. Raises ClientError."""
     _, diagnosis = jobs_and_diagnosis(session)
     return diagnosis
 
 
-def jobs_and_diagnosis(session: Session) -> tuple[list[JobStatus], Diagnosis]:
-    """Do what `diagnose_pipeline` does, and also return the jobs, sorted by name."""
-    facts, diagnosis = _diagnose_parts(session, "jobs", "queues")
+def jobs_and_diagnosis(
+    session: Session, *, with_advice: bool = True
+) -> tuple[list[JobStatus], Diagnosis]:
+    """Do what `diagnose_pipeline` does, and also return the jobs, sorted by name.
+
+    Unless `with_advice`, it needs fewer requests, and may lack some notes and fixes.
+    """
+    more_parts = ADVICE_PARTS if with_advice else ()
+    facts, diagnosis = _diagnose_parts(session, "jobs", "queues", more_parts=more_parts)
     if facts.jobs is None:
         raise ClientError(facts.unknown["jobs"])
     return sorted([*facts.jobs, *facts.unreported_jobs], key=lambda job: job.name), diagnosis
@@ -82,11 +102,13 @@ def diagnose_workers(pipeline: Pipeline) -> Diagnosis:
     return Diagnosis((), ())
 
 
-def _diagnose_parts(session: Session, *parts: str) -> tuple[Facts, Diagnosis]:
-    """Run the checks that need one of these parts of the facts."""
+def _diagnose_parts(
+    session: Session, *parts: str, more_parts: Sequence[str] = ()
+) -> tuple[Facts, Diagnosis]:
+    """Run the checks that need one of these `parts` of the facts. Also gather `more_parts`."""
     from .gathering import gather
 
-    facts = gather(session, (*SUPPORTING_PARTS, *parts))
+    facts = gather(session, (*SUPPORTING_PARTS, *parts, *more_parts))
     ignored = [name for name, check in CHECKS.items() if set(parts).isdisjoint(check.needs)]
     notes = [note for check, notes_of in NOTES if check not in ignored for note in notes_of(facts)]
     return facts, replace(_diagnosis(facts, ignored), notes=tuple(notes), routine_notes=())
@@ -146,4 +168,14 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
         scrubs = scrub_notes(facts)
         notes += scrubs + repair_notes(facts)
         routine += scrubs
-    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped, tuple(notes), tuple(routine))
+    findings = tuple(examine(facts, ignored=ignored))
+    unknown = tuple(_unknown_subjects(facts, ignored))
+    return Diagnosis(findings, skipped, tuple(notes), tuple(routine), unknown)
+
+
+def _unknown_subjects(facts: Facts, ignored: Sequence[str]) -> Iterator[str]:
+    if "jobs" not in ignored:
+        yield from (f"job {name}" for name in unknown_jobs(facts))
+        yield from (f"group {name}" for name in unreported_backlogs(facts))
+    if "queues" not in ignored:
+        yield from (f"group {name}" for name in groups_with_long_jobs(facts))

@@ -62,19 +62,23 @@ class SkippedCheck:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The findings, with problems first, and the checks that could not be made.
+    """The findings, the most urgent first, and the checks that could not be made.
 
     Iteration, `len` and `bool` refer to the findings.
 
     `notes` are figures that are worth knowing even if nothing is wrong, such as how much the
     archive lacks. `routine_notes` are those of them that every healthy cluster has, such as its
     version. The command prints them only with --json.
+
+    `unknown_subjects` are the jobs and groups, such as `group mail`, for which nothing shows that
+    the data arrives. A note explains each.
     """
 
     findings: tuple[Finding, ...]
     skipped: tuple[SkippedCheck, ...]
     notes: tuple[str, ...] = ()
     routine_notes: tuple[str, ...] = ()
+    unknown_subjects: tuple[str, ...] = ()
 
     def __iter__(self) -> Iterator[Finding]:
         return iter(self.findings)

@@ -137,14 +137,19 @@ class Look:
     brokers: AnsweringBrokers
     facts: Facts
     metadata: Any
+    withholds: bool = False  # See `gather`.
 
     @cached_property
     def pipeline(self) -> Pipeline:
         return Pipeline(self.brokers, self.metadata)
 
 
-def gather(session: Session, parts: Collection[str] | None = None) -> Facts:
+def gather(
+    session: Session, parts: Collection[str] | None = None, *, withholds: bool = False
+) -> Facts:
     """Ask a cluster for these PARTS of the facts, or for all.
+
+    With `withholds`, the messages of a job are left out unless the user may read all its topics.
 
     Raises Unreachable, and ClientError if the cluster does not even return its metadata.
     """
@@ -158,7 +163,7 @@ def gather(session: Session, parts: Collection[str] | None = None) -> Facts:
     facts = Facts(asked=[address_of(host) for host, _ in servers])
     brokers = AnsweringBrokers(session)
     with brokers:
-        look = Look(session, brokers, facts, brokers.retry(brokers.metadata))
+        look = Look(session, brokers, facts, brokers.retry(brokers.metadata), withholds)
         facts.brokers = brokers_of(look, silences)
         brokers.silent = {
             node
@@ -504,18 +509,19 @@ def schema_acls_of(look: Look) -> list[Acl]:
 def jobs_of(look: Look) -> list[JobStatus]:
     """Return the jobs that have a readable report. Any other job makes the check incomplete."""
     pipeline = look.pipeline
-    look.facts.gaps = permitted_gaps(pipeline)
-    look.facts.captured = pipeline.captured(sorted(pipeline.metadata))
-    if pipeline.definitions_problem:
-        look.facts.unknown.setdefault("jobs", pipeline.definitions_problem)
-    for topic, problem in pipeline.unreadable_gaps.items():
-        look.facts.unknown.setdefault("jobs", f"topic {topic}: {problem}")
     try:
+        look.facts.gaps = permitted_gaps(pipeline) if look.withholds else pipeline.gaps
+        look.facts.captured = pipeline.captured(sorted(pipeline.metadata))
+        if pipeline.definitions_problem:
+            look.facts.unknown.setdefault("jobs", pipeline.definitions_problem)
+        for topic, problem in pipeline.unreadable_gaps.items():
+            look.facts.unknown.setdefault("jobs", f"topic {topic}: {problem}")
         jobs = assess_jobs(pipeline)
     except ClientError as error:
         look.facts.unknown["jobs"] = str(error)
         jobs = unchecked_jobs(pipeline)
-    jobs = permitted_jobs(pipeline, jobs)
+    if look.withholds:
+        jobs = permitted_jobs(pipeline, jobs)
     # A job whose report can't be read may be well. Perhaps the user only lacks the right.
     look.facts.unreported_jobs = [job for job in jobs if not job.reported_ms]
     for job in look.facts.unreported_jobs:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftlog.admin.queries.configs import TOPIC, visible_configs
-from raftlog.admin.queries.partitions import is_pattern
+from raftlog.admin.queries.partitions import is_pattern, partitions_in
 from raftlog.admin.queries.rights import lacking_rights
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotFound
@@ -23,13 +23,12 @@ from raftlog.pipeline.order import source_topics
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus, with_variable_names
-from raftlog.pipeline.status import WRONG_CLOCK
 from raftlog.protocol.acls import Operation
 from raftlog.text.display import counted
 
 from .checks.erasure import erasure_findings
 from .checks.jobs import job_findings
-from .facts import Facts, Setting
+from .facts import Facts, Partition, Setting
 from .findings import Finding
 
 WITHHELD: Final = "the details need READ on all topics of this job"
@@ -93,12 +92,19 @@ def problems_of(pipeline: Pipeline, job: JobStatus) -> list[Finding]:
 
 def _facts_about(pipeline: Pipeline, job: JobStatus) -> Facts:
     """Ask for what the fixes need. An error may cost a fix, but must not hide the problem."""
-    facts = Facts(jobs=[job], gaps=pipeline.gaps)
+    facts = Facts(jobs=[job])
+    codes = {each.code for each in job.problems}
+    if Cause.TOPIC_MISSING in codes:
+        facts.partitions = [
+            Partition(key, each.leader_id, tuple(each.replica_nodes), tuple(each.isr_nodes))
+            for key, each in partitions_in(pipeline.metadata.values())
+        ]
     sources = source_topics(job)
     with suppress(ClientError):
+        facts.gaps = pipeline.gaps
         # A dropped table has no link.
         facts.captured = pipeline.captured(pipeline.metadata if job.kind == "capture" else sources)
-        if {each.code for each in job.problems} & {Cause.RETENTION_NEAR, Cause.RETENTION_REACHED}:
+        if codes & {Cause.RETENTION_NEAR, Cause.RETENTION_REACHED}:
             configs = visible_configs(pipeline.brokers, TOPIC, sources, ["retention.ms"])
             facts.topic_settings = {
                 topic: {name: Setting(value) for name, value in values.items()}
@@ -117,7 +123,8 @@ def _errors_topic(pipeline: Pipeline, job: JobStatus) -> str | None:
 def permitted_jobs(pipeline: Pipeline, jobs: list[JobStatus] | None = None) -> list[JobStatus]:
     """Return the jobs as far as the user's rights on their topics allow. Raises ClientError.
 
-    This is no access control: READ on a job's own topic still gives its stored status.
+    This is no access control: READ on a job's own topic still gives its stored status. So
+    `raftlog jobs`, `doctor` and the metrics show all of it to a monitor that has only this right.
     """
     jobs = jobs_in(pipeline) if jobs is None else jobs
     # A listed topic is visible, so its rights matter only if a message may quote it.
@@ -211,10 +218,9 @@ def _withheld(problem: Problem) -> Problem:
 
 
 def _with_messages(job: JobStatus, change: Callable[[str], str]) -> JobStatus:
-    warnings = (each if each == WRONG_CLOCK else change(each) for each in job.warnings)
     return replace(
         job,
         last_error=job.last_error and change(job.last_error),
-        warnings=tuple(dict.fromkeys(warnings)),
+        warnings=tuple(dict.fromkeys(map(change, job.warnings))),
         alerts=tuple(dict.fromkeys(map(change, job.alerts))),
     )

@@ -153,7 +153,7 @@ class JobMetricsServer(TCPServer):
     def answer(self) -> tuple[HTTPStatus, bytes]:
         """Read the reports, and return the status and the body of a response."""
         try:
-            jobs, diagnosis = jobs_and_diagnosis(self._session)
+            jobs, diagnosis = jobs_and_diagnosis(self._session, with_advice=False)
         except ClientError as error:
             # The scrape must fail, because old values or none at all would look healthy.
             problem = f"can't read the status of jobs: {error}"

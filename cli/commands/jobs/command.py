@@ -53,12 +53,14 @@ def list_by_default(context: typer.Context) -> None:
 @command(app, "list")
 def list_all(session: CommandSession) -> None:
     """List the jobs with their state, lag and health, and the problems of jobs and workers."""
+    from raftlog.doctor.checks.jobs import is_urgent
     from raftlog.doctor.diagnosis import diagnose_workers
-    from raftlog.doctor.job_description import permitted_jobs, problems_of
+    from raftlog.doctor.job_description import problems_of
+    from raftlog.pipeline.assessment import jobs_in
 
     with Brokers(session) as brokers:
         pipeline = Pipeline(brokers)
-        jobs = permitted_jobs(pipeline)
+        jobs = jobs_in(pipeline)
         problems = {job.name: problems_of(pipeline, job) for job in jobs}
         if session.as_json:
             print_json([job_document(job, problems[job.name]) for job in jobs])
@@ -68,7 +70,7 @@ def list_all(session: CommandSession) -> None:
     print_jobs(jobs)
     for job in broken_first(jobs):
         if found := problems[job.name]:
-            worst = min(found, key=lambda each: each.level != "problem")
+            worst = next(filter(is_urgent, found), found[0])
             more = shell_command("raftlog", "jobs", "describe", names=[job.name])
             print_text(f"{worst.level.upper()}: {worst.text}; `{more}` says what to do")
         for remark in remarks_on(job):

@@ -26,6 +26,7 @@ class JobsView:
     mistakes: list[str] = field(default_factory=list)
     jobs: list[JobStatus] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
     unreported: list[str] = field(default_factory=list)
     unchecked: str | None = None  # Why the jobs or the findings may be incomplete.
 
@@ -40,6 +41,7 @@ class JobsView:
         return {
             "jobs": [job_document(job, self._findings_of(job)) for job in self.jobs],
             "findings": [asdict(each) for each in self.findings],
+            "notes": self.notes,
             "job_mistakes": self.mistakes,
             "jobs_without_report": self.unreported,
             "jobs_not_checked": self.unchecked,
@@ -52,6 +54,8 @@ class JobsView:
         for mistake in self.mistakes:
             print_text(f"\nPROBLEM: {mistake}")
         print_findings(self.findings)
+        for note in self.notes:
+            print_text(f"\n{note}")
         if self.unreported:
             print_text(
                 f"\nThese jobs of {JOBS_FILE} have no report: {', '.join(self.unreported)}. "
@@ -80,6 +84,7 @@ def jobs_view(directory: Path, session: Session | None) -> JobsView:
         view.unchecked = str(error)
         return view
     view.findings = list(diagnosis)
+    view.notes = list(diagnosis.notes)
     view.unchecked = next((each.reason for each in diagnosis.skipped), None)
     reported = {job.name for job in view.jobs if job.reported_ms}
     view.unreported = [name for name in view.declared if name not in reported]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from fnmatch import filter as matching
 from os.path import commonprefix
@@ -56,9 +56,13 @@ class Box:
 
 
 def boxes_of(
-    survey: Survey, findings: Iterable[Finding] = (), *, has_internal: bool = False
+    survey: Survey,
+    findings: Iterable[Finding] = (),
+    *,
+    unknown: Collection[str] = (),
+    has_internal: bool = False,
 ) -> list[Box]:
-    """Return all boxes. `findings` are the doctor's, for groups and topics."""
+    """Return all boxes. The doctor gives the `findings`, and the subjects that are `unknown`."""
     builder = _Builder(survey, findings)
     hidden = () if has_internal else HIDDEN_KINDS
     for job in survey.jobs:
@@ -67,7 +71,7 @@ def boxes_of(
         # A user may be allowed to list a group, but not to see what it reads.
         is_reader = role.reads or survey.summaries[name].state not in WITHOUT_MEMBERS
         if is_reader and role.job is None and role.kind not in hidden:
-            builder.add_group(name)
+            builder.add_group(name, is_unknown=f"group {name}" in unknown)
     builder.add_topics(
         name
         for name, role in sorted(survey.topics.items())
@@ -149,7 +153,7 @@ class _Builder:
         for topic in topics:
             self._readers[topic].append(job)
 
-    def add_group(self, name: str) -> None:
+    def add_group(self, name: str, *, is_unknown: bool) -> None:
         role = self._survey.groups[name]
         summary = self._survey.summaries[name]
         box = self._add("group", role.kind, name)
@@ -165,6 +169,8 @@ class _Builder:
             lag=box.lag,
             partition_count=sum(self._survey.partition_counts.get(each, 0) for each in role.reads),
             still_s=self._survey.still_s.get(f"group {name}", 0),
+            has_ended=name in self._survey.ended_groups,
+            is_unknown=is_unknown,
         )
         # The doctor's finding with the same code says more.
         if problem and all(each.code != problem.code for each in box.problems):

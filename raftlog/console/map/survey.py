@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict, deque
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.group_lag import summaries_with_lag
 from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.queries.groups import Commit
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.client.brokers import Brokers
 from raftlog.doctor.findings import Finding
 from raftlog.doctor.job_description import permitted_jobs, problems_of
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.owners import Pipeline, Role, is_bookkeeping
 from raftlog.pipeline.reports import JobStatus
 
@@ -42,6 +45,7 @@ class Survey(NamedTuple):
     still_s: dict[str, float]  # How long each group, as a subject, has lagged at one offset.
     last_record_ms: dict[str, int]  # By topic. One that has a rate is left out.
     now_ms: int
+    ended_groups: Collection[str] = ()  # Their ordered workers have all left on purpose.
 
 
 async def survey_of(cluster: Cluster) -> Survey:
@@ -82,7 +86,13 @@ def survey(brokers: Brokers, samples: Samples, waits: Waits, times: Times | None
         still_groups(waits, offsets, now_s=time.monotonic()),
         last_record_times(brokers, {} if times is None else times, quiet_ends),
         int(time.time() * 1000),
+        {name for name, commits in pipeline.commits.items() if _have_left(commits.values())},
     )
+
+
+def _have_left(commits: Iterable[Commit]) -> bool:
+    """True if ordered workers have left each partition on purpose, and without a failed record."""
+    return {Holdup.parse(each.metadata) for each in commits} == {Holdup()}
 
 
 def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:

@@ -18,8 +18,7 @@ from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import count_added
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.doctor.checks.power import POWER_NOTE
-from raftlog.doctor.diagnosis import diagnose_cluster
+from raftlog.doctor.diagnosis import diagnose_for_console
 from raftlog.doctor.findings import Diagnosis
 from raftlog.pipeline.owners import is_bookkeeping
 
@@ -154,19 +153,17 @@ async def survey_of(cluster: Cluster) -> Survey:
 
 
 def diagnose(brokers: Brokers) -> Diagnosis:
-    return diagnose_cluster(brokers.session)
+    return diagnose_for_console(brokers.session)
 
 
 async def attention(request: Request) -> Response:
     """Show the findings of `raftlog doctor`."""
     found = await cluster_of(request).known("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
-    # A cluster that is not durable would show the note on power cuts for ever.
-    notes = [note for note in found.notes if not note.startswith(POWER_NOTE)]
     return render(
         request,
         "pages/attention.html",
         findings=found.findings,
-        notes=[note for note in notes if note not in found.routine_notes],
+        notes=found.notes,
         skipped=[each.check for each in found.skipped],
     )
 

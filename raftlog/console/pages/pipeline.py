@@ -27,7 +27,9 @@ async def pipeline(request: Request) -> Response:
     )
     has_internal = "internal" in request.query_params
     search = request.query_params.get("search", "").strip()
-    boxes = related(boxes_of(survey, diagnosis or (), has_internal=has_internal), search)
+    unknown = () if diagnosis is None else diagnosis.unknown_subjects
+    boxes = boxes_of(survey, diagnosis or (), unknown=unknown, has_internal=has_internal)
+    boxes = related(boxes, search)
     return render(
         request,
         "pages/pipeline.html",

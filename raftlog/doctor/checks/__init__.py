@@ -128,7 +128,7 @@ CHECKS: Final[dict[str, Check]] = {
 
 
 def examine(facts: Facts, *, ignored: Collection[str] = ()) -> list[Finding]:
-    """Return all findings. Problems come before warnings, and causes before their effects."""
+    """Return all findings. Urgent ones come first, and causes before their effects."""
     may_have_controller = facts.quorum is None or facts.quorum.leader >= 0
     found = []
     for name, check in CHECKS.items():
@@ -140,7 +140,7 @@ def examine(facts: Facts, *, ignored: Collection[str] = ()) -> list[Finding]:
             replace(with_archive_first(facts, finding), check=name, code=finding.code or name)
             for finding in check.find(facts)
         ]
-    return sorted(found, key=lambda each: (each.level is not Level.PROBLEM, not each.is_cause))
+    return sorted(found, key=lambda each: (not jobs.is_urgent(each), not each.is_cause))
 
 
 def left_out(facts: Facts, *, ignored: Collection[str] = ()) -> dict[str, str]:

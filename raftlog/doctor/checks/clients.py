@@ -235,26 +235,27 @@ def backlog_notes(facts: Facts) -> list[str]:
     ]
 
 
+def unreported_backlogs(facts: Facts) -> dict[str, list[Reading]]:
+    """Return what waits for the group of each sink or query, if no report says whether it runs."""
+    return grouped(
+        (one.group, one)
+        for one in sorted(facts.readings or ())
+        if facts.kind_of(one.group) in COMMANDS and facts.groups[one.group].job is None
+        if one.lag > 0 and one.loss is None
+        # A standby has copies of the groups of sinks that run at its source.
+        if not facts.topic_setting(one.partition.topic, MIRROR_SOURCE_CONFIG)
+    )
+
+
 def unreported_notes(facts: Facts) -> Iterator[str]:
-    """Name the sinks and queries for which records wait, if no report says whether they run."""
-    for group, readings in _by_group(facts).items():
-        command = COMMANDS.get(facts.kind_of(group))
-        if command is None or facts.groups[group].job is not None:
-            continue
-        behind = [
-            one
-            for one in readings
-            if one.lag > 0 and one.loss is None
-            # A standby has copies of the groups of sinks that run at its source.
-            if not facts.topic_setting(one.partition.topic, MIRROR_SOURCE_CONFIG)
-        ]
-        if lag := sum(one.lag for one in behind):
-            topics = listed(sorted({one.partition.topic for one in behind}))
-            yield (
-                f"the state of group {printable(group)} is unknown: {counted(lag, 'record')} "
-                f"{verb(lag, 'waits', 'wait')} in {topics}, "
-                f"and its `{command}` has no report that you can see"
-            )
+    for group, behind in unreported_backlogs(facts).items():
+        lag = sum(one.lag for one in behind)
+        topics = listed(sorted({one.partition.topic for one in behind}))
+        yield (
+            f"the state of group {printable(group)} is unknown: {counted(lag, 'record')} "
+            f"{verb(lag, 'waits', 'wait')} in {topics}, "
+            f"and its `{COMMANDS[facts.kind_of(group)]}` has no report that you can see"
+        )
 
 
 def _by_group(facts: Facts) -> dict[str, list[Reading]]:

@@ -129,7 +129,7 @@ def _replaced_notes(topics: Mapping[str, CapturedTopic]) -> Iterator[str]:
             f"start the capture with --erase, or run: {_snapshot_command(capture, names, topics)}"
         )
     if due_ms:
-        keep = keep_command(min(due_ms) if len(due_ms) == 1 else "TOPIC")
+        keep = "; ".join(map(keep_command, due_ms))
         yield (
             f"old records of {some(list(due_ms), 'topic')} will be deleted from "
             f"{iso_time(min(due_ms.values()))} on, and may have the last rows of replaced tables. "

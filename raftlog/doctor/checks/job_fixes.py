@@ -23,7 +23,7 @@ from .clients import raise_size, retire
 from .erasure import postpone
 from .failure_fixes import failure_fixes
 
-# A job that does not run ends these by running again, or by being removed.
+# If a job with one of these problems does not run, the fix is to start it or to remove it.
 OF_LATE_JOBS: Final = (
     Cause.POSITION_LOST,
     Cause.RETENTION_NEAR,
@@ -53,7 +53,9 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
         case Cause.WRONG_CLOCK:
             yield Fix("raftlog jobs", "after correcting the clock: shows its state")
         case Cause.POSSIBLE_LOSS:
-            yield Fix("raftlog docs run-jobs", "says how to continue after a possible loss")
+            # The cluster does not know the job's options, so there is no command to copy.
+            when = "has the steps; to accept a loss, run the job's command once with --accept-loss"
+            yield Fix("raftlog docs run-jobs", when)
         case Cause.BAD_RECORDS:
             yield from _bad_record_fixes(job, subject)
         case Cause.NEEDS_SNAPSHOT if any(link.source == subject for link in job.links):

@@ -30,6 +30,12 @@ HEADLINES: Final[Mapping[str, str]] = {
     "stuck": "is stuck",
     "retrying": "is retrying after an error",
 }
+FAILURES: Final = frozenset(code.value for code in CAUSES if CAUSES[code].form is Form.FAILURE)
+
+
+def is_urgent(finding: Finding) -> bool:
+    """True for a problem, and for a job that retries. That is a warning, but the data stops."""
+    return finding.level is Level.PROBLEM or finding.code in FAILURES
 
 
 def check_jobs(facts: Facts) -> Iterator[Finding]:
@@ -119,10 +125,14 @@ def _reason(problem: Problem) -> str:
     return f"The reason: {problem.detail}."
 
 
+def unknown_jobs(facts: Facts) -> list[str]:
+    jobs = (*(facts.jobs or ()), *facts.unreported_jobs)
+    return [job.name for job in jobs if job.health == "unknown"]
+
+
 def unknown_job_notes(facts: Facts) -> Iterator[str]:
     """Name the jobs without evidence, so that a diagnosis without findings does not hide them."""
-    jobs = (*(facts.jobs or ()), *facts.unreported_jobs)
-    if names := [job.name for job in jobs if job.health == "unknown"]:
+    if names := unknown_jobs(facts):
         yield (
             f"the health of {counted(len(names), 'job')} is unknown, because nothing shows that "
             f"the data arrives: {', '.join(names)}"

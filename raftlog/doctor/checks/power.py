@@ -15,7 +15,7 @@ from ..findings import Finding, Fix, Level, some
 from .clients import job_fixes, reset_command
 from .settings import TOPIC, for_topics
 
-POWER_NOTE: Final = "a power cut can lose"  # The note begins with these words.
+POWER_NOTE: Final = "a power cut can lose"
 FLUSH: Final = "flush.messages"
 
 

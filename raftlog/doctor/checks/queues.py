@@ -190,11 +190,18 @@ class _Standstill(NamedTuple):
     figures: Mapping[str, int]
 
 
+def groups_with_long_jobs(facts: Facts) -> dict[str, str]:
+    """Describe each group that ends no job, if nothing tells a hung handler from a long job."""
+    return {
+        queue.group: still.text
+        for queue in facts.queues or ()
+        if (still := _standstill(queue)) and not still.is_unusual
+    }
+
+
 def long_job_notes(facts: Facts) -> Iterator[str]:
-    """Name the workers that end no job, if nothing tells a hung handler from a long job."""
-    for queue in facts.queues or ():
-        if (still := _standstill(queue)) and not still.is_unusual:
-            yield f"{printable(still.text)}: its jobs are long, or its handlers hang"
+    for text in groups_with_long_jobs(facts).values():
+        yield f"{printable(text)}: its jobs are long, or its handlers hang"
 
 
 def _standstill(queue: Queue) -> _Standstill | None:

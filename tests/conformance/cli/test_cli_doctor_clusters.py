@@ -15,6 +15,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.doctor import reading as doctor_reading
 from raftlog.doctor.checks import examine
+from raftlog.doctor.diagnosis import diagnose_pipeline
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.gathering import gather
 from raftlog.doctor.reading import readings_of
@@ -91,8 +92,10 @@ def test_a_growing_backlog_without_members_is_only_a_note(
         for group, mark in {"sink-delta-orders": "raftlog sink", "copy": "raftlog mirror"}.items():
             errors = commit_offsets(brokers, group, {TopicPartition("orders", 0): 0}, mark)
             assert not any(errors.values())
-    note, of_sink, _summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
+    note, of_sink, summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
     assert "sink-delta-orders is unknown: 5 records wait in orders" in of_sink
+    assert summary == "no problem was found, but the state of 1 step is unknown"
+    assert of_sink in diagnose_pipeline(Session(cli.cluster.bootstrap_servers)).notes
     assert note.startswith("group invoices (5 records) has a growing backlog and no members")
     assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
 

@@ -36,6 +36,7 @@ from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.pipeline import status
 from raftlog.pipeline.gaps import Gap
+from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.pipeline.problems import Cause, Problem
@@ -183,6 +184,25 @@ def test_a_lagging_query_without_a_report_is_not_green(site: Site, browser: Test
     assert "last record 2h " in page
 
 
+def test_workers_that_run_each_night_are_no_problem(site: Site) -> None:
+    site.fill("bills")
+    site.commit("nightly", "bills", 2, str(Holdup()))
+    boxes = boxes_of(survey(site.brokers, deque(), {}))
+    site.admin.delete_topic("bills")
+    (box,) = (each for each in boxes if each.name == "nightly")
+    assert (box.health, box.lag, box.problems) == ("idle", 8, [])
+
+
+def test_a_job_without_its_topic_gets_the_command_that_creates_it(site: Site) -> None:
+    job = replace(
+        describe_job(site.brokers, "sum").status,
+        links=(Link("clicks", "sums", "sql-sums"), Link("gone", "sums", "sql-sums")),
+        problems=(Problem(Cause.TOPIC_MISSING),),
+    )
+    (problem,) = problems_of(Pipeline(site.brokers), job)
+    assert problem.fixes[0].command == "raftlog topics create gone"
+
+
 def test_a_job_near_retention_gets_the_command_that_raises_it(site: Site) -> None:
     job = replace(
         describe_job(site.brokers, "sum").status, problems=(Problem(Cause.RETENTION_NEAR),)
@@ -271,6 +291,21 @@ def test_only_readers_of_its_topics_see_a_jobs_error(site: Site, browser: TestCl
     site.admin.delete_topic("cards")
 
 
+def test_a_monitor_gets_an_error_that_the_console_withholds(
+    site: Site, browser: TestClient
+) -> None:
+    site.report("wages", "sink", "retrying", Link("shop.salaries", "/a"), last_error="bad: bonus")
+    browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
+    page = browser.get("/attention").text
+    listing, _ = run_here("-b", site.cluster.bootstrap_servers, "jobs", "--json")
+    findings = site.admin.diagnose()
+    site.admin.delete_topic("_jobs.wages")
+    assert "job wages" in page
+    assert not re.search("bonus|salaries", page)
+    assert "bonus" in listing
+    assert any("bonus" in each.meaning for each in findings)
+
+
 def test_the_place_of_a_sink_keeps_its_variables(site: Site, browser: TestClient) -> None:
     lake = Destination(topics="shop.*", format="delta", place="/s3cret/lake")
     target = Redaction(Job("vault", "sink", {"delta": ["${BASE}/lake/"]})).target(lake)
@@ -323,7 +358,7 @@ def test_pages_name_their_owner(site: Site, browser: TestClient) -> None:
 @pytest.mark.parametrize(
     ("name", "texts"),
     [
-        ("shop", ["db/shop", "has stopped at a possible loss", "raftlog docs run-jobs"]),
+        ("shop", ["db/shop", "has stopped at a possible loss", "once with --accept-loss"]),
         ("lake", ["/lake (delta)", "/lake/a: its table of bad records has 3 records"]),
         ("sum", ["select 1 from clicks", "sums: it lacks 2 records, which sums_errors has"]),
     ],

@@ -35,6 +35,14 @@ def test_a_group_is_good_only_on_evidence(
     assert (found.health, found.problem and found.problem.code) == expected
 
 
+@pytest.mark.parametrize(("lag", "health"), [(1, "unknown"), (0, "good")])
+def test_a_queue_whose_handlers_may_hang_is_not_green(lag: int, health: str) -> None:
+    found = group_verdict(
+        "queue", has_members=True, lag=lag, partition_count=1, still_s=0, is_unknown=True
+    )
+    assert found.health == health
+
+
 def test_the_first_broken_job_of_a_chain_comes_first() -> None:
     def query(name: str, source: str, *problems: Problem) -> JobStatus:
         return JobStatus(

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.doctor import reading
+from raftlog.doctor import diagnosis, reading
 from raftlog.doctor.checks.queues import check_queues, long_job_notes
 from raftlog.doctor.facts import Facts, Queue, Reading
 from raftlog.ids import TopicPartition
@@ -41,6 +41,8 @@ def test_workers_that_finish_nothing(case: str) -> None:
     facts = Facts(queues=[Queue(group="g", now_ms=0, subscribed=["jobs"], **fields)])
     codes = [each.code for each in check_queues(facts)]
     assert codes + ["note" for _ in long_job_notes(facts)] == expected
+    unknown = diagnosis._unknown_subjects(facts, ignored=())
+    assert list(unknown) == (["group g"] if "note" in expected else [])
 
 
 @pytest.mark.parametrize(
