@@ -68,6 +68,7 @@ class Run:
     ended_sources: tuple[str, ...] = ()
     uncounted_sources: tuple[str, ...] = ()
     failing_s: Seconds = 0  # For how long it has retried without any progress.
+    retentions_ms: tuple[tuple[str, int], ...] = ()  # See `WorkReport`.
     bad_tables: tuple[BadTable, ...] = ()
     dismissals_end: int = 0  # The job has applied the dismissals before this offset of its topic.
 
@@ -112,7 +113,7 @@ class JobStatus:
     health: Literal["good", "idle", "unknown", "warning", "problem"] = "unknown"
     problems: tuple[Problem, ...] = ()
     last_error_ms: int | None = None
-    run: Run = field(default=Run(), repr=False, compare=False)  # For raftlog's own use.
+    run: Run = field(default=Run(), repr=False, compare=False, metadata={"is_internal": True})
 
 
 def with_variable_names(job: JobStatus, text: str) -> str:

@@ -99,6 +99,12 @@ def test_kit() -> str:
     )
 
 
+def is_public(cls: type, member: str) -> bool:
+    """False also for a field that raftlog's own modules share, and that its metadata marks so."""
+    declared = getattr(cls, "__dataclass_fields__", {}).get(member)
+    return not member.startswith("_") and not (declared and declared.metadata.get("is_internal"))
+
+
 @dataclass
 class Reference:
     """Describes classes and functions, and collects the types from `packages` that they name."""
@@ -160,7 +166,7 @@ class Reference:
         source = textwrap.dedent(inspect.getsource(cls))
         lines = source.splitlines()
         for statement in ast.parse(source).body[0].body:
-            if isinstance(statement, ast.AnnAssign) and not statement.target.id.startswith("_"):
+            if isinstance(statement, ast.AnnAssign) and is_public(cls, statement.target.id):
                 self.note(ast.unparse(statement.annotation), inspect.getmodule(cls))
                 yield from _comment_above(lines, statement)
                 _, hash_sign, comment = lines[statement.end_lineno - 1].partition("  # ")

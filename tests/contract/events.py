@@ -93,8 +93,8 @@ def near(world: World) -> None:
         if reader.is_job:
             left_s = health.statuses[0].retention_left_s
             assert 0 < (left_s or 0) <= 3600, f"its margin is {left_s}"
-        advice = health.fix("retention.ms=").removesuffix(" -b SOURCE")
-        world.site.run(advice.replace("TOPIC", reader.topic).replace("=MS", "=14d"))
+        advice = health.fix("retention.ms=")
+        world.site.run(advice)
 
     almost_a_week = timedelta(days=7, hours=-1)
     world.open(ago=almost_a_week)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
 
-from tests.seeds import SEED
+from tests.seeds import sized
 
 if TYPE_CHECKING:
     from .captures import Event
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 WRITER_COUNT = 4
 WRITER_PAUSE_S = 0.05
 FULL_SPEED_S = 10
-SLOWDOWN_MIN = 1 if SEED else 4  # Only `--soak` begins at full speed.
+SLOWDOWN_MIN = sized(ci=4, soak=1)  # Only `--soak` begins at full speed.
 HOT_KEY_COUNT = 30
 # The collation orders these keys differently from their bytes. No version is used twice.
 TABLE = """

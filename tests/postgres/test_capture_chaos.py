@@ -24,7 +24,7 @@ from raftlog.jobs.capture.decoder import Decoder
 from raftlog.jobs.capture.progress import Progress
 from raftlog.local.processes import kill_processes, raftlog_command, start_process
 from tests.kafka_node import running_kafka
-from tests.seeds import SEED
+from tests.seeds import SEED, sized
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import WAIT_S, eventually
 
@@ -36,7 +36,7 @@ long = pytest.mark.long
 ROW_COUNT = 4000
 LARGE_ROW_COUNT = 1200
 PARTITION_COUNT = 3
-SINK_INTERVAL_S = 1 if SEED else 3  # Each commit to a lake rewrites most of its rows.
+SINK_INTERVAL_S = sized(ci=3, soak=1)  # Each commit to a lake rewrites most of its rows.
 BATCH_BYTES = 32 * 1024  # About 50 events, so that small tables take many commits.
 # The pause keeps snapshots and transactions long enough to be killed in, also on a fast machine.
 CAPTURE_IN_SMALL_STEPS = f"""

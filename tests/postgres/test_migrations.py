@@ -16,7 +16,7 @@ from psycopg.rows import dict_row
 import raftlog
 from raftlog.jobs.capture import rereads
 from raftlog.jobs.runtime import retries
-from tests.seeds import SEED, seeds
+from tests.seeds import seeds, sized
 from tests.tables.lakes import FORMATS, Lake
 from tests.waiting import eventually
 
@@ -35,7 +35,7 @@ TYPES = {
     "timestamp with time zone": ("to_timestamp(N * 1000)", pa.timestamp("us", "UTC")),
 }
 NAMES = ["a", "b", "c", "zip code", "größe", "Total"]
-ROUND_COUNT = 7 if SEED else 4
+ROUND_COUNT = sized(ci=4, soak=7)
 COMPACTED = ("segment.ms=1", "min.cleanable.dirty.ratio=0", "min.compaction.lag.ms=0")
 long = pytest.mark.long
 

@@ -15,13 +15,14 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from manual.python_names import Reference
+from manual.python_names import Reference, is_public
 from raftlog_cli.main import make_app
 
 import raftlog.testing
 import raftlog.types
 from raftlog.config import client_metrics, group, ignored, node, topic
 from raftlog.jobs.sink.stores.store import TOPIC_ID
+from raftlog.pipeline.problems import Cause
 from raftlog.tables.columns import OF_RECORD, TOPIC_PARTITION
 from raftlog.testing import plugin
 
@@ -81,6 +82,7 @@ def of_library() -> Iterator[str]:
     """
     yield from (f"python {name}" for name in raftlog.__all__)
     yield from (f"python types.{name}" for name in raftlog.types.__all__)
+    yield from (f"problem {code}" for code in Cause)
     for function in (raftlog.read, raftlog.work, raftlog.write):
         yield from (
             f"python {function.__name__} {argument}"
@@ -107,7 +109,7 @@ def of_library() -> Iterator[str]:
         yield from (
             f"python result {kind.__name__}.{member}"
             for member in members
-            if not member.startswith("_")
+            if is_public(kind, member)
         )
 
 

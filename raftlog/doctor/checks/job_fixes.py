@@ -76,7 +76,7 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield raise_size(subject, size)
         case Cause.CHANGES_NEAR:
             yield from postpone(facts, [subject])
-        case Cause.RETENTION_NEAR | Cause.RETENTION_REACHED:
+        case Cause.RETENTION_NEAR | Cause.RETENTION_REACHED | Cause.SOURCE_EXPIRES:
             yield from _retention_fixes(facts, job)
         case Cause.SLOT_LARGE:
             yield Fix("raftlog jobs", "shows its lag")
@@ -154,9 +154,18 @@ def _retention_fixes(facts: Facts, job: JobStatus) -> Iterator[Fix]:
     yield from postpone(facts, captured)
     for topic in sorted(topics - captured):
         if (kept_ms := int(facts.topic_setting(topic, "retention.ms") or -1)) > 0:
-            options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
-            alter = shell_command("raftlog", "topics", "alter", *options)
-            yield Fix(alter, "keeps records for twice as long")
+            yield _keep_longer(topic, kept_ms)
+    sources = {link.source for link in job.links}
+    for topic, kept_ms in job.run.retentions_ms:
+        # A report has the names of variables in place of their values.
+        if topic in sources and job.origin and "${" not in job.origin:
+            yield _keep_longer(topic, kept_ms, "-b", job.origin)
+
+
+def _keep_longer(topic: str, kept_ms: int, *cluster: str) -> Fix:
+    options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}", *cluster)
+    alter = shell_command("raftlog", "topics", "alter", *options)
+    return Fix(alter, "keeps records for twice as long")
 
 
 def _retirement(facts: Facts, job: JobStatus) -> Iterator[Fix]:

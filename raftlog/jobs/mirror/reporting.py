@@ -68,7 +68,16 @@ def summarize(
             if limit_ms
         ]
     warnings = [*warnings, *(each for topic in topics for each in _warnings(topic, now_ms))]
+    retentions_ms = sorted(
+        (
+            (each.source.name, kept_ms)
+            for each in active
+            if (kept_ms := each.source.retention.records_ms)
+        ),
+        key=lambda pair: pair[1],
+    )
     return WorkReport(
+        retentions_ms=tuple(retentions_ms[:NAMED_MAX]),
         copied_count=copied_count,
         lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,
         lag_s=max(filter(None, ages_s), default=0) if is_whole and None not in ages_s else None,

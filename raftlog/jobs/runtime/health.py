@@ -27,6 +27,7 @@ class Health:
         # The last known figure. It stays after the work has ended, because the slot does.
         self.retained_wal_bytes: int | None = None
         self.links: tuple[Link, ...] = ()
+        self.retentions_ms: tuple[tuple[str, int], ...] = ()
         self._overtaken_s: float | None = None  # When retention may overtake the work.
         self._report = WorkReport()
         self._reported_s = now_s
@@ -56,6 +57,7 @@ class Health:
         if report.retained_wal_bytes is not None:
             self.retained_wal_bytes = report.retained_wal_bytes
         self.links = report.links or self.links
+        self.retentions_ms = report.retentions_ms or self.retentions_ms
         if report.retention_left_s is not None:
             self._overtaken_s = now_s + report.retention_left_s
         elif report.error is None:

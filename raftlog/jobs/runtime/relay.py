@@ -109,6 +109,7 @@ class Relay:
             status.run,
             cluster=self._address,
             topics=topics,
+            retentions_ms=(),
             busy_sources=(),
             ended_sources=(),
             uncounted_sources=(),

@@ -354,6 +354,7 @@ class Reporter:
                 file=self._job.file,
                 work_id=self._task.work_id,
                 shares_target=self._task.shares_target,
+                retentions_ms=worker.health.retentions_ms,
                 busy_sources=report.busy_sources,
                 ended_sources=report.ended_sources,
                 uncounted_sources=report.uncounted_sources,

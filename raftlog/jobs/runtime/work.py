@@ -54,6 +54,8 @@ class WorkReport:
     moment_age_s: float | None = None  # A mirror has copied the groups as they were this long ago.
     # How long it takes until the source's retention may delete records that are not delivered.
     retention_left_s: float | None = None
+    # The retention.ms of the few topics that the source of a mirror keeps for the shortest time.
+    retentions_ms: tuple[tuple[str, int], ...] = ()
     # The WAL that the slot of a capture keeps on the database's disk.
     retained_wal_bytes: int | None = None
     is_idle: bool = False  # True if it holds back the lagging records on purpose, to commit later.

@@ -225,6 +225,7 @@ def test_an_accepted_loss_needs_rights_on_its_topics(site: Site) -> None:
 
 
 def test_each_box_leads_to_a_page(browser: TestClient) -> None:
+    browser.app.state.accounts.owner.cluster.forget()  # Earlier tests have deleted topics.
     paths = re.findall(r'href="([^"]+)" class="step', browser.get("/pipeline").text)
     assert len(paths) >= 15
     for path in paths:
