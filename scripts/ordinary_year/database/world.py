@@ -60,7 +60,9 @@ upsert = true
 WRITES_MIN: Final = 50  # Before and after the change of an event.
 # From a migration until the table has been read again, a copy does differ. The capture says why.
 DIFFERS: Final = Cause(
-    "jobs", r"differs from its source$|open bad records? for |(copy(ing)? it again|a new snapshot)$"
+    "jobs",
+    r"differs from its source$|can't write |open bad records? for "
+    r"|(copy(ing)? it again|a new snapshot)$",
 )
 
 

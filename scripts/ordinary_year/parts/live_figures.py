@@ -90,10 +90,7 @@ def jobs_are_deployed(world: LiveWorld) -> None:
 
 def standby_takes_over(world: LiveWorld) -> None:
     with world.clicks.flowing():
-        active, standby = world.programs.running()
-        world.programs.kill([active])
-        world.wait_for_log(standby, "active")
-        world.start_standby()
+        _kill_active_runner(world)
 
 
 def nodes_restart_in_turn(world: LiveWorld) -> None:
@@ -187,14 +184,23 @@ def query_changes_in_place(world: LiveWorld) -> None:
     world.change_pages_query()
     with clicks.flowing():
         world.start_jobs(accepts_change=True)
-        active, standby = world.programs.running()
-        world.programs.kill([active])
-        world.wait_for_log(standby, "active")
-        world.start_standby()
+        _kill_active_runner(world)
     world.wait_for_results()
     # The bad clicks of an earlier event are set aside again, if their windows are whole.
     if world.topics.records(f"{world.pages.target}_errors"):
         _give_up_set_aside(world, PAGES, world.pages, explaining="lacks")
+
+
+def _kill_active_runner(world: LiveWorld) -> None:
+    def have_all_reported() -> bool:
+        return all(job.state != "dead" for job in world.admin.list_jobs())
+
+    active, standby = world.programs.running()
+    with world.health.paused():  # Its jobs are dead until the standby reports.
+        world.programs.kill([active])
+        world.wait_for_log(standby, "active")
+        eventually(have_all_reported, "the reports of the standby")
+    world.start_standby()
 
 
 def _are_all_running(world: LiveWorld) -> bool:

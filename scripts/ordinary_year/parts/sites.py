@@ -103,7 +103,7 @@ def deleted_topic_is_brought_back(world: SitesWorld) -> None:
     world.operate("up", "--detach", "--no-console", "--dir", before)
     try:
         clusters = "--from", f"{HOST}:{port}", "--to", office.servers
-        world.operate("mirror", *clusters, office.orders, "--until-end")
+        _mirror_to_main(world, *clusters, office.orders)
         world.operate("mirror", "promote", *clusters, office.orders)
     finally:
         world.operate("down", "--dir", before)
@@ -127,7 +127,7 @@ def way_back(world: SitesWorld) -> None:
     office.work(50)
     world.main.run(f"raftlog topics delete {office.orders} {office.invoices} --yes")
     clusters = "--from", office.servers, "--to", world.main.servers
-    world.operate("mirror", *clusters, office.pattern, "--groups", "--until-end")
+    _mirror_to_main(world, *clusters, office.pattern, "--groups")
     office.take_orders(30)
     _promote(world, office, source=office.servers, target=world.main.servers)
     office.work(50)
@@ -196,6 +196,12 @@ def _fail_over(world: SitesWorld, office: Office) -> None:
         world.operate("mirror", "promote", *forced, office.pattern)
     world.link.repair()
     office.fail_over(world.standby.servers)
+
+
+def _mirror_to_main(world: SitesWorld, *arguments: str) -> None:
+    # The command creates a job's topic before its first report. Until then, doctor skips it.
+    with world.main.health.paused():
+        world.operate("mirror", *arguments, "--until-end")
 
 
 def _promote(world: SitesWorld, office: Office, *, source: str, target: str) -> None:
