@@ -210,7 +210,16 @@ class Pipeline:
             return False
         if job.kind != "sink" and not self.topic_links(job):
             return True
+        if job.kind == "mirror":
+            return self._has_lost_targets(job)
         return any(self._has_lost_source(job, link) for link in job.links if link.group)
+
+    def _has_lost_targets(self, mirror: JobStatus) -> bool:
+        """True if its targets are ordinary topics now. One created anew shows no promotion."""
+        if mirror.run.shares_target or mirror.state == "stopped":
+            return False
+        configs = (self.mirror_configs.get(link.target) for link in self.topic_links(mirror))
+        return all(each and MIRROR_SOURCE_CONFIG not in each for each in configs)
 
     def _has_lost_source(self, job: JobStatus, link: Link) -> bool:
         topic = self.metadata.get(link.source)
@@ -242,7 +251,8 @@ class Pipeline:
 
     @cached_property
     def mirror_configs(self) -> dict[str, dict[str, str]]:
-        names = (MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, MIRROR_ORIGIN_CONFIG)
+        """Each topic has a cleanup policy, so its configs are empty only if they are hidden."""
+        names = (MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, MIRROR_ORIGIN_CONFIG, "cleanup.policy")
         return visible_configs(self.brokers, TOPIC, self.metadata, names)
 
     def mirror_config(self, topic: str, name: str) -> str:

@@ -19,6 +19,24 @@ def supersedes(job: JobStatus, plain: JobStatus) -> bool:
     return is_later or job.state in LIVE_STATES
 
 
+def may_replace(sink: JobStatus, earlier: JobStatus) -> bool:
+    """True if a plain sink has taken the group of one that has ended with nothing to report.
+
+    Otherwise each export into a new directory would leave a job, which retention then overtakes.
+    """
+    if not (sink.kind == earlier.kind == "sink" and sink.links and earlier.run.is_unnamed):
+        return False
+    # The dismissals of bad records belong to the job's name.
+    has_bad_records = any(link.bad_count for link in earlier.links)
+    if earlier.state != "ended" or earlier.differences or has_bad_records:
+        return False
+    return _positions_of(sink) == _positions_of(earlier)
+
+
+def _positions_of(job: JobStatus) -> set[tuple[str | None, str]]:
+    return {(link.group, link.source) for link in job.links}
+
+
 def _covers(job: JobStatus, part: JobStatus) -> bool:
     """True if `job` does all the work of `part`. Earlier releases have stored no `work_id`."""
     if job.kind != part.kind or job.run.cluster != part.run.cluster:

@@ -10,6 +10,7 @@ import pytest
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.ids import MIRROR_SOURCE_CONFIG
 from raftlog.jobs.runtime.plain import reporting
 from raftlog.jobs.runtime.removal import delete_topic, remove_job
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, Task, WorkReport
@@ -27,12 +28,12 @@ def run(
     name: str,
     *,
     report: WorkReport = CAUGHT_UP,
-    error: ClientError | None = None,
+    error: Exception | None = None,
 ) -> None:
     """Be a query whose default name is also its work id."""
     task = Task(brokers.session, open=Mock(), check=list, default_name=name, work_id=name)
     warnings: list[str] = []
-    with suppress(ClientError), reporting("sql", task, warn=warnings.append) as note:
+    with suppress(ClientError, OSError), reporting("sql", task, warn=warnings.append) as note:
         note(report)
         if error is not None:
             raise error
@@ -111,6 +112,50 @@ def test_a_report_goes_with_its_topics(cluster: Cluster, brokers: Brokers, delet
     assert states(brokers, deleted)
     delete_topic(brokers, getattr(link, deleted))
     eventually(lambda: not states(brokers, deleted))
+
+
+def test_the_end_of_a_pipe_is_no_failure(brokers: Brokers) -> None:
+    run(brokers, "piped", error=BrokenPipeError())
+    assert states(brokers, "piped") == {"piped": "ended"}
+
+
+def test_exports_into_new_directories_share_a_report(cluster: Cluster, brokers: Brokers) -> None:
+    def export(day: str, *, fails: bool = False) -> None:
+        task = Task(brokers.session, open=Mock(), check=list, default_name="export", work_id=day)
+        link = Link("exported", f"/{day}/export", "sink-delta-export")
+        with suppress(ClientError), reporting("sink", task, warn=print) as note:
+            note(replace(CAUGHT_UP, links=(link,)))
+            if fails:
+                raise ClientError("full")
+
+    cluster.create_topic("exported", partitions=1)
+    export("mon")
+    export("tue", fails=True)
+    export("wed")
+    export("thu")
+    assert states(brokers, "export") == {"export": "dead", "export-wed": "ended"}
+    assert read_status(brokers, "export-wed").links[0].target == "/thu/export"
+
+
+def test_a_dead_mirror_does_not_return_with_a_new_topic(cluster: Cluster, brokers: Brokers) -> None:
+    cluster.create_topic("promoted", partitions=1)
+    status = JobStatus(
+        name="killed",
+        kind="mirror",
+        state="dead",
+        host="other",
+        reported_ms=1,
+        links=(Link("promoted", "promoted"),),
+        run=Run(is_unnamed=True),
+    )
+    StatusWriter(brokers).write(status)
+    assert not states(brokers, "killed")
+
+    # It stays while the topic is its copy, and if the topic's configs are hidden.
+    for configs in ({MIRROR_SOURCE_CONFIG: "main"}, {}):
+        pipeline = Pipeline(brokers)
+        pipeline.mirror_configs["promoted"] = configs
+        assert "killed" in [job.name for job in pipeline.reports]
 
 
 def test_a_missing_right_is_silent(cluster: Cluster, brokers: Brokers) -> None:

@@ -311,7 +311,8 @@ def test_plain_sinks_get_their_own_groups_and_are_warned_of_deletes(
 
     site.admin.produce("orders", [Record(key=b"a", value=None)])
     (soon,) = site.findings()
-    assert (soon.subjects, soon.code) == (("job orders",), "deletes-expire")
+    (job,) = (each for each in site.admin.list_jobs() if each.links[0].group == SINK.group)
+    assert (soon.subjects, soon.code) == ((f"job {job.name}",), "deletes-expire")
     assert "group" not in sink("a", "--upsert")
     assert site.findings() == []
 

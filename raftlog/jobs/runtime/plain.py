@@ -1,7 +1,7 @@
 """Reports the work of a plain command as a job.
 
 A command without a name reports only as far as that disturbs nobody: it prints nothing about it,
-and never replaces the report of other work.
+and never replaces the report of other work that runs or has failed.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.reports import LIVE_STATES, JobStatus
-from raftlog.pipeline.same_work import is_same_work
+from raftlog.pipeline.same_work import is_same_work, may_replace
 from raftlog.pipeline.status import UNKNOWN, has_job_topic, job_topic, read_status, stored_status
 from raftlog.protocol.acls import Operation
+from raftlog.system.terminal import is_reader_gone
 
 from .background import quiet_brokers, wait_for_last_report
 from .failures import failure_of
@@ -91,7 +92,7 @@ class _PlainReporter(Reporter):
 
     def note_error(self, error: BaseException) -> None:
         """Note the error that ends the command."""
-        if isinstance(error, KeyboardInterrupt):
+        if isinstance(error, KeyboardInterrupt) or is_reader_gone(error):  # As with `| head`.
             return
         is_mistyped = isinstance(error, InvalidArgument) and self._place is None
         self._is_silent = is_mistyped or isinstance(error, Fenced)
@@ -161,6 +162,9 @@ class _PlainReporter(Reporter):
             return last if self._may_continue(last) else None
         if not self._has_worked:
             return None
+        for earlier in reports:
+            if may_replace(status, earlier):
+                return earlier
 
         name = status.name
         # In the names of topics, `.` collides with `_`, and on some disks `A` with `a`.
