@@ -112,6 +112,8 @@ def queue(servers: str) -> Iterator[Queue]:
         admin.create_topic(made.letters, partitions=2, configs={ENABLE: "true"})
         configs = {TOPIC_NAME: made.letters, "share.auto.offset.reset": "earliest"}
         admin.alter_configs("group", made.name, configs=configs)
+        # Kafka answers before its broker has applied the change.
+        eventually(lambda: admin.describe_configs("group", made.name)[TOPIC_NAME].value)
         yield made
 
 
