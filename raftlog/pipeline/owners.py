@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from raftlog.admin.dead_letter_topics import TOPIC_NAME
 from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.queries.cluster import is_raftlog
 from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.groups import SHARE, Commit, commits_by_group, is_copy, list_groups
 from raftlog.admin.queries.rights import lacking_rights
@@ -219,7 +220,8 @@ class Pipeline:
         if mirror.run.shares_target or mirror.state == "stopped":
             return False
         configs = (self.mirror_configs.get(link.target) for link in self.topic_links(mirror))
-        return all(each and MIRROR_SOURCE_CONFIG not in each for each in configs)
+        are_ordinary = all(each and MIRROR_SOURCE_CONFIG not in each for each in configs)
+        return are_ordinary and is_raftlog(self.brokers)  # Other clusters have no mirror topics.
 
     def _has_lost_source(self, job: JobStatus, link: Link) -> bool:
         topic = self.metadata.get(link.source)
