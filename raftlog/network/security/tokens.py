@@ -14,6 +14,7 @@ import re
 import time
 import urllib.request
 from collections.abc import Awaitable
+from functools import partial
 from typing import Any, Final
 
 from joserfc import jwt
@@ -80,8 +81,11 @@ class Issuer:
             required_claims["iss"] = {"essential": True, "value": issuer}
         if audiences:
             required_claims["aud"] = {"essential": True, "values": list(audiences)}
-        self._claims = jwt.JWTClaimsRegistry(
-            leeway=settings.sasl_oauthbearer_clock_skew_seconds, **required_claims
+        # Each check needs new rules: older versions of joserfc read the clock when these are made.
+        self._new_rules = partial(
+            jwt.JWTClaimsRegistry,
+            leeway=settings.sasl_oauthbearer_clock_skew_seconds,
+            **required_claims,
         )
         self._refresh_ms = settings.sasl_oauthbearer_jwks_endpoint_refresh_ms
         self._keys = KeySet([])
@@ -109,7 +113,7 @@ class Issuer:
         Raises JoseError or ValueError if the token is not valid.
         """
         claims = jwt.decode(token, self._keys, algorithms=ALGORITHMS).claims
-        self._claims.validate(claims)
+        self._new_rules().validate(claims)
         user = claims[self._user_claim]
         if not isinstance(user, str) or not user:
             raise ValueError(f"claim {self._user_claim!r} is not a name")

@@ -87,6 +87,18 @@ async def log_in(provider: Issuer, signed: str, *, user: bytes = b"") -> Any:
     return step
 
 
+def test_a_token_expires_while_the_node_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish(tmp_path / "keys", RSA)
+    provider = issuer(tmp_path / "keys")
+    signed = token()
+    later_s = time.time() + 3600
+    monkeypatch.setattr(time, "time", lambda: later_s)
+    with pytest.raises(LoginRefused):
+        asyncio.run(log_in(provider, signed))
+
+
 def test_what_a_token_must_say(tmp_path: Path) -> None:
     publish(tmp_path / "keys", RSA, EC)
 
