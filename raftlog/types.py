@@ -40,7 +40,7 @@ from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.pipeline.links import Destination, Difference, Link
-from raftlog.pipeline.problems import Problem
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
@@ -55,6 +55,7 @@ __all__ = [
     "BrokerLoad",
     "BrokerScrub",
     "ByPartition",
+    "Cause",
     "ClusterDescription",
     "Config",
     "ConfigResource",

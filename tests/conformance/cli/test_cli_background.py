@@ -62,6 +62,7 @@ def test_a_cluster_in_the_background(tmp_path: Path) -> None:
         "nodes": [node],
         "under_replicated": None,
         "without_leader": None,
+        "jobs_not_checked": "the cluster is not ready",
     }
     assert status(directory) == (1, {**found, **ended})
 
