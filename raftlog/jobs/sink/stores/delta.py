@@ -75,6 +75,7 @@ from .delta_damage import (
     describe_damage,
     refuse_cut_commit,
 )
+from .delta_tombstones import forgotten_files
 from .flushing import flush_files, is_incomplete, make_directory
 from .layout import Layout, leaves_of
 from .store import (
@@ -604,7 +605,7 @@ class DeltaStore(LakeStore):
     def _delete_forgotten_files(self) -> None:
         """Delete the replaced files that have expired between a vacuum and the last checkpoint.
 
-        A checkpoint leaves them out, so no later vacuum knows them. The version before it does.
+        A checkpoint leaves them out, so no later vacuum knows them. The log before it does.
         """
         metadata, version = self._table.metadata(), self._table.version()
         interval = int(metadata.configuration.get(CHECKPOINT_PROPERTY, CHECKPOINT_VERSIONS))
@@ -619,8 +620,11 @@ class DeltaStore(LakeStore):
         retention = metadata.configuration.get(RETENTION_PROPERTY)
         if before.metadata().configuration.get(RETENTION_PROPERTY) != retention:
             return  # The owner may want to keep them longer now.
-        if expired := set(before.vacuum(dry_run=True)):
-            storage = DeltaStorageHandler(self._table.table_uri, self._address["storage_options"])
+        storage = DeltaStorageHandler(self._table.table_uri, self._address["storage_options"])
+        expired = forgotten_files(
+            storage, previous=checkpoint - interval, checkpoint=checkpoint, latest=version
+        )
+        if expired:
             # A RESTORE may have brought some of them back.
             for path in expired.intersection(self._table.vacuum(dry_run=True, full=True)):
                 with suppress(FileNotFoundError):
