@@ -328,9 +328,9 @@ def test_the_retained_wal_is_shown_until_the_job_is_removed(pipeline: Pipeline) 
     findings = json.loads(printed)["findings"]
     assert {each["level"] for each in findings if f"job {name}" in each["subjects"]} == {"warning"}
     texts = [each["finding"] for each in findings if f"job {name}" in each["subjects"]]
-    assert "does not read its replication slot" in texts[0]
-    assert "nothing limits the WAL" in texts[1]
-    assert f"--name={name}" in json.dumps(findings)
+    assert "does not read its replication slot" in texts[1]
+    assert "nothing limits the WAL" in texts[0]
+    assert f"jobs remove {name}" in json.dumps(findings)
     assert f"{name}: its slot retains" in pipeline.command("jobs")
     registry = CollectorRegistry()
     with Admin(pipeline.servers) as admin:

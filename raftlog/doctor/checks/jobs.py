@@ -21,6 +21,7 @@ from ..findings import Finding, Fix, Level, some
 from .erasure import erasure_findings
 from .job_fixes import fixes_of, gap_fix
 
+START_AGAIN: Final = "Start its command again: it continues where it was."
 # What follows the name of a job: by the code of its problem, or else by its state.
 HEADLINES: Final[Mapping[str, str]] = {
     Cause.CANNOT_START: "can't start",
@@ -96,7 +97,12 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
             return f"retention may overtake {name} now", entry.meaning
         case Cause.SLOT_UNREAD:
             retained = f"Its slot retained {size} of WAL at {iso_time(job.reported_ms)}."
-            return f"{name} does not read its replication slot", retained, entry.meaning
+            return (
+                f"{name} does not read its replication slot",
+                retained,
+                entry.meaning,
+                START_AGAIN,
+            )
         case Cause.SLOT_LARGE:
             return f"the slot of {name} retains {size} of WAL", entry.meaning
         case Cause.STANDS_STILL:
@@ -112,7 +118,7 @@ def _state_sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[
     if job.state == "retrying":
         meaning += " It continues by itself when the cause is gone."
     elif job.state == "dead" and job.run.file is None:
-        meaning += " Start its command again: it continues where it was."
+        meaning += f" {START_AGAIN}"
     if is_short and job.last_error and problem.code not in (Cause.DEAD, Cause.WRONG_CLOCK):
         return text, f"{job.last_error.rstrip('.')}.", meaning
     meaning += f" It last reported from {job.host} at {iso_time(job.reported_ms)}."
