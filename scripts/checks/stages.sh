@@ -74,6 +74,13 @@ install_system_packages() {
   export PYTHON="${PYTHON:-/usr/bin/python3}"
 }
 
+# uv needs a tenth of pip's CPU time. README's small installation and the release check use pip.
+install_uv() {
+  "$PYTHON" -m venv "$work/uv" &&
+    "$work/uv/bin/pip" install --quiet --disable-pip-version-check "$(grep -o 'uv==[0-9.]*' pyproject.toml)" &&
+    export UV_PROGRAM=$work/uv/bin/uv
+}
+
 # download_programs [--large]: install the other programs that tests need.
 download_programs() {
   local status=0

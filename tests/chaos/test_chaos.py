@@ -82,12 +82,14 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], 
 
 
 SHORT = "kill-one"
+# In CI, test_cli_growth.py adds and removes a real broker, and test_lost_disks.py replaces disks.
+MARKS = {SHORT: (), "growth": pytest.mark.soak}
 PARTS = {SHORT: ["kill-controller", "kill-leader"]}
 COPYING = "kill-everything"  # It also has transactions, and consumers that read from followers.
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.long] * (name != SHORT)) for name in SCENARIOS]
+    "name", [pytest.param(name, marks=MARKS.get(name, pytest.mark.long)) for name in SCENARIOS]
 )
 @pytest.mark.seeded
 def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:

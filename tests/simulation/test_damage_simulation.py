@@ -118,5 +118,6 @@ def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(
         for name in PLANTED
     ],
 )
+@pytest.mark.halved
 def test_a_planted_bug_of_the_repair_is_caught(name: str) -> None:
     assert is_caught(name, seeds_max=2), f"not detected: {MUTANTS[name].breaks}"

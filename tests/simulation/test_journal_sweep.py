@@ -60,6 +60,7 @@ def always(value: object) -> property:
         ("slow_retirement", writer.Journal, "_stated_first_needed", always(1 << 60)),
     ],
 )
+@pytest.mark.halved
 def test_the_sweep_finds_a_planted_bug(operation: str, owner, name: str, wrong) -> None:
     with (
         mock.patch.object(owner, name, wrong, create=isinstance(wrong, property)),

@@ -138,6 +138,7 @@ def test_random_cuts_with_all_clients() -> None:
         "flush-confirmed-early",
     ],
 )
+@pytest.mark.halved
 def test_a_planted_bug_loses_records(name: str) -> None:
     bug = MUTANTS[name]
     with bug.planted():

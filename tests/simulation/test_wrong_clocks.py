@@ -60,6 +60,7 @@ def test_a_scene_with_a_wrong_clock(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CLOCK_MUTANTS)
+@pytest.mark.halved
 def test_a_planted_bug_is_caught(name: str) -> None:
     caught = hunt(MUTANTS[name], seeds_max=1)
     assert caught is not None, f"not detected: {MUTANTS[name].breaks}"

@@ -140,6 +140,7 @@ def long_decimal(precision: int) -> dict[str, Any]:
     ],
     ids=range(9),
 )
+@pytest.mark.halved
 def test_every_number_of_an_avro_file_is_sent(
     kind: Any, value: Any, sent: str, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:

@@ -113,6 +113,7 @@ def test_leaders_that_are_removed_or_cut_off_do_not_go_on() -> None:
         "new_voter_counts_early",
     ],
 )
+@pytest.mark.halved
 def test_planted_bugs_are_caught(name: str) -> None:
     seeds_max = 60
     assert hunt(name, seeds_max), (

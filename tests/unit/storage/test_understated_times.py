@@ -51,6 +51,7 @@ async def assert_found(log: Log, times_ms: Sequence[int]) -> None:
 @pytest.mark.parametrize("seed", seeds(20, short=3))
 @pytest.mark.parametrize("share", [0.1, 1], ids="share={}".format)
 @pytest.mark.parametrize("start", ["none", "clean", "crash"])
+@pytest.mark.halved
 def test_searches_agree_with_the_records(
     monkeypatch: pytest.MonkeyPatch, seed: int, share: float, start: str
 ) -> None:
