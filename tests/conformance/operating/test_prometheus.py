@@ -23,6 +23,7 @@ from raftlog.local.monitoring.grafana import PANELS
 from raftlog.local.ports import free_ports
 from raftlog.local.security.protection import Protection
 from raftlog.testing import Cluster
+from tests.waiting import eventually
 
 METRICS_SETTINGS = ("ssl.keystore.location", "listener.name.metrics.plain.sasl.jaas.config")
 
@@ -100,12 +101,9 @@ def test_the_queries_of_the_dashboard(prometheus: str) -> None:
                 ask(prometheus, query)
                 continue
             wait_for(lambda query=query: bool(ask(prometheus, query)), f"an answer to {query}")
-    (lag,) = ask(
-        prometheus,
-        next(panel for panel in PANELS if panel.title == "Lag of consumer groups").queries[
-            "{{group}} {{topic}}"
-        ],
-    )
+    panel = next(panel for panel in PANELS if panel.title == "Lag of consumer groups")
+    # After a scrape that has timed out, there is no series until the next one.
+    (lag,) = eventually(lambda: ask(prometheus, panel.queries["{{group}} {{topic}}"]))
     assert (lag["metric"], lag["value"][1]) == ({"group": "billing", "topic": "orders"}, "1")
 
 
