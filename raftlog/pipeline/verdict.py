@@ -145,6 +145,9 @@ def _with_flow(
     if job.state == "ended":
         return replace(job, health="idle")
     held, still = late_waits(waits, job.run.interval_s)
+    if job.run.waits is None:
+        # Timestamps prove no standstill. A new row of a window has the time of the window's start.
+        still = []
     unexplained = [each for each in still if each.topic not in job.run.busy_sources]
 
     backlogs = {each.source.key: each.source.backlog for each in own.readings}

@@ -83,7 +83,7 @@ def codes(job: JobStatus) -> list[Cause]:
         pytest.param(waited(LATE_S, interval_s=60), WAITING, "good", [], id="long interval"),
         pytest.param(waited(LATE_S), CAUGHT_UP, "good", [], id="caught up since"),
         pytest.param(waited(LATE_S), WAITING, "problem", [Cause.STANDS_STILL], id="late"),
-        pytest.param(Run(), WAITING, "problem", [Cause.STANDS_STILL], id="earlier release"),
+        pytest.param(Run(), WAITING, "unknown", [], id="earlier release, old timestamps"),
         pytest.param(waited(LATE_S, busy_sources=("sales",)), WAITING, "unknown", [], id="busy"),
         pytest.param(waited(1, is_held=True), HELD, "good", [], id="short transaction"),
         pytest.param(waited(LATE_S, is_held=True), WAITING, "good", [], id="ended transaction"),
