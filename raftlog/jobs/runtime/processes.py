@@ -31,6 +31,7 @@ START_S_MAX: Final = 10.0  # A process that has lived this long reports for itse
 # After this many crashes in a series, a process must outlast the one before it to be healthy.
 SERIES_CRASHES_MIN: Final = 3
 SERIES_PAUSE_S_MAX: Final = 600.0
+WRONG_OPTIONS_STATUS: Final = 2  # Such a process can only print its reason, and not report it.
 
 
 class Start(NamedTuple):
@@ -137,6 +138,7 @@ class _Child:
         self._next = Start(None, has_home=has_home, parent_id=os.getpid())
         self._started_s = time.monotonic()
         self._crash_count = 0  # In this series.
+        self._last_line = ""
         self._reader: threading.Thread | None = None
 
     def tick(self) -> None:
@@ -149,11 +151,14 @@ class _Child:
         else:
             self._crash_count = 1 if lived_s > SERIES_PAUSE_S_MAX else self._crash_count + 1
         is_series = self._crash_count >= SERIES_CRASHES_MIN
+        self.wait_for_output()
+        crash = f"its process {end}"
+        if process is not None and process.returncode == WRONG_OPTIONS_STATUS and self._last_line:
+            crash += f": {self._last_line}"
         self._next = self._next._replace(
-            crash=f"its process {end}",
+            crash=crash,
             probation_s=max(HEALTHY_AFTER_S, 2 * lived_s) if is_series else 0,
         )
-        self.wait_for_output()
         self._log(self._job.name, f"{self._next.crash}; starting it again")
 
     def recent_crash(self) -> str | None:
@@ -167,6 +172,7 @@ class _Child:
 
     def _start(self) -> Process:
         self._started_s = time.monotonic()
+        self._last_line = ""
         variables = {
             JOB_VARIABLE: json.dumps([asdict(self._job), *self._next]),
             "PYTHONUNBUFFERED": "1",
@@ -191,4 +197,5 @@ class _Child:
         with process.stdout as output:
             for line in output:
                 text = line.decode(errors="replace").rstrip().removeprefix("raftlog: ")
-                self._log(self._job.name, self._redact(text))
+                self._last_line = self._redact(text)
+                self._log(self._job.name, self._last_line)
