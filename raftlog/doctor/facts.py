@@ -274,6 +274,7 @@ class Facts:
     transactions: Sequence[OpenTransaction] | None = None
     jobs: Sequence[JobStatus] | None = None
     unreported_jobs: Sequence[JobStatus] = ()  # Those without a readable report.
+    denials: Sequence[Acl] = ()  # Empty unless a job lacks a right.
     gaps: Sequence[Gap] = ()
     captured: Mapping[str, CapturedTopic] = field(default_factory=dict)
     groups: Mapping[str, Role] = field(default_factory=dict)

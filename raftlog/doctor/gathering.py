@@ -67,6 +67,7 @@ from .checks.queues import WINDOW_CAP
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .clocks import clock_reports
+from .denials import denials_for
 from .facts import (
     RAFTLOG_ONLY,
     Broker,
@@ -526,6 +527,7 @@ def jobs_of(look: Look) -> list[JobStatus]:
     look.facts.unreported_jobs = [job for job in jobs if not job.reported_ms]
     for job in look.facts.unreported_jobs:
         look.facts.unknown.setdefault("jobs", f"job {job.name}: {job.last_error}")
+    look.facts.denials = denials_for(look.brokers, jobs)
     return broken_first([job for job in jobs if job.reported_ms])
 
 

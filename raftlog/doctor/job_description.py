@@ -28,6 +28,7 @@ from raftlog.text.display import counted
 
 from .checks.erasure import erasure_findings
 from .checks.jobs import job_findings
+from .denials import denials_for
 from .facts import Facts, Partition, Setting
 from .findings import Finding
 
@@ -93,6 +94,7 @@ def problems_of(pipeline: Pipeline, job: JobStatus) -> list[Finding]:
 def _facts_about(pipeline: Pipeline, job: JobStatus) -> Facts:
     """Ask for what the fixes need. An error may cost a fix, but must not hide the problem."""
     facts = Facts(jobs=[job])
+    facts.denials = denials_for(pipeline.brokers, [job])
     codes = {each.code for each in job.problems}
     if Cause.TOPIC_MISSING in codes:
         facts.partitions = [

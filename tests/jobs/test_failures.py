@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftlog.admin.acls import Acl
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.codes import Code
 from raftlog.doctor.checks.job_fixes import fixes_of
@@ -63,6 +64,39 @@ def test_a_missing_right_gets_its_acl_but_never_for_everybody() -> None:
     allow = "raftlog acls allow anna read describe-configs --topic orders"
     assert first_fix(LAKE, problem) == allow.split()
     assert first_fix(replace(LAKE, run=Run(user="*")), problem) == ["raftlog", "acls", "list"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "name", "fix"),
+    [
+        ("read", "orders", "remove --user anna --topic orders"),
+        ("all", "ord*", "list --topic orders"),
+        ("write", "orders", "allow anna read describe-configs --topic orders"),
+        ("read", "wages", "allow anna read describe-configs --topic orders"),
+    ],
+)
+def test_a_denial_is_named_before_the_grant(operation: str, name: str, fix: str) -> None:
+    acl = Acl(
+        user="anna",
+        permission="deny",
+        operation=operation,
+        resource_type="topic",
+        resource_name=name,
+        host="*",
+    )
+    problem = failure_of(Refused(Code.TOPIC_AUTHORIZATION_FAILED, "no"))
+    assert fixes_of(Facts(denials=[acl]), LAKE, problem)[0].command == f"raftlog acls {fix}"
+
+
+def test_a_locked_catalog_is_looked_for_beside_the_table() -> None:
+    assert first_fix(LAKE, Problem(Cause.TABLE_LOCKED)) == ["lsof", "/my lake; x/../catalog.db"]
+
+
+def test_an_append_only_table_gets_the_command_that_allows_changes() -> None:
+    problem = failure_of(Exception("Remove action with data change but Delta table is append-only"))
+    *_, program, table = first_fix(LAKE, problem)
+    assert '"delta.appendOnly": "false"' in program
+    assert table == "/my lake; x"
 
 
 def test_the_values_of_a_report_are_quoted_or_left_out() -> None:

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from fnmatch import fnmatchcase
 from typing import Final
 
+from raftlog.admin.queries.partitions import is_pattern
 from raftlog.ids import CAPTURE_TOPIC_PREFIX, SQL_ERRORS_SUFFIX
 from raftlog.pipeline.links import database_of
 from raftlog.pipeline.problems import Cause, Problem
@@ -31,10 +33,21 @@ TARGET_RIGHTS: Final = {
     "mirror": (*WRITING, "alter-configs", "alter"),
 }
 SESSIONS: Final = "SELECT pid, usename, state, xact_start FROM pg_stat_activity ORDER BY xact_start"
+SINK_WAITS: Final = (
+    "SELECT pid, state, wait_event, xact_start FROM pg_stat_activity "
+    "WHERE application_name = 'raftlog sink'"
+)
+ALLOW_CHANGES: Final = (
+    "import deltalake, sys; "
+    'deltalake.DeltaTable(sys.argv[1]).alter.set_table_properties({"delta.appendOnly": "false"})'
+)
+TRIGGERS: Final = "SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal"
 
 
 def failure_fixes(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
-    if "system" in problem.figures:  # Its value is hidden if "postgres" is also a password.
+    is_in_database = job.destination is not None and job.destination.format == "postgres"
+    # The value of "system" is hidden if "postgres" is also a password.
+    if "system" in problem.figures or (problem.code is Cause.STUCK and is_in_database):
         yield from _database_fixes(job, problem)
     else:
         yield from _cluster_fixes(facts, job, problem)
@@ -69,7 +82,11 @@ def _cluster_fixes(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[F
     match problem.code:
         case Cause.RIGHT_MISSING:
             user = _figure(problem, "user") if is_of_source else job.run.user
-            for words in _needed_rights(job, problem) if _names([user]) else ():
+            resource = _figure(problem, "resource")
+            for operations, names in _needed_rights(job, problem) if _names([user]) else ():
+                if not cluster:
+                    yield from _denial_fixes(facts, user, operations, resource, names)
+                words = (*operations, *(word for name in names for word in (f"--{resource}", name)))
                 allow = shell_command("raftlog", "acls", "allow", user, *words, *cluster)
                 yield Fix(allow, "as an administrator, if this user may have these rights")
             when = "shows the rights; an ACL that denies goes before all that allow"
@@ -106,8 +123,8 @@ def _sources(job: JobStatus) -> list[str]:
     return _names([named, *(link.source for link in job.links if link.group is not None)])
 
 
-def _needed_rights(job: JobStatus, problem: Problem) -> Iterator[tuple[str, ...]]:
-    """Yield the job's rights on the refused kind of resource. A broker does not name the right."""
+def _needed_rights(job: JobStatus, problem: Problem) -> list[tuple[tuple[str, ...], list[str]]]:
+    """Return the job's rights on the refused kind of resource. A broker does not name the right."""
     resource = _figure(problem, "resource")
     groups = _names(link.group for link in job.links)
     needed: list[tuple[tuple[str, ...], list[str]]] = []
@@ -128,9 +145,26 @@ def _needed_rights(job: JobStatus, problem: Problem) -> Iterator[tuple[str, ...]
                 targets.append(CAPTURE_TOPIC_PREFIX + job.name)
             rights = TARGET_RIGHTS.get(job.kind, WRITING)
             needed = [(READING, _sources(job)), (rights, _names([*refused, *targets]))]
-    for operations, names in needed:
-        if names:
-            yield (*operations, *(word for name in names for word in (f"--{resource}", name)))
+    return [(operations, names) for operations, names in needed if names]
+
+
+def _denial_fixes(
+    facts: Facts, user: str, operations: Iterable[str], resource: str, names: list[str]
+) -> Iterator[Fix]:
+    """Name the ACLs that deny these rights. While one exists, no grant has an effect."""
+    needed = {*operations, "describe", "all"}
+    for acl in facts.denials:
+        denied = [name for name in names if fnmatchcase(name, acl.resource_name)]
+        applies = acl.user in (user, "*") and acl.resource_type == resource
+        if not (denied and applies and acl.operation in needed):
+            continue
+        option = (f"--{resource}", denied[0])
+        if acl.user == user and acl.resource_name in names:
+            remove = shell_command("raftlog", "acls", "remove", "--user", user, *option)
+            yield Fix(remove, f'first, if "{acl}" is a mistake: removes all its ACLs there')
+        else:  # Removing it would also take away rights that other work needs.
+            show = shell_command("raftlog", "acls", "list", *option)
+            yield Fix(show, f'shows "{acl}", which must go first')
 
 
 # --- files ---
@@ -140,6 +174,7 @@ def _file_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
     lake = _lake_of(job)
     path = _figure(problem, "path")
     file = shell_command(path) if path.startswith("/") else None
+    has_pattern = job.destination is not None and is_pattern(job.destination.topics)
     where = f"on {job.host}"
     match problem.code:
         case Cause.NOT_WRITABLE if lake:
@@ -151,8 +186,12 @@ def _file_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix(f"df -h {lake}" if lake else "df -h", f"{where}: shows the full disk")
         case Cause.FILE_MISSING | Cause.FILE_DAMAGED if lake or file:
             yield Fix(f"ls -l {lake or file}", f"{where}: shows what is there now")
+        case Cause.TABLE_CHANGED if lake and not has_pattern and "property" in problem.figures:
+            allow = f"{shell_command('python', '-c', ALLOW_CHANGES)} {lake}"
+            yield Fix(allow, f"{where}, as the job's user: allows updates and deletes again")
         case Cause.TABLE_LOCKED if lake:
-            yield Fix(f"lsof +D {lake}", f"{where}: shows the program that has the catalog open")
+            catalog = f"{lake}/catalog.db" if has_pattern else f"{lake}/../catalog.db"
+            yield Fix(f"lsof {catalog}", f"{where}: shows who has it open; close all but the sinks")
 
 
 def _lake_of(job: JobStatus) -> str | None:
@@ -185,6 +224,11 @@ def _database_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
                 when = "only if that transaction may be undone; this may need an administrator"
                 yield Fix(psql(f"SELECT pg_terminate_backend({pid})"), when)
             yield Fix(psql(SESSIONS), "shows the open transactions")
+        case Cause.TABLE_CHANGED if "in_function" in problem.figures:
+            yield Fix(psql(TRIGGERS), "shows the triggers: correct or drop the one that fails")
+        case Cause.STUCK:
+            when = "shows what it waits for; with SyncRep, start the standby that is named"
+            yield Fix(psql(SINK_WAITS, "SHOW synchronous_standby_names"), when)
         case Cause.RIGHT_MISSING if grants := _grants(problem):
             yield Fix(psql(*grants), "with the login of the owner or an administrator")
         case Cause.NOT_WRITABLE:
@@ -208,6 +252,9 @@ def _grants(problem: Problem) -> list[str]:
     schema = identifier("schema")
     if not (role and schema):
         return []
+    if secured := identifier("secured_table"):
+        # Policies still apply to all others.
+        return [f"ALTER TABLE {schema}.{secured} OWNER TO {role}, NO FORCE ROW LEVEL SECURITY"]
     grants = [f"GRANT USAGE, CREATE ON SCHEMA {schema} TO {role}"]
     names = filter(None, map(identifier, ("table", "errors_table", "state_table")))
     if tables := ", ".join(f"{schema}.{name}" for name in names):

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import psycopg
 
 from raftlog.client.errors import Unreachable
+from raftlog.jobs.runtime.failures import explained
 from raftlog.jobs.runtime.work import Stopped
 
 from .connections import Connection, reason_of
@@ -85,11 +86,16 @@ class Stream:
         check_slot(name, slot, position)
         if slot is not None and slot.active_pid is not None:
             self._database.end_sessions(slot.active_pid)
-        self._copy.run(
-            f"START_REPLICATION SLOT {name} LOGICAL {lsn_text(start_lsn_of(position))} "
-            f"(proto_version '1', publication_names '{name}')",
-            self._progress.check_stop,
-        )
+        try:
+            self._copy.run(
+                f"START_REPLICATION SLOT {name} LOGICAL {lsn_text(start_lsn_of(position))} "
+                f"(proto_version '1', publication_names '{name}')",
+                self._progress.check_stop,
+            )
+        except psycopg.errors.ObjectInUse as error:
+            if slot is not None and slot.active_pid is not None:
+                explained(error, pid=slot.active_pid)
+            raise
         # Check again. Until this connection held the slot, another program could advance it.
         slot = self._database.slot()
         check_slot(name, slot, position)

@@ -50,6 +50,7 @@ from .output import WRITTEN_COLUMNS, Reasons
 from .own_columns import SURPLUS, starred_positions, with_own_column, with_surplus
 from .plans import check_per_record, may_reorder, refuse_null_words
 
+DECLARE_FIELD: Final = "\nIf no record has this field yet, declare it with --types."
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
 # text that is cast to a number. The others are those of the machine.
 RECORD_ERRORS: Final = (duckdb.DataError, duckdb.ProgrammingError, duckdb.NotSupportedError)
@@ -537,6 +538,7 @@ class Query:
             return False
         earlier_views = self._views
         earlier_schema = self.schema
+        changed = [path for path in versions if versions[path] != self._file_versions.get(path)]
         self._file_versions = versions
         self._database.begin()
         try:
@@ -552,7 +554,11 @@ class Query:
             self._database.rollback()
             self._views = earlier_views
             self.bind(self._columns)
-            self.file_problem = f"a file has changed, but the query keeps its earlier rows: {error}"
+            reason = str(error).removesuffix(DECLARE_FIELD)
+            self.file_problem = (
+                f"a file has changed, but the query keeps its earlier rows: {reason}; "
+                f"correct {' or '.join(changed) or 'the file'}, which is then read again"
+            )
         self.is_bound = self.schema == earlier_schema
         return True
 
@@ -629,7 +635,7 @@ def _own_errors() -> Iterator[None]:
     except duckdb.Error as error:
         reason = _reason_of(error)
         if NO_COLUMN.match(reason):
-            reason += "\nIf no record has this field yet, declare it with --types."
+            reason += DECLARE_FIELD
         raise InvalidArgument(reason) from None
 
 

@@ -29,12 +29,13 @@ ERRNOS: Final[Mapping[int | None, Cause]] = {
 # A whole SQLSTATE goes before its class, which is its first two characters.
 SQL_STATES: Final = {
     **dict.fromkeys(("08", "57P01", "57P02", "57P03"), Cause.UNREACHABLE),
-    **dict.fromkeys(("3F000", "42P01", "42P10", "42703", "42804"), Cause.TABLE_CHANGED),
+    **dict.fromkeys(("3F000", "42P01", "42P10", "42703", "42804", "42883"), Cause.TABLE_CHANGED),
     "25006": Cause.NOT_WRITABLE,
     "28": Cause.LOGIN_REFUSED,
     "42501": Cause.RIGHT_MISSING,
     "53": Cause.LIMIT_REACHED,
     "53100": Cause.TARGET_FULL,
+    "55006": Cause.TABLE_LOCKED,  # Another process reads the slot.
     "55P03": Cause.TABLE_LOCKED,
 }
 RESOURCES: Final[Mapping[int, str]] = {
@@ -144,12 +145,17 @@ def _clue_in(error: BaseException) -> _Clue:
     if isinstance(error, MemoryError):
         return _Clue(Cause.LIMIT_REACHED, {})
     if hasattr(error, "sqlstate"):
-        return _Clue(_database_cause(error.sqlstate, str(error)), {"system": "postgres"})
+        figures: dict[str, int | str] = {"system": "postgres"}
+        if "PL/pgSQL function" in str(error):
+            figures["in_function"] = 1
+        return _Clue(_database_cause(error.sqlstate, str(error)), figures)
     if error.args and type(error.args[0]).__name__ == "KafkaError":
         return _kafka_clue(error.args[0].code())
     if isinstance(error, OSError) and error.errno in ERRNOS:
         path = {"path": error.filename} if isinstance(error.filename, str) else {}
         return _Clue(ERRNOS[error.errno], path)
+    if "Delta table is append-only" in str(error):
+        return _Clue(Cause.TABLE_CHANGED, {"property": "delta.appendOnly"})
     return _Clue(_cause_in(str(error), STORE_TEXTS), {})
 
 

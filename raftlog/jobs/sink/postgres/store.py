@@ -62,6 +62,16 @@ ERROR_COLUMNS: Final = {
     RAW_VALUE: "bytea",
     TOPIC_ID: "text",
 }
+# The user's sink table stays where a query finds it, even if a new schema comes before it in the
+# search path. Otherwise the sink would fill a second table, and the first would silently go stale.
+SCHEMA_QUERY: Final = """
+SELECT coalesce((
+    SELECT nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    JOIN pg_attribute ON attrelid = c.oid AND attname = $2::text
+    WHERE c.oid = to_regclass($1) AND relkind IN ('r', 'p')
+    AND pg_get_userbyid(relowner) = current_user
+), current_schema())
+"""
 # `problems` names the statement that fixes these.
 SET_UP_ERRORS: Final = (psycopg.errors.InsufficientPrivilege, psycopg.errors.InvalidSchemaName)
 
@@ -128,8 +138,10 @@ class PostgresStore(Store):
 
     @property
     def schema_name(self) -> str:
+        if self._main is not self:
+            return self._main.schema_name
         if self._schema_name is None:
-            ((self._schema_name,),) = self.database.run("SELECT current_schema()")
+            ((self._schema_name,),) = self.database.run(SCHEMA_QUERY, quote(self.name), OFFSET)
         if self._schema_name is None:
             raise ClientError("the user may use no schema; name one with --table SCHEMA.NAME")
         return self._schema_name
@@ -184,7 +196,19 @@ class PostgresStore(Store):
         existing = self.database.run(query, self.schema_name)
         ((role,),) = self.database.run("SELECT current_user::text")
         names = {figure: name for figure, name in tables.items() if (name,) in existing}
+        if secured := self._secured_tables():
+            names["secured_table"] = secured[0]
         return {"role": role, "schema": self.schema_name, **names}
+
+    def _secured_tables(self) -> list[str]:
+        """Return the sink's tables whose row security applies to its user. No GRANT ends that."""
+        found = self.database.run(
+            "SELECT relname::text FROM pg_class WHERE relnamespace = to_regnamespace($1) "
+            "AND relname = ANY($2::text[]) AND row_security_active(oid)",
+            quote(self.schema_name),
+            [self.name, self.for_errors().name],
+        )
+        return [name for (name,) in found]
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -399,6 +423,8 @@ class PostgresStore(Store):
                 table,
             ):
                 yield f"ALTER TABLE {table} OWNER TO {user}"
+        for name in self._secured_tables():
+            yield f"ALTER TABLE {quote(self.schema_name, name)} NO FORCE ROW LEVEL SECURITY"
 
     def _lacks(self, function: str, name: str, rights: Sequence[str]) -> bool:
         query = f"SELECT {function}($1::text, $2::text)"

@@ -308,19 +308,26 @@ class Store(ABC):
         """
         state = state if self.state is None else state._replace(topic_name=self.state.topic_name)
         assert state.topic_id is not None
+        conflict: Exception | None = None
         for _ in range(ATTEMPTS_MAX):
             self.refresh(state.topic_id)
-            with self._errors(), suppress(*self.CONFLICTS):
-                write(state)
+            with self._errors():
+                try:
+                    write(state)
+                except self.CONFLICTS as error:
+                    conflict = error.with_traceback(None)  # Its frames would keep the rows.
+                    continue
                 self._flush()
                 self.state = state
                 self.moved = None
                 self.needs_commit = False
                 return
+        # delta-rs raises the same error if the table forbids the commit.
+        reason = str(conflict).partition("\n")[0]
         raise ClientError(
-            f"{self.place}: other programs changed the table during each of {ATTEMPTS_MAX} "
-            "attempts to commit"
-        )
+            f"{self.place}: other programs changed the table, and each of {ATTEMPTS_MAX} attempts "
+            f"to commit has failed: {reason or 'a conflict'}"
+        ) from conflict
 
     def tables(self, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
         """Yield the rows of the loaded version in parts.
