@@ -114,7 +114,7 @@ def test_one_run_with_random_faults() -> None:
 def test_random_faults(seeds: Sequence[int]) -> None:
     outcomes = [checked_run(seed) for seed in seeds]
     # A short run may lose its followers early, so not every run has consumers that read from them.
-    assert sum(outcome.read_from_followers == 0 for outcome in outcomes) < RUNS / 2
+    assert sum(outcome.read_from_followers == 0 for outcome in outcomes) < len(seeds) / 2
 
 
 def test_brokers_forget_the_offsets_that_an_unclean_election_has_lost() -> None:
