@@ -70,16 +70,10 @@ def diagnose_for_console(session: Session) -> Diagnosis:
     return replace(found, notes=notes, routine_notes=())
 
 
-def diagnose_pipeline(session: Session) -> Diagnosis:
-    """Run only the checks of jobs and queues. Raises ClientError."""
-    _, diagnosis = jobs_and_diagnosis(session)
-    return diagnosis
-
-
 def jobs_and_diagnosis(
     session: Session, *, with_advice: bool = True
 ) -> tuple[list[JobStatus], Diagnosis]:
-    """Do what `diagnose_pipeline` does, and also return the jobs, sorted by name.
+    """Return the jobs, sorted by name, and the checks of jobs and queues. Raises ClientError.
 
     Unless `with_advice`, it needs fewer requests, and may lack some notes and fixes.
     """

@@ -181,7 +181,7 @@ class Queue:
     topic_problem: DeadLetterProblem | None = None
     letter_count: int = 0  # Dead letters that were neither retried nor dismissed.
     is_count_complete: bool = True
-    letter_exception: str = ""  # Of the last counted letter that has one.
+    letter_exception: str = ""  # The last exception among the counted letters.
     deleted_letter_count: int = 0  # Open letters that were deleted from their topic.
     # The jobs in each topic that no worker reads, and the age of the oldest.
     unattended: Counter[str] = field(default_factory=Counter)

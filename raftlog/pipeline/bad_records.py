@@ -52,7 +52,7 @@ class BadRecords(Problem):
     table_id: str
     stored: SortedOffsets = field(compare=False, repr=False)
     unresolved: SortedOffsets = field(compare=False, repr=False)  # Open unless they are dismissed.
-    # Those of them that make a query's result or the copy of a database wrong. Only they give a
+    # The records that make a query's result or the copy of a database wrong. Only they give a
     # plain command the exit status 1.
     wrong: SortedOffsets = field(compare=False, repr=False)
     repair_mode: RepairMode = None

@@ -216,7 +216,7 @@ class Pipeline:
         return any(self._has_lost_source(job, link) for link in job.links if link.group)
 
     def _has_lost_targets(self, mirror: JobStatus) -> bool:
-        """True if its targets are ordinary topics now. One created anew shows no promotion."""
+        """True if its targets are ordinary topics now. A recreated topic hides its promotion."""
         if mirror.run.shares_target or mirror.state == "stopped":
             return False
         configs = (self.mirror_configs.get(link.target) for link in self.topic_links(mirror))

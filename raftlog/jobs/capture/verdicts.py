@@ -31,7 +31,7 @@ class Verdict(NamedTuple):
     is_repairing: bool = False
     renamed_to: str = ""
     has_right_values: bool = False
-    code: Cause = Cause.DIFFERS  # That of the difference. Only the job's report has it.
+    code: Cause = Cause.DIFFERS  # The code of the difference, for the job's report.
 
 
 def judge_followed(

@@ -67,7 +67,7 @@ LIBPQ_TEXTS: Final = {
     Cause.LIMIT_REACHED: "too many (clients|connections)|slots are reserved|max_wal_senders",
     Cause.TABLE_CHANGED: "database .* does not exist",
 }
-# Those of delta-rs, Arrow, DuckDB, SQLite and object stores.
+# The error texts of delta-rs, Arrow, DuckDB, SQLite and object stores.
 STORE_TEXTS: Final = {
     Cause.LOGIN_REFUSED: "invalid_?access_?key|signature_?does_?not_?match|expired_?token|"
     "401 unauthorized|invalid peer certificate",

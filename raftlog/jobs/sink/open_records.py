@@ -33,7 +33,7 @@ Arrays: TypeAlias = dict[int, Any]  # A sorted array of offsets for each partiti
 
 COLUMNS: Final = [PARTITION, OFFSET, TOPIC_ID]
 NO_OFFSETS: Final = np.empty(0, np.int64)
-RELOAD_SHARE_MAX: Final = 0.02  # Of the sink's time. A large table is read less often.
+RELOAD_SHARE_MAX: Final = 0.02  # Reloading takes at most this share of the sink's time.
 
 
 class OpenRecords:

@@ -15,7 +15,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.doctor import reading as doctor_reading
 from raftlog.doctor.checks import examine
-from raftlog.doctor.diagnosis import diagnose_pipeline
+from raftlog.doctor.diagnosis import jobs_and_diagnosis
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.gathering import gather
 from raftlog.doctor.reading import readings_of
@@ -95,7 +95,8 @@ def test_a_growing_backlog_without_members_is_only_a_note(
     note, of_sink, summary = cli("doctor", *OF_THIS_MACHINE, status=0).splitlines()
     assert "sink-delta-orders is unknown: 5 records wait in orders" in of_sink
     assert summary == "no problem was found, but the state of 1 step is unknown"
-    assert of_sink in diagnose_pipeline(Session(cli.cluster.bootstrap_servers)).notes
+    _, diagnosis = jobs_and_diagnosis(Session(cli.cluster.bootstrap_servers))
+    assert of_sink in diagnosis.notes
     assert note.startswith("group invoices (5 records) has a growing backlog and no members")
     assert "invoices" not in cli("doctor", *OF_THIS_MACHINE, "--ignore", "lag")
 
