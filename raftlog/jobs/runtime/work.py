@@ -72,6 +72,7 @@ class WorkReport:
     ended_sources: tuple[str, ...] = ()
     # It has not counted the bad records from these yet, so those of the last status stay open.
     uncounted_sources: tuple[str, ...] = ()
+    repaired_count: int | None = None  # Set from the end of a requested repair on.
 
     @property
     def error(self) -> str | None:
@@ -116,6 +117,14 @@ def work_id_of(*parts: object) -> str:
 
 
 @dataclass(frozen=True)
+class Decisions:
+    """What a person has decided for a job, by a request through the cluster."""
+
+    accepted_ids: frozenset[str] = frozenset()  # The losses and changes that were shown.
+    repairs: bool = False  # A sink tries its bad records again, once, and then continues.
+
+
+@dataclass(frozen=True)
 class Task:
     """The work that a command's options describe. Creating a Task opens no connection."""
 
@@ -135,3 +144,5 @@ class Task:
     interval_s: float = 0  # For how long it may hold records back before it commits them.
     # False for a capture. It has delivered all changes, and the sinks after it must still run.
     fails_if_different: bool = True
+    # Like `open`, for an attempt after a decision. Work that needs no decisions lacks it.
+    open_with: Callable[[Decisions], AbstractContextManager[Work]] | None = None

@@ -1,0 +1,18 @@
+"""PURE: the losses and changes at which a job waits for a person's decision."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal, TypeAlias
+
+from .problems import Problem
+
+# These are also the keys in the figures of a problem. The value has ids, separated by spaces.
+Question: TypeAlias = Literal["loss", "change"]
+
+
+def ids_in(problems: Iterable[Problem], question: Question) -> frozenset[str]:
+    """Return the ids of the losses, or of the changes, that these problems show."""
+    return frozenset(
+        each for problem in problems for each in str(problem.figures.get(question, "")).split()
+    )
