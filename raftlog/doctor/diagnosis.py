@@ -24,7 +24,12 @@ from .checks.damage import repair_notes, scrub_notes
 from .checks.erasure import erasure_notes
 from .checks.jobs import job_notes, unknown_job_notes, unknown_jobs
 from .checks.power import power_notes
-from .checks.queues import dead_letter_notes, groups_with_long_jobs, long_job_notes
+from .checks.queues import (
+    dead_letter_notes,
+    ended_queue_notes,
+    groups_with_long_jobs,
+    long_job_notes,
+)
 from .checks.settings import replication_notes
 from .checks.versions import all_run, version_notes
 from .facts import Facts
@@ -41,6 +46,7 @@ NOTES: Final = (
     ("lost-records", loss_notes),
     ("lag", backlog_notes),
     ("dead-letter-topics", dead_letter_notes),
+    ("queues", ended_queue_notes),
     ("queues", long_job_notes),
     ("jobs", unreported_notes),
 )

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
+from raftlog.protocol.work_report import GroupWork
+
+from .margins import NIGHTLY_PAUSE_MS_MAX
 from .problems import Cause, Problem
 
 # Offsets can't tell a consumer that hangs from one that commits rarely. So a pause is first only
@@ -18,6 +22,16 @@ class GroupVerdict(NamedTuple):
     problem: Problem | None = None
 
 
+def planned_pause_s(reports: Iterable[GroupWork]) -> float | None:
+    """Return how long ago the last worker of a queue has ended, if it did so on purpose."""
+    # A former leader still remembers an earlier end, so only the latest one counts.
+    ends = [
+        (each.left_ago_ms, each.is_planned_end) for each in reports if each.left_ago_ms is not None
+    ]
+    ago_ms, is_planned = min(ends, default=(0, False))
+    return ago_ms / 1000 if is_planned else None
+
+
 def group_verdict(
     kind: str,
     *,
@@ -25,11 +39,13 @@ def group_verdict(
     lag: int | None,
     partition_count: int,
     still_s: float,
+    waited_s: float | None = None,
     has_ended: bool = False,
     is_unknown: bool = False,
 ) -> GroupVerdict:
     """`still_s` is how long the group has lagged at one offset.
 
+    `waited_s` is the age of the next record of a consumer group without members, if it is known.
     `has_ended` is True if its members have left on purpose. `is_unknown` is True if the doctor has
     lately found waiting records, and no sign of progress.
     """
@@ -48,6 +64,11 @@ def group_verdict(
             return GroupVerdict(state, "idle")
         if has_ended:
             return GroupVerdict("ended", "idle")
+        # A consumer does not say why it leaves, so it may run on a schedule.
+        if kind == "consumer" and waited_s is None:
+            return GroupVerdict(state, "unknown")
+        if waited_s is not None and 1000 * waited_s <= NIGHTLY_PAUSE_MS_MAX:
+            return GroupVerdict(state, "idle")
         code = Cause.NO_WORKER if kind == "queue" else Cause.NO_CONSUMER
         return GroupVerdict(state, "warning", Problem(code, figures={"records": lag}))
 

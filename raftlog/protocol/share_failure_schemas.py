@@ -1,4 +1,4 @@
-"""Tagged fields with which a worker says why a job has failed, for its dead letter.
+"""Tagged fields with which a worker says why a job has failed, and that it ends on purpose.
 
 So a worker needs no right to write to a topic. Apache Kafka and earlier releases ignore the fields.
 """
@@ -43,6 +43,8 @@ class FetchRequest(ShareFetchRequest):
 @dataclass(frozen=True, kw_only=True)
 class AcknowledgeRequest(ShareAcknowledgeRequest):
     topics: tuple[Topic, ...]  # type: ignore[assignment]  # Both requests have the same layout.
+    # True in the last request of a worker that ends on purpose.
+    is_planned_end: bool = field(metadata={"kafka_type": "bool", "tag": 32000}, default=False)
 
 
 SCHEMAS: Final[dict[str, tuple[type, type]]] = {

@@ -40,11 +40,13 @@ class TopicWork(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class GroupWork(JsonReport, frozen=True):
-    """The times are None if the group has ended no job since the broker's start."""
+    """A time is None if its event has not happened since the broker's start."""
 
     topics: tuple[TopicWork, ...] = ()
     ended_ago_ms: int | None = None
     longest_ms: int | None = None  # The longest time that a partition has needed for a success.
+    left_ago_ms: int | None = None  # Since the group's last session here. 0 while it has one.
+    is_planned_end: bool = False  # True if the worker of that session has ended on purpose.
 
     def format(self) -> str:
         topics = sorted(self.topics, key=lambda each: (each.raised is None, -each.still_ms))

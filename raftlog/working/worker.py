@@ -83,6 +83,7 @@ class Worker:
                 self._finish()
                 raise
             self._finish()
+            self._sessions.is_planned_end = True
 
     def _finish(self) -> None:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""

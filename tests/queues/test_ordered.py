@@ -8,6 +8,7 @@ import shlex
 import subprocess
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -21,7 +22,10 @@ from raftlog import Admin, NotFound, Record, Reject
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import NotAuthorized
 from raftlog.client.session import Session
+from raftlog.console.map.boxes import boxes_of
+from raftlog.console.map.survey import survey
 from raftlog.doctor.checks import queues as queue_checks
 from raftlog.ids import TopicPartition
 from raftlog.pipeline import holdups
@@ -172,6 +176,34 @@ def test_a_worker_that_hangs_or_dies_is_named_unlike_one_that_was_ended(
     # A killed worker leaves this commit behind.
     commit_offsets(brokers, service.name, {key: while_running.offset}, while_running.metadata)
     assert codes() == ["no-worker"]
+
+
+def test_a_nightly_queue_is_idle_until_a_worker_fails(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_checks, "UNATTENDED_MS_MAX", 0)
+    brokers = service.admin._brokers
+    service.send("a")
+    service.drain(service.note, ordered=False)
+    service.send("bcdef")
+    commit_offsets(brokers, "nightly", {TopicPartition(service.name, 0): 1})
+    assert not service.findings()
+    boxes = {box.name: box for box in boxes_of(survey(brokers, deque(), {})) if box.type == "group"}
+    queue = boxes[service.name]
+    assert (queue.state, queue.health, queue.lag) == ("ended", "idle", 5)
+    assert queue.age_s
+    assert boxes["nightly"].health == "idle"
+    assert boxes["nightly"].waited_s
+
+    def fail_after_a_job(_: object) -> None:
+        if len(service.seen) > 1:
+            raise NotAuthorized(29, "a lost right")
+
+    monkeypatch.setattr("raftlog.working.handlers.Handlers.check", fail_after_a_job)
+    with pytest.raises(NotAuthorized):
+        service.drain(service.note, ordered=False, until_empty=False)
+    service.send("g")
+    assert [each.code for each in service.findings()] == ["no-worker"]
 
 
 def test_a_queue_also_shows_the_exception_before_a_dead_letter(service: Service) -> None:

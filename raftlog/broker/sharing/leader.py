@@ -92,6 +92,8 @@ class ShareCounts(Struct):
     # For `GroupWork`.
     ended_ms: int | None = None
     longest_ms: int | None = None
+    left_ms: int | None = None
+    is_planned_end: bool = False
 
     def add_lost(self, count: int, *, wall_ms: int) -> None:
         self.given_up += count

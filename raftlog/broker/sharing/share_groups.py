@@ -163,7 +163,12 @@ class ShareGroups:
             for topic, parts in by_topic.items()
         )
         ended_ago_ms = None if counts.ended_ms is None else now_ms - counts.ended_ms
-        return GroupWork(topics, ended_ago_ms, counts.longest_ms)
+        if self.sessions.has_members(group):
+            return GroupWork(topics, ended_ago_ms, counts.longest_ms, left_ago_ms=0)
+        left_ago_ms = None if counts.left_ms is None else now_ms - counts.left_ms
+        return GroupWork(
+            topics, ended_ago_ms, counts.longest_ms, left_ago_ms, counts.is_planned_end
+        )
 
     def lock_ms(self, group: GroupId) -> int:
         """Return how long a member holds the lock on its records."""
@@ -203,11 +208,14 @@ class ShareGroups:
             raise InvalidShareSessionEpoch("an acknowledgement can't open a share session")
         return self.sessions.advance(group, member, epoch)
 
-    def end_session(self, session: ShareSession) -> None:
+    def end_session(self, session: ShareSession, *, is_planned: bool = False) -> None:
         """End a session, and release the member's records."""
         self._detach(session)
         if not self.sessions.close(session):
             return
+        if counts := self.counts.get(session.group):
+            counts.left_ms = self._clock.expiry_ms()
+            counts.is_planned_end = is_planned
         for topic_id, index in session.partitions:
             partition = self._partitions.get(SharePartition(session.group, topic_id, index))
             if partition is not None:

@@ -38,7 +38,8 @@ class Box:
     label: str
     state: str = ""
     health: str = ""  # Only jobs and groups have one.
-    age_s: float | None = None  # Since a topic's last record, or since a job has ended.
+    age_s: float | None = None  # Since a topic's last record, or since a step has ended.
+    waited_s: float | None = None  # The age of the next record of a group without consumers.
     lag: int | None = None
     rate: float | None = None
     topics: Sequence[str] = ()
@@ -163,13 +164,17 @@ class _Builder:
             self._readers[topic].append(box)
         for topic in role.writes:
             self._writers[topic].append(box)
+        box.age_s = self._survey.pauses_s.get(name)
+        if name in self._survey.unread_ms:
+            box.waited_s = self._age_s(self._survey.unread_ms[name])
         box.state, box.health, problem = group_verdict(
             role.kind,
             has_members=summary.state not in WITHOUT_MEMBERS,
             lag=box.lag,
             partition_count=sum(self._survey.partition_counts.get(each, 0) for each in role.reads),
             still_s=self._survey.still_s.get(f"group {name}", 0),
-            has_ended=name in self._survey.ended_groups,
+            waited_s=box.waited_s,
+            has_ended=name in self._survey.ended_groups or name in self._survey.pauses_s,
             is_unknown=is_unknown,
         )
         # The doctor's finding with the same code says more.

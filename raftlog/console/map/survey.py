@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.group_lag import summaries_with_lag
 from raftlog.admin.group_results import GroupSummary
-from raftlog.admin.queries.groups import Commit
+from raftlog.admin.queries.groups import WITHOUT_MEMBERS, Commit
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.client.brokers import Brokers
@@ -22,6 +22,7 @@ from raftlog.pipeline.reports import JobStatus
 
 from ..cluster import PAUSE_FACTOR, Cluster
 from ..rates import GAP_S, growth
+from .idle_groups import NextTimes, oldest_unread_ms, planned_pauses_s
 from .last_records import Times, last_record_times
 
 FRESH_S: Final = 2.0
@@ -46,6 +47,8 @@ class Survey(NamedTuple):
     last_record_ms: dict[str, int]  # By topic. One that has a rate is left out.
     now_ms: int
     ended_groups: Collection[str] = ()  # Their ordered workers have all left on purpose.
+    pauses_s: Mapping[str, float] = {}  # Since the workers of a queue have ended on purpose.
+    unread_ms: Mapping[str, int] = {}  # The oldest next record of a group without consumers.
 
 
 async def survey_of(cluster: Cluster) -> Survey:
@@ -53,10 +56,17 @@ async def survey_of(cluster: Cluster) -> Survey:
     samples: Samples = cluster.kept("map", lambda: deque(maxlen=SAMPLES_MAX))
     waits: Waits = cluster.kept("waits", dict)
     times: Times = cluster.kept("last records", dict)
-    return await cluster.known("map", survey, samples, waits, times, fresh_s=FRESH_S)
+    next_times: NextTimes = cluster.kept("next records", dict)
+    return await cluster.known("map", survey, samples, waits, times, next_times, fresh_s=FRESH_S)
 
 
-def survey(brokers: Brokers, samples: Samples, waits: Waits, times: Times | None = None) -> Survey:
+def survey(
+    brokers: Brokers,
+    samples: Samples,
+    waits: Waits,
+    times: Times | None = None,
+    next_times: NextTimes | None = None,
+) -> Survey:
     """Look at the cluster, and add a sample. Raises ClientError."""
     started_s = time.monotonic()
     pipeline = Pipeline(brokers)
@@ -75,6 +85,9 @@ def survey(brokers: Brokers, samples: Samples, waits: Waits, times: Times | None
         if not is_bookkeeping(name) and not rates.get(f"topic {name}")
         for key, end in offsets.get(f"topic {name}", {}).items()
     }
+    idle = [
+        name for name, each in summaries.items() if each.lag_max and each.state in WITHOUT_MEMBERS
+    ]
     return Survey(
         pipeline.topics,
         pipeline.groups,
@@ -87,6 +100,8 @@ def survey(brokers: Brokers, samples: Samples, waits: Waits, times: Times | None
         last_record_times(brokers, {} if times is None else times, quiet_ends),
         int(time.time() * 1000),
         {name for name, commits in pipeline.commits.items() if _have_left(commits.values())},
+        planned_pauses_s(pipeline, idle),
+        oldest_unread_ms(pipeline, idle, {} if next_times is None else next_times),
     )
 
 

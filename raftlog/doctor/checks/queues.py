@@ -9,7 +9,9 @@ from typing import Final, NamedTuple
 from raftlog.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.group_verdict import planned_pause_s
 from raftlog.pipeline.holdups import STILL_S, Presence, is_unusually_long
+from raftlog.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipeline.problems import CAUSES, Cause
 from raftlog.protocol.health_report import QueueReport
 from raftlog.protocol.work_report import EXCEPTION_CHARS_MAX, TopicWork
@@ -128,7 +130,7 @@ def _keep_letters(facts: Facts, topic: str) -> Iterator[Fix]:
 def check_queues(facts: Facts) -> Iterator[Finding]:
     """Report jobs that wait for a worker or their next attempt, and those that retention takes."""
     for queue in facts.queues or ():
-        if queue.unattended_ms > UNATTENDED_MS_MAX:
+        if queue.unattended_ms > UNATTENDED_MS_MAX and _pause_s(queue) is None:
             jobs = counted(queue.unattended.total(), "job")
             topics = listed(sorted(queue.unattended))
             yield _finding(
@@ -158,6 +160,22 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
         yield from _full_window(facts, queue)
         yield from _deleted_jobs(facts, queue)
         yield from _short_retentions(facts, queue)
+
+
+def _pause_s(queue: Queue) -> float | None:
+    """Return how long ago all workers have ended on purpose, unless a nightly run is overdue."""
+    if queue.subscribed or queue.unattended_ms > NIGHTLY_PAUSE_MS_MAX:
+        return None
+    return planned_pause_s(queue.work)
+
+
+def ended_queue_notes(facts: Facts) -> Iterator[str]:
+    for queue in facts.queues or ():
+        if queue.unattended and (pause_s := _pause_s(queue)) is not None:
+            yield (
+                f"the workers of group {printable(queue.group)} ended {duration_text(pause_s)} "
+                f"ago, and it is {counted(queue.unattended.total(), 'job')} behind"
+            )
 
 
 def _failing(facts: Facts, queue: Queue) -> Iterator[Finding]:

@@ -70,6 +70,7 @@ class ShareSessions:
     ) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._group = group
+        self.is_planned_end = False  # If True, `close` tells the brokers that nothing has failed.
         self._broker_threads = BrokerThreads(session)
         self.wake = self._broker_threads.wake
         self.leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
@@ -92,7 +93,12 @@ class ShareSessions:
                 for address, session in self._sessions.items():
                     if session.epoch and address not in self.asking:
                         session.epoch = FINAL_EPOCH
-                        self.acknowledge(address, {})
+                        fields = {
+                            "topics": [],
+                            "is_renew_ack": False,
+                            "is_planned_end": self.is_planned_end,
+                        }
+                        self._ask(address, ApiKey.SHARE_ACKNOWLEDGE, fields)
                 self._await_answers()
         finally:
             self._broker_threads.close()

@@ -101,7 +101,7 @@ class ShareConsumerHandlers:
         )
         results = await self._acknowledge(context, request)
         if request.share_session_epoch == FINAL_EPOCH:
-            self._groups.end_session(session)
+            self._groups.end_session(session, is_planned=getattr(request, "is_planned_end", False))
         leaders: set[NodeId] = set()
         items = {
             place: {

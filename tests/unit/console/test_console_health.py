@@ -18,7 +18,7 @@ from raftlog.pipeline.reports import JobStatus
         ("sink", False, 1, 0, ("idle", None)),
         ("copy", False, 500, 0, ("idle", None)),
         ("queue", False, 500, 0, ("warning", "no-worker")),
-        ("consumer", False, 500, 0, ("warning", "no-consumer")),
+        ("consumer", False, 500, 0, ("unknown", None)),
         ("consumer", False, 0, 0, ("idle", None)),
         ("consumer", True, None, 0, ("unknown", None)),
         ("consumer", True, 500, 30, ("good", None)),
@@ -39,6 +39,14 @@ def test_a_group_is_good_only_on_evidence(
 def test_a_queue_whose_handlers_may_hang_is_not_green(lag: int, health: str) -> None:
     found = group_verdict(
         "queue", has_members=True, lag=lag, partition_count=1, still_s=0, is_unknown=True
+    )
+    assert found.health == health
+
+
+@pytest.mark.parametrize(("hours", "health"), [(24, "idle"), (27, "warning")])
+def test_a_consumer_may_run_once_a_day(hours: int, health: str) -> None:
+    found = group_verdict(
+        "consumer", has_members=False, lag=9, partition_count=1, still_s=0, waited_s=3600 * hours
     )
     assert found.health == health
 

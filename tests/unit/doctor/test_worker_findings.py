@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from raftlog.doctor import diagnosis, reading
-from raftlog.doctor.checks.queues import check_queues, long_job_notes
+from raftlog.doctor.checks.queues import check_queues, ended_queue_notes, long_job_notes
 from raftlog.doctor.facts import Facts, Queue, Reading
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Presence
@@ -80,3 +81,23 @@ def test_rebalances_count_only_while_records_wait(
     facts = Facts(readings=[Reading("g", KEY, committed=5, start=0, end=9)])
     moves = {("g", KEY): last_move} if last_move else {}
     assert reading._still_since_ms(Mock(), "g", facts, moves, now_ms=10**6) == since_ms
+
+
+@pytest.mark.parametrize(
+    ("ends", "hours", "said"),
+    [
+        ([(9, True), (99, False)], 24, "note"),
+        ([(9, True)], 27, "no-worker"),
+        ([(99, True), (9, False)], 1, "no-worker"),
+        ([], 1, "no-worker"),
+    ],
+    ids=["nightly", "overdue", "killed-at-the-new-leader", "no-evidence"],
+)
+def test_a_queue_without_workers(ends: list[tuple[int, bool]], hours: int, said: str) -> None:
+    work = [GroupWork(left_ago_ms=ms, is_planned_end=is_planned) for ms, is_planned in ends]
+    queue = Queue(
+        group="g", now_ms=0, work=work, unattended=Counter(jobs=7), unattended_ms=hours * 3600_000
+    )
+    facts = Facts(queues=[queue])
+    codes = [each.code for each in check_queues(facts)]
+    assert codes + ["note" for _ in ended_queue_notes(facts)] == [said]
