@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, config_values, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
+from raftlog.client.rights_advice import how_to_allow
 from raftlog.client.session import Session
 from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG
 from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
-from raftlog.text.shell import shell_command
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -40,7 +40,7 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> Refusal:
         KafkaError.TOPIC_AUTHORIZATION_FAILED,
         KafkaError.CLUSTER_AUTHORIZATION_FAILED,
     ):
-        allow = shell_command("raftlog", "acls", "allow", "USER", "write", "--topic", topic)
+        allow = how_to_allow(session, "write", "--topic", topic)
         return Refusal(f"{error.str()}: an administrator can change that with: {allow}")
     if error.code() == KafkaError.INVALID_RECORD:
         return why_key_needed(session, topic) or Refusal(error.str())

@@ -29,6 +29,7 @@ from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
 from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused, Unreachable
+from raftlog.client.rights_advice import how_to_allow
 from raftlog.client.session import Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
@@ -85,7 +86,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             return self._set_up(group, topics, retry_topics, level)
         except NotAuthorized as error:
             if error.code == Code.GROUP_AUTHORIZATION_FAILED:
-                allow = advice_to_allow(
+                allow = self._advice_to_allow(
                     "read", "describe-configs", "alter-configs", "--group", group
                 )
                 raise NotAuthorized(
@@ -176,7 +177,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             if found.name in retries:
                 if found.error_code == Code.TOPIC_AUTHORIZATION_FAILED:
                     retries.remove(found.name)
-                    allow = advice_to_allow("read", "--topic", found.name)
+                    allow = self._advice_to_allow("read", "--topic", found.name)
                     logger.warning("this worker gets no retried dead letters. %s", allow)
             elif found.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
                 logger.warning("topic %s does not exist yet", found.name)
@@ -226,7 +227,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             ):
                 logger.info("created the dead-letter topic %s", topic)
         except NotAuthorized as error:
-            allow = advice_to_allow("create", "describe", "--topic", topic)
+            allow = self._advice_to_allow("create", "describe", "--topic", topic)
             raise NotAuthorized(
                 error.code,
                 f"this user can't find or create topic {topic}, so failed jobs could be lost. "
@@ -264,7 +265,6 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
 
         self._brokers.retry(ask_all)
 
-
-def advice_to_allow(*words: str) -> str:
-    command = shell_command("raftlog", "acls", "allow", "USER", *words)
-    return f"Run `{command}` with the login's name for USER, and start the worker again"
+    def _advice_to_allow(self, *rights: str) -> str:
+        allow = how_to_allow(self._brokers.session, *rights)
+        return f"Start the worker again after an administrator has run: {allow}"

@@ -13,6 +13,8 @@ import pytest
 
 from raftlog.admin.acls import Acl
 from raftlog.client.errors import ClientError, Refused, Unreachable
+from raftlog.client.rights_advice import how_to_allow
+from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.doctor.checks.job_fixes import fixes_of
 from raftlog.doctor.facts import Facts
@@ -120,3 +122,16 @@ def test_until_end_gives_up_at_an_outage_but_not_at_a_wait(monkeypatch: pytest.M
     assert series.pause_after(retries.StillWaiting("a lock")) is not None
     assert series.pause_after(retries.StillWaiting("a lock")) is not None
     assert series.pause_after(Unreachable("down")) is None
+
+
+def test_the_advice_in_an_error_names_the_user() -> None:
+    login = {
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": "anna",
+        "sasl.password": "secret",
+    }
+    session = Session("127.0.0.1:1", inline_config=login)
+    assert (
+        how_to_allow(session, "write", "--topic", "a") == "raftlog acls allow anna write --topic a"
+    )

@@ -422,6 +422,6 @@ def test_a_consumers_rights_are_enough_until_a_rejection(caplog: pytest.LogCaptu
             eventually(lambda: "its dead letter can't be written" in caplog.text)
             assert service.seen == ["1"]
             run_here("acls", "allow", "*", "describe-configs", "alter-configs", *group)
-            eventually(lambda: f"acls allow USER write --topic dlq.{service.name}" in caplog.text)
+            eventually(lambda: f"`write --topic dlq.{service.name}`" in caplog.text)
             run_here("acls", "allow", "*", "write", *letters)
             service.wait_for("12")

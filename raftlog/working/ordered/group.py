@@ -21,7 +21,7 @@ from raftlog.records.text.lines import Consumed
 from raftlog.system.clocks import wall_ns
 
 from .. import logger
-from ..group_setup import NO_LETTERS, START, GroupSetup, Queue, advice_to_allow
+from ..group_setup import NO_LETTERS, START, GroupSetup, Queue
 from ..handlers import failure_of
 
 COMMITS_BY_ID_FROM: Final = 10  # A version of OffsetCommit.
@@ -82,7 +82,8 @@ class OrderedGroup(GroupSetup):
             letters.write([letter], Compression.NONE)
         except NotAuthorized as error:
             # The broker's own error may name the cluster instead of the topic.
-            raise NotAuthorized(error.code, advice_to_allow("write", "--topic", topic)) from None
+            advice = self._advice_to_allow("write", "--topic", topic)
+            raise NotAuthorized(error.code, advice) from None
         self._letters = letters
 
     def _letter_topic(self, group: str) -> str | None:

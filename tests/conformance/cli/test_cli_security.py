@@ -119,7 +119,7 @@ def test_producing_without_permission(
         )["error"]
         assert (
             "authorization failed: an administrator can change that with: "
-            "raftlog acls allow USER write --topic private"
+            "`raftlog acls allow`, followed by this user's name and `write --topic private`"
         ) in error
 
 
