@@ -8,6 +8,7 @@ import sqlite3
 import ssl
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -135,3 +136,10 @@ def test_the_advice_in_an_error_names_the_user() -> None:
     assert (
         how_to_allow(session, "write", "--topic", "a") == "raftlog acls allow anna write --topic a"
     )
+
+
+@pytest.mark.parametrize(("left_s", "last_word"), [(0, "retention.ms=2000"), (None, "lake")])
+def test_only_deleted_records_call_for_more_retention(left_s: int | None, last_word: str) -> None:
+    facts = Mock(captured={}, groups={}, topic_setting=lambda *_: "1000")
+    job = replace(LAKE, state="ended", retention_left_s=left_s)
+    assert fixes_of(facts, job, Problem(Cause.POSITION_LOST))[0].command.endswith(last_word)
