@@ -57,7 +57,7 @@ from .links import Link
 from .positions import is_same_topic
 from .problems import Cause
 from .reports import LIVE_STATES, JobStatus, without_details
-from .same_work import supersedes
+from .same_work import series_of, superseded_names
 from .status import read_statuses
 
 # A `copy` is a group whose offsets a mirror has committed.
@@ -173,7 +173,7 @@ class Pipeline:
                 if link.group in roles and (role := roles[link.group]).kind == job.kind:
                     table = (link.target,) if job.kind == "sink" else ()
                     roles[link.group] = role._replace(job=job.name, writes=role.writes + table)
-        return roles
+        return roles | dict(_earlier_exports(roles))
 
     @cached_property
     def stored_reports(self) -> list[JobStatus]:
@@ -184,7 +184,12 @@ class Pipeline:
     @cached_property
     def reports(self) -> list[JobStatus]:
         """The reports that still mean something, as the user may see them."""
-        return [self._as_shown(job) for job in self.stored_reports if not self._is_obsolete(job)]
+        superseded = superseded_names(self.stored_reports)
+        return [
+            self._as_shown(job)
+            for job in self.stored_reports
+            if job.name not in superseded and not self._is_obsolete(job)
+        ]
 
     def _as_shown(self, job: JobStatus) -> JobStatus:
         if job.kind == "capture" and not job.links and job.run.cluster is None:
@@ -198,8 +203,6 @@ class Pipeline:
         """Nobody has declared an unnamed command, so nobody should have to remove its report."""
         if not job.run.is_unnamed:
             return False
-        if any(supersedes(other, job) for other in self.stored_reports):
-            return True
         if (
             job.kind == "mirror"
             and job.links
@@ -370,6 +373,15 @@ class Pipeline:
         for topic, (found, _) in self.captured(self.metadata).items():
             if found.capture == capture and found.status == "followed":
                 yield Link(found.name, topic)
+
+
+def _earlier_exports(groups: dict[str, Role]) -> Iterator[tuple[str, Role]]:
+    """Yield the groups of dated tables whose job has moved on. Nothing waits for them."""
+    sinks = {name: role for name, role in groups.items() if role.kind == "sink"}
+    reported = {(series_of(name), role.reads) for name, role in sinks.items() if role.job}
+    for name, role in sinks.items():
+        if role.job is None and (series_of(name), role.reads) in reported:
+            yield name, role._replace(kind="throwaway")
 
 
 def _topics_of(partitions: Iterable[TopicPartition]) -> tuple[str, ...]:

@@ -2,7 +2,27 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Hashable, Iterator, Sequence
+from typing import Final
+
+from raftlog.grouping import grouped
+
 from .reports import LIVE_STATES, JobStatus
+
+# A day in a name, with its separator and an optional time: `_20270102`, `-2027-01-02T0300`.
+DATE: Final = re.compile(
+    r"[-_.]?(?<!\d)20\d\d[-_.]?(0[1-9]|1[0-2])[-_.]?[0-3]\d([-_.T]?\d\d){0,3}(?!\d)"
+)
+
+
+def without_date(name: str) -> str:
+    return DATE.sub("", name)
+
+
+def series_of(group: str) -> str:
+    """Return what the groups of exports into dated tables share. An undated one stays apart."""
+    return DATE.sub("*", group)
 
 
 def is_same_work(one: JobStatus, other: JobStatus) -> bool:
@@ -19,10 +39,28 @@ def supersedes(job: JobStatus, plain: JobStatus) -> bool:
     return is_later or job.state in LIVE_STATES
 
 
+def superseded_names(reports: Sequence[JobStatus]) -> set[str]:
+    """Return the reports that another one supersedes, without comparing all pairs."""
+    by_mark = grouped((mark, job) for job in reports for mark in {*_marks_of(job), *_ends_of(job)})
+    return {
+        plain.name
+        for plain in reports
+        if any(supersedes(job, plain) for mark in _marks_of(plain) for job in by_mark[mark])
+    }
+
+
+def _marks_of(part: JobStatus) -> Iterator[Hashable]:
+    """Yield a value for each rule of `_covers`. A job that covers `part` has one of them."""
+    yield from filter(None, (part.run.work_id, part.destination))
+    if part.links and not part.run.shares_target:
+        yield min(_ends_of(part))
+
+
 def may_replace(sink: JobStatus, earlier: JobStatus) -> bool:
     """True if a plain sink has taken the group of one that has ended with nothing to report.
 
-    Otherwise each export into a new directory would leave a job, which retention then overtakes.
+    Otherwise each export into a new directory or a dated table would leave a job, which retention
+    then overtakes.
     """
     if not (sink.kind == earlier.kind == "sink" and sink.links and earlier.run.is_unnamed):
         return False
@@ -33,8 +71,8 @@ def may_replace(sink: JobStatus, earlier: JobStatus) -> bool:
     return _positions_of(sink) == _positions_of(earlier)
 
 
-def _positions_of(job: JobStatus) -> set[tuple[str | None, str]]:
-    return {(link.group, link.source) for link in job.links}
+def _positions_of(job: JobStatus) -> set[tuple[str, str]]:
+    return {(series_of(link.group or ""), link.source) for link in job.links}
 
 
 def _covers(job: JobStatus, part: JobStatus) -> bool:

@@ -8,12 +8,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftlog.admin.queries.groups import commit_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.ids import MIRROR_SOURCE_CONFIG
+from raftlog.ids import MIRROR_SOURCE_CONFIG, SINK_MARK, TopicPartition
 from raftlog.jobs.runtime.plain import reporting
 from raftlog.jobs.runtime.removal import delete_topic, remove_job
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, Task, WorkReport
+from raftlog.pipeline import same_work
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.reports import JobState, JobStatus, Run
 from raftlog.pipeline.status import StatusWriter, read_status
@@ -135,6 +137,32 @@ def test_exports_into_new_directories_share_a_report(cluster: Cluster, brokers: 
     export("thu")
     assert states(brokers, "export") == {"export": "dead", "export-wed": "ended"}
     assert read_status(brokers, "export-wed").links[0].target == "/thu/export"
+
+
+def test_exports_into_dated_tables_share_a_report(cluster: Cluster, brokers: Brokers) -> None:
+    cluster.create_topic("sales", partitions=1)
+    tables = ["sales_20270101", "sales_2027-01-02T0300", "sales_v1", "sales_v2"]
+    for table in tables:
+        commit_offsets(brokers, table, {TopicPartition("sales", 0): 0}, SINK_MARK)
+        task = Task(brokers.session, open=Mock(), check=list, default_name=table, work_id=table)
+        with reporting("sink", task, warn=print) as note:
+            note(replace(CAUGHT_UP, links=(Link("sales", f"/{table}", table),)))
+    assert list(states(brokers, "sales")) == ["sales", "sales_v1", "sales_v2"]
+    groups = Pipeline(brokers).groups
+    assert [groups[each].kind for each in tables] == ["throwaway", "sink", "sink", "sink"]
+
+
+def test_unrelated_reports_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+    compare = Mock(wraps=same_work.supersedes)
+    monkeypatch.setattr(same_work, "supersedes", compare)
+    job = JobStatus(name="job", kind="sink", state="ended", host="a", reported_ms=1)
+    links = tuple(Link("orders", str(number)) for number in range(100))
+    plain = [
+        replace(job, name=each.target, links=(each,), run=Run(is_unnamed=True)) for each in links
+    ]
+    running = replace(job, state="running", links=links[:2])
+    assert same_work.superseded_names([*plain, running]) == {"0", "1"}
+    assert compare.call_count < 200
 
 
 def test_a_dead_mirror_does_not_return_with_a_new_topic(cluster: Cluster, brokers: Brokers) -> None:

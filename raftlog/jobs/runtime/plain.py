@@ -19,7 +19,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.reports import LIVE_STATES, JobStatus
-from raftlog.pipeline.same_work import is_same_work, may_replace
+from raftlog.pipeline.same_work import is_same_work, may_replace, without_date
 from raftlog.pipeline.status import UNKNOWN, has_job_topic, job_topic, read_status, stored_status
 from raftlog.protocol.acls import Operation
 from raftlog.system.terminal import is_reader_gone
@@ -167,6 +167,8 @@ class _PlainReporter(Reporter):
                 return earlier
 
         name = status.name
+        if status.kind == "sink":  # The exports of later days will report under this name too.
+            name = without_date(name).lstrip("._-") or status.kind
         # In the names of topics, `.` collides with `_`, and on some disks `A` with `a`.
         if _folded(name) in {_folded(each.name) for each in reports}:
             name += f"-{(status.run.work_id or '')[:SUFFIX_CHARS]}"
