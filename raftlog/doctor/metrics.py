@@ -24,7 +24,7 @@ from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.reports import JobState, JobStatus
 
 from .diagnosis import jobs_and_diagnosis
-from .findings import Finding
+from .findings import Diagnosis
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 SILENT_S_MAX: Final = 2.0  # Scrapes are answered in turn, so a silent client must not hold them up.
@@ -75,9 +75,9 @@ FIGURES: Final[Mapping[str, Figure]] = {
 class JobMetrics(Collector):
     """The metrics of some jobs, as prometheus_client's families."""
 
-    def __init__(self, jobs: Sequence[JobStatus], findings: Sequence[Finding] = ()) -> None:
+    def __init__(self, jobs: Sequence[JobStatus], diagnosis: Diagnosis | None = None) -> None:
         self._jobs = jobs
-        self._findings = findings
+        self._diagnosis = Diagnosis((), ()) if diagnosis is None else diagnosis
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         states = GaugeMetricFamily(
@@ -91,6 +91,7 @@ class JobMetrics(Collector):
         yield states
         yield self._healths()
         yield self._problems()
+        yield self._unknown()
 
         tables = GaugeMetricFamily(
             "raftlog_job_table_differs",
@@ -121,6 +122,17 @@ class JobMetrics(Collector):
                 family.add_metric((job.name, job.kind, health), job.health == health)
         return family
 
+    def _unknown(self) -> GaugeMetricFamily:
+        family = GaugeMetricFamily(
+            "raftlog_unknown",
+            "1 for each job or queue without evidence, and each check that is incomplete.",
+            labels=("subject",),
+        )
+        checks = (f"check {each.check}" for each in self._diagnosis.skipped)
+        for subject in dict.fromkeys([*self._diagnosis.unknown_subjects, *checks]):
+            family.add_metric((subject,), 1)
+        return family
+
     def _problems(self) -> GaugeMetricFamily:
         family = GaugeMetricFamily(
             "raftlog_problem",
@@ -129,7 +141,7 @@ class JobMetrics(Collector):
         )
         series = (
             (finding.code, finding.level.value, subject)
-            for finding in self._findings
+            for finding in self._diagnosis.findings
             for subject in finding.subjects
         )
         for labels in dict.fromkeys(series):
@@ -163,7 +175,7 @@ class JobMetricsServer(TCPServer):
             return HTTPStatus.SERVICE_UNAVAILABLE, f"{problem}\n".encode()
         self._problem = ""
         registry = CollectorRegistry()
-        registry.register(JobMetrics(jobs, diagnosis.findings))
+        registry.register(JobMetrics(jobs, diagnosis))
         return HTTPStatus.OK, generate_latest(registry)
 
 

@@ -109,6 +109,11 @@ can't read the status of jobs."}
         expr: max by (subject) (raftlog_problem{level="warning"}) > 0
         for: 1h
         annotations: {summary: "The {{ $labels.subject }} needs attention. Run raftlog doctor."}
+      - alert: ChecksIncomplete
+        expr: raftlog_unknown{subject=~"check .*"} > 0
+        for: 1h
+        annotations: {summary: "raftlog metrics jobs can't complete the {{ $labels.subject }}. \
+Run raftlog doctor with its login."}
       - alert: JobStopped
         expr: max by (name) (raftlog_job_state{state="stopped"}) > 0
         for: 1m

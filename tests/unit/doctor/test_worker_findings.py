@@ -12,6 +12,7 @@ import pytest
 from raftlog.doctor import diagnosis, reading
 from raftlog.doctor.checks.queues import check_queues, ended_queue_notes, long_job_notes
 from raftlog.doctor.facts import Facts, Queue, Reading
+from raftlog.doctor.metrics import JobMetrics
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Presence
 from raftlog.protocol.acls import Operation
@@ -101,3 +102,9 @@ def test_a_queue_without_workers(ends: list[tuple[int, bool]], hours: int, said:
     facts = Facts(queues=[queue])
     codes = [each.code for each in check_queues(facts)]
     assert codes + ["note" for _ in ended_queue_notes(facts)] == [said]
+
+
+def test_the_metrics_show_that_a_queue_was_not_examined() -> None:
+    found = diagnosis._diagnosis(Facts(unknown={"queues": "group mail: not authorized"}), ())
+    families = {each.name: each.samples for each in JobMetrics([], found).collect()}
+    assert {"subject": "check queues"} in [each.labels for each in families["raftlog_unknown"]]
