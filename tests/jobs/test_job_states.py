@@ -19,6 +19,7 @@ from raftlog.jobs.runtime.work import Difference, WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.pipeline import status
 from raftlog.pipeline.assessment import list_jobs
+from raftlog.pipeline.links import Link
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus
 from raftlog.pipeline.status import StatusWriter, as_seen_at, read_status
@@ -161,3 +162,13 @@ def test_the_bar_shows_only_the_first_catching_up(monkeypatch: pytest.MonkeyPatc
     for lag in (None, 100, 25, 0, 50):
         bar.show(WorkReport(lag_records=lag))
     assert update.call_args_list == [((0, "100 records behind"),), ((0.75, "25 records behind"),)]
+
+
+def test_a_staging_table_does_not_excuse_the_others() -> None:
+    health = Health(now_s=0)
+    links = tuple(Link(name, name) for name in ("queued", "staging", "still"))
+    report = WorkReport(
+        links=links, staged_count=1, staging_sources=("staging",), busy_sources=("queued",)
+    )
+    health.note_report(report, now_s=1)
+    assert health.report(now_s=2).busy_sources == ("queued", "staging")

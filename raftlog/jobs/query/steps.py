@@ -170,6 +170,7 @@ class ContinuousQuery:
             reasons.append(self._view.problem)
         problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
         problems += [each for watch in self._fields.values() for each in watch.problems]
+        awaited = self._view.awaited_table if self._view else None
         return WorkReport(
             copied_count=self._read_count,
             lag_records=None if self._retries.failure else self._lag,
@@ -177,6 +178,8 @@ class ContinuousQuery:
             failure=self._retries.failure,
             problems=tuple(problems),
             links=self._links(target) if target else (),
+            notes=(f"it waits for the first record of {awaited}",) if awaited else (),
+            busy_sources=tuple(self._query.tables) if awaited else (),
             staged_count=self._prepared_count(),
             uncounted_sources=(source,) if self._lag is None else (),
         )

@@ -35,6 +35,7 @@ class View:
         self, query: Query, lookups: Lookups, output: Output, options: Options, events: Events
     ) -> None:
         self.problem: str | None = None  # Why the target is not the present result.
+        self.awaited_table: str | None = None  # The empty table that delays the first result.
         self._query = query
         self._lookups = lookups
         self._output = output
@@ -87,6 +88,7 @@ class View:
 
     def bind(self) -> bool:
         """Return False while a table has no records that tell its columns."""
+        self.awaited_table = None
         try:
             if not self._query.is_bound:
                 self._query.bind(self._source.rows.schema)
@@ -104,7 +106,10 @@ class View:
                 raise
             problem = f"{empty[0].topic.name} has no records that tell its columns yet: {error}"
             self._events.warn(problem)
-            self.problem = problem if self._stored or self._position else None
+            if self._stored or self._position:
+                self.problem = problem
+            else:
+                self.awaited_table = empty[0].topic.name
         return self._query.is_bound
 
     def _prepare(self) -> None:

@@ -129,7 +129,10 @@ class Health:
         if self.state(now_s=now_s)[0] == "retrying":
             report = replace(report, failure=self._last_failure)
         if now_s - self._staged_s <= STUCK_AFTER_S:
-            report = replace(report, busy_sources=tuple(link.source for link in self.links))
+            staging = report.staging_sources
+            if staging is None:
+                staging = tuple(link.source for link in self.links)
+            report = replace(report, busy_sources=tuple(sorted({*report.busy_sources, *staging})))
         if now_s - self._reported_s <= FRESH_S:
             return report
         return replace(report, lag_records=None, lag_s=None, moment_age_s=None)

@@ -66,6 +66,7 @@ class WorkReport:
     notes: tuple[str, ...] = ()  # What is worth knowing, but needs no action.
     links: tuple[Link, ...] = ()  # Also those of parts that have stopped.
     staged_count: int = 0  # It grows with the work for one large commit, such as staged records.
+    staging_sources: tuple[str, ...] | None = None  # The sources of that commit. None means all.
     # These explain why a position does not move. A busy source waits for its turn, or for a large
     # commit, so the job's health is unknown. An ended one has only records that nobody needs.
     busy_sources: tuple[str, ...] = ()

@@ -392,6 +392,24 @@ def test_a_busy_file_is_read_only_when_it_is_whole(
         assert bool(query.file_problem) == (expected == "ab")
 
 
+def test_a_new_view_explains_its_wait_for_an_empty_table(
+    pipeline: Pipeline, names: Pipeline
+) -> None:
+    empty = Pipeline(pipeline.servers, pipeline.admin, f"{pipeline.source}_empty")
+    empty.create(1, **{"cleanup.policy": "compact"})
+    query = f"select name, sum(n) n from {{topic}} join {names.source} using (who) group by name"
+    with running(empty, query, latest=(empty.source, names.source)) as view:
+        view.wait_for(
+            lambda: (
+                names.source in view.reports[-1].busy_sources and view.reports[-1].lag_records == 0
+            )
+        )
+        assert view.reports[-1].notes == (f"it waits for the first record of {empty.source}",)
+        empty.send(row(1, who="a", n=2))
+        view.expect(("Ann", 2))
+        view.wait_for(lambda: not view.reports[-1].busy_sources)
+
+
 def test_a_changed_file_is_read_again(pipeline: Pipeline, tmp_path: Path) -> None:
     file = tmp_path / "names.csv"
     file.write_bytes(b"who,name\na,Ann\n")

@@ -285,6 +285,7 @@ class PatternSink:
         return WorkReport(
             copied_count=self._forgotten_count + sum(copied_counts),
             staged_count=sum(table.report.staged_count for table in tables),
+            staging_sources=tuple(table.topic for table in working if table.report.staged_count),
             lag_records=sum(known_lags) if is_lag_known else None,
             lag_s=now_s - min(times_s) if times_s and len(times_s) == len(tables) else None,
             is_idle=self._error is None and not any(table.has_turn for table in working),
