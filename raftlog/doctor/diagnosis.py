@@ -19,7 +19,13 @@ from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
-from .checks.clients import backlog_notes, loss_notes, unreported_backlogs, unreported_notes
+from .checks.clients import (
+    backlog_notes,
+    late_consumer_notes,
+    loss_notes,
+    unreported_backlogs,
+    unreported_notes,
+)
 from .checks.damage import repair_notes, scrub_notes
 from .checks.erasure import erasure_notes
 from .checks.jobs import job_notes, unknown_job_notes, unknown_jobs
@@ -44,6 +50,7 @@ NOTES: Final = (
     ("jobs", job_notes),
     ("jobs", erasure_notes),
     ("lost-records", loss_notes),
+    ("lag", late_consumer_notes),
     ("lag", backlog_notes),
     ("dead-letter-topics", dead_letter_notes),
     ("queues", ended_queue_notes),

@@ -156,6 +156,7 @@ class Reading(NamedTuple):
     behind_ms: int = 0
     cut_ms: int | None = None  # When a capture deletes unread records, if that is near.
     is_compaction_near: bool = False  # True if unread changes of a captured table may soon go.
+    is_late: bool = False  # True if a running consumer has unread records older than LATE_MS.
 
     @property
     def loss(self) -> Reason | None:

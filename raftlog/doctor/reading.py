@@ -30,7 +30,7 @@ from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_
 from raftlog.pipeline.sources import size_limits
 from raftlog.protocol.batches import iterate_batches
 
-from .checks.clients import FAR_BEHIND_MS, REBALANCES_MIN, REBALANCING_MS_MIN
+from .checks.clients import FAR_BEHIND_MS, LATE_MS, REBALANCES_MIN, REBALANCING_MS_MIN
 from .checks.queues import UNATTENDED_MS_MAX
 from .facts import Clock, Facts, Reading
 
@@ -87,6 +87,7 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
 
     ends = {one.partition: one.end for one in readings if one.lag > 0}
     readings = list(_with_captures(pipeline.brokers, readings, ends, facts, now_ms=now_ms))
+    readings = _with_lateness(pipeline, readings, now_ms=now_ms)
     limits = size_limits(pipeline.brokers, ends, facts.topic_setting)
     fresh = first_since(pipeline.brokers, dict.fromkeys(limits, now_ms - KEEPS_UP_MS), ends)
     return [
@@ -97,6 +98,19 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
         )
         for one in readings
     ]
+
+
+def _with_lateness(pipeline: Pipeline, readings: list[Reading], *, now_ms: int) -> list[Reading]:
+    lagging = {
+        one
+        for one in readings
+        if one.has_members and one.lag > 0 and pipeline.groups[one.group].kind == "consumer"
+    }
+    ends = {one.partition: one.end for one in lagging}
+    fresh = first_since(pipeline.brokers, dict.fromkeys(ends, now_ms - LATE_MS), ends)
+    # A single old offset may be a transaction's marker.
+    late = {one for one in lagging if one.committed + 1 < fresh.get(one.partition, 0)}
+    return [one._replace(is_late=one in late) for one in readings]
 
 
 def _with_captures(

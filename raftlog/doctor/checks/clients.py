@@ -18,6 +18,7 @@ from ..findings import Finding, Fix, Level, listed, some, verb
 from .erasure import postpone
 
 FAR_BEHIND_MS: Final = 3600_000
+LATE_MS: Final = 120_000
 REBALANCES_MIN: Final = 5
 REBALANCING_MS_MIN: Final = 180_000  # Shorter than this, it may be a deployment.
 OPEN_MS_MAX: Final = 300_000
@@ -215,6 +216,19 @@ def check_lag(facts: Facts) -> Iterator[Finding]:
                 "Some of them are more than an hour old. The group is too slow, or a member hangs.",
                 (Fix(_describe(group, "--watch"), "shows whether it catches up, and when"),),
                 (f"group {group}", *map(str, names)),
+            )
+
+
+def late_consumer_notes(facts: Facts) -> Iterator[str]:
+    """Name the consumers that may hang. One look can't tell them from those that commit rarely."""
+    warned = {subject for finding in check_lag(facts) for subject in finding.subjects}
+    for group, readings in _by_group(facts).items():
+        lag = sum(one.lag for one in readings if one.is_late)
+        if lag and f"group {group}" not in warned:
+            yield printable(
+                f"group {group} is {counted(lag, 'record')} and over "
+                f"{duration_text(LATE_MS / 1000)} behind: it is slow, commits rarely, or hangs; "
+                f"see `{_describe(group, '--watch')}`"
             )
 
 

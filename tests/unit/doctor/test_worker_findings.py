@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog.doctor import diagnosis, reading
+from raftlog.doctor.checks.clients import late_consumer_notes
 from raftlog.doctor.checks.queues import check_queues, ended_queue_notes, long_job_notes
 from raftlog.doctor.facts import Facts, Queue, Reading
 from raftlog.doctor.metrics import JobMetrics
@@ -108,3 +109,18 @@ def test_the_metrics_show_that_a_queue_was_not_examined() -> None:
     found = diagnosis._diagnosis(Facts(unknown={"queues": "group mail: not authorized"}), ())
     families = {each.name: each.samples for each in JobMetrics([], found).collect()}
     assert {"subject": "check queues"} in [each.labels for each in families["raftlog_unknown"]]
+
+
+@pytest.mark.parametrize(
+    ("fresh", "recent", "count"),
+    [(9, 0, 1), (6, 0, 0), (9, 9, 0)],
+    ids=["late", "marker", "warned"],
+)
+def test_a_consumer_that_may_hang_gets_a_note(
+    monkeypatch: pytest.MonkeyPatch, fresh: int, recent: int, count: int
+) -> None:
+    monkeypatch.setattr(reading, "first_since", lambda *_: {KEY: fresh})
+    pipeline = Mock(groups={"g": Mock(kind="consumer")})
+    one = Reading("g", KEY, committed=5, start=0, end=9, recent=recent)
+    facts = Facts(readings=reading._with_lateness(pipeline, [one], now_ms=10**6))
+    assert len(list(late_consumer_notes(facts))) == count
