@@ -6,7 +6,9 @@ import errno
 import shlex
 import sqlite3
 import ssl
+import sys
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -17,14 +19,18 @@ from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.rights_advice import how_to_allow
 from raftlog.client.session import Session
 from raftlog.codes import Code
+from raftlog.doctor import denials
 from raftlog.doctor.checks.job_fixes import fixes_of
 from raftlog.doctor.facts import Facts
 from raftlog.jobs.runtime import retries
 from raftlog.jobs.runtime.failures import explained, failure_of
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.processes import _Child
 from raftlog.network.security.sasl_client import LoginFailed
 from raftlog.pipeline.links import Destination, Link, label_of
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus, Run
+from tests.waiting import eventually
 
 LAKE = JobStatus(
     name="lake",
@@ -143,3 +149,50 @@ def test_only_deleted_records_call_for_more_retention(left_s: int | None, last_w
     facts = Mock(captured={}, groups={}, topic_setting=lambda *_: "1000")
     job = replace(LAKE, state="ended", retention_left_s=left_s)
     assert fixes_of(facts, job, Problem(Cause.POSITION_LOST))[0].command.endswith(last_word)
+
+
+class DatabaseError(Exception):
+    def __init__(self, sqlstate: str, text: str) -> None:
+        super().__init__(text)
+        self.sqlstate = sqlstate
+
+
+SECURED = {"role": "anna", "schema": "s", "secured_table": "t", "system": "postgres"}
+
+
+@pytest.mark.parametrize(
+    ("problem", "statement"),
+    [
+        (failure_of(explained(DatabaseError("55006", "in use"), pid=7)), "pg_terminate_backend(7)"),
+        (failure_of(DatabaseError("42883", "CONTEXT: PL/pgSQL function f()")), "FROM pg_trigger"),
+        (Problem(Cause.STUCK), "wait_event"),
+        (Problem(Cause.RIGHT_MISSING, figures=SECURED), '"s"."t" OWNER TO "anna", NO FORCE ROW'),
+    ],
+    ids=["taken-slot", "trigger", "lost-standby", "row-security"],
+)
+def test_a_break_in_a_database_gets_its_statement(problem: Problem, statement: str) -> None:
+    assert statement in first_fix(replace(LAKE, destination=DATABASE), problem)[2]
+
+
+def test_denials_are_read_only_for_a_missing_right(monkeypatch: pytest.MonkeyPatch) -> None:
+    acls = [Mock(permission="allow"), Mock(permission="deny")]
+    admin = Mock(list_acls=Mock(side_effect=[acls, ClientError("not authorized")]))
+    monkeypatch.setattr(denials, "connect", lambda *_: admin)
+    refused = replace(LAKE, problems=(Problem(Cause.RIGHT_MISSING),))
+    found = [denials.denials_for(Mock(), [job]) for job in (LAKE, refused, refused)]
+    assert found == [[], acls[1:], []]
+
+
+@pytest.mark.parametrize(("status", "reason"), [(2, ": no such file"), (1, "")])
+def test_a_process_that_refuses_its_options_says_why(
+    tmp_path: Path, status: int, reason: str
+) -> None:
+    command = [sys.executable, "-c", f"print('raftlog: no such file'); raise SystemExit({status})"]
+    child = _Child(Job("lake", "sink", {}), command, tmp_path, print, has_home=False)
+
+    def has_crashed() -> bool:
+        child.tick()
+        return child.recent_crash() is not None
+
+    eventually(has_crashed)
+    assert child.recent_crash() == f"its process ended with status {status}{reason}"

@@ -419,6 +419,8 @@ def test_a_changed_file_is_read_again(pipeline: Pipeline, tmp_path: Path) -> Non
         stream.expect((1, "Ann"))
         file.write_bytes(b"who,other\na,b\n")
         stream.expect_problem("a file has changed")
+        stream.expect_problem("names.csv, which is then read again")
+        assert "--types" not in str(stream.reports[-1].differences)
         pipeline.send(at(0, id=2, who="a"))
         stream.expect((1, "Ann"), (2, "Ann"))
         file.write_bytes(b"who,name\na,Anna\n")
