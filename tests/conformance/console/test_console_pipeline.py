@@ -111,7 +111,7 @@ def test_topics_fold_and_a_cause_comes_before_its_effects(site: Site) -> None:
         "pong": {"sql-ping"},
         "sql-ping": {"ping"},
     }
-    assert [box.label for box in broken_steps(boxes)] == ["shop", "shop.*", "sum", "lake", MARKUP]
+    assert [box.label for box in broken_steps(boxes)] == ["shop", "shop.*", "sum", "lake"]
 
 
 def test_a_rate_needs_two_recent_samples() -> None:
@@ -191,6 +191,16 @@ def test_workers_that_run_each_night_are_no_problem(site: Site) -> None:
     site.admin.delete_topic("bills")
     (box,) = (each for each in boxes if each.name == "nightly")
     assert (box.health, box.lag, box.problems) == ("idle", 8, [])
+
+
+def test_a_nightly_consumer_shows_what_waits(site: Site, browser: TestClient) -> None:
+    site.fill("invoices", age_s=7200)
+    site.commit("accounting", "invoices", 2, "")
+    browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
+    page = browser.get("/pipeline?search=invoices").text
+    site.admin.delete_topic("invoices")
+    assert "unread for 2h" in page
+    assert "Look here first" not in page
 
 
 def test_a_job_without_its_topic_gets_the_command_that_creates_it(site: Site) -> None:
