@@ -18,6 +18,7 @@ from raftlog.jobs.capture.options import (
     NOT_IN_TOPICS,
     CaptureOptions,
     qualified,
+    usual_topic,
 )
 from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import OnReport, Task, work_id_of
@@ -155,6 +156,10 @@ def capture(
         name=options.name,
         work_id=work_id_of(without_login(url), options.name),
         origin=without_login(url),
+        targets=tuple(
+            f"{prefix}.{table}" if is_pattern(table) else usual_topic(prefix, table)
+            for table in options.tables
+        ),
         fails_if_different=False,
     )
 

@@ -21,7 +21,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
-from raftlog.jobs.runtime.work import OnReport, OtherSource, Task, work_id_of
+from raftlog.jobs.runtime.work import MissingSource, OnReport, OtherSource, Task, work_id_of
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -190,6 +190,7 @@ def mirror(
         origin=source_session.bootstrap_servers,
         default_name=f"mirror-{options.target_name(min(topics))}".rstrip("*.-_"),
         work_id=_work_id(source_session.bootstrap_servers, options),
+        targets=tuple(map(options.target_name, topics)),
         shares_target=into is not None,
         source=OtherSource(source_session, options.matches),
     )
@@ -229,9 +230,12 @@ def _session_of(cluster: str, config: Path | None, flag: str, common: Session) -
 
 
 def _check(source: Session, target: Session, options: MirrorOptions) -> list[str]:
-    from raftlog.jobs.mirror.checks import check_mirror
+    from raftlog.jobs.mirror.checks import check_mirror, no_match_text
 
-    return check_mirror(source, target, options)
+    problems = check_mirror(source, target, options)
+    if problems == [no_match_text(options)]:
+        raise MissingSource(problems[0], options.patterns)
+    return problems
 
 
 def _copy(

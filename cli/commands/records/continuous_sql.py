@@ -10,7 +10,13 @@ from zoneinfo import available_timezones
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument, as_invalid_argument
 from raftlog.extras import needed_for
-from raftlog.jobs.query.options import MEMORY_BYTES_DEFAULT, UTC, WINDOW_START, Options
+from raftlog.jobs.query.options import (
+    MEMORY_BYTES_DEFAULT,
+    UTC,
+    WINDOW_START,
+    Options,
+    errors_topic_of,
+)
 from raftlog.jobs.runtime.work import OnReport, Task, Work, work_id_of
 from raftlog.system.terminal import check_reader
 from raftlog.text.numbers import parse_size
@@ -62,6 +68,7 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
         check=lambda: _check(session, options),
         query=options.text,
         default_name=options.target,
+        targets=(options.target, errors_topic_of(options.target)) if options.target else (),
         work_id=work_id_of(options.target),
     )
 

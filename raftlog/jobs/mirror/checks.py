@@ -61,6 +61,11 @@ def check_mirror(source: Session, target: Session, options: MirrorOptions) -> li
         return _Checks(source_brokers, target_brokers, options).run()
 
 
+def no_match_text(options: MirrorOptions) -> str:
+    patterns = ", ".join(options.patterns)
+    return f"no topic of the source matches {patterns}, or the user may not describe it"
+
+
 class _Checks:
     def __init__(self, source: Brokers, target: Brokers, options: MirrorOptions) -> None:
         self._source = source
@@ -88,8 +93,7 @@ class _Checks:
             found = describe_topics(self._source, self._options.matches)
             lacking = lacking_rights(self._source, found, SOURCE_RIGHTS)
         if not found:
-            patterns = ", ".join(self._options.patterns)
-            yield f"no topic of the source matches {patterns}, or the user may not describe it"
+            yield no_match_text(self._options)
         yield from (f"source: {text}" for text in lacking.values())
         target_id = cluster_id_of(self._target)
         for name, topic in found.items():

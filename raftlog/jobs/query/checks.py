@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from glob import glob
+
+import duckdb
 
 from raftlog.admin.queries.topics import create_topics
-from raftlog.client.errors import NotAuthorized
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
+from raftlog.jobs.runtime.work import MissingSource
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner
+from raftlog.tables.sql_tables import tables_in, topics_among
 
 from .lookups import Lookups
 from .options import Options, errors_topic_of, group_of, rights_text
@@ -42,7 +48,29 @@ def problems_of(client: TableClient, options: Options) -> list[str]:
     problems += transaction_problems(client.brokers, group_of(options.target))
     if problems:
         return problems
+    try:
+        return _start_problems(client, options)
+    except ClientError as error:
+        if sources := _missing_topics(options.text, client.topic_names()):
+            raise MissingSource(str(error), sources) from None
+        raise
 
+
+def _missing_topics(text: str, topics: Sequence[str]) -> list[str]:
+    """Return the tables of a query that are neither topics, nor files, nor defined by WITH."""
+    try:
+        with duckdb.connect() as database:
+            tables = tables_in(database, text, topics, is_confined=False)
+    except (duckdb.Error, ClientError):
+        return []
+    maps = (node["cte_map"]["map"] for node in tables.nodes if "cte_map" in node)
+    defined = {entry["key"].lower() for entries in maps for entry in entries}
+    names = (".".join(parts) for parts in tables.names if not topics_among([parts], topics))
+    return [name for name in names if name.lower() not in defined and not glob(name)]
+
+
+def _start_problems(client: TableClient, options: Options) -> list[str]:
+    assert options.target is not None
     signals = Signals(lambda _text: None)
     with closing(Query(options, client.topic_names(), warn=signals.warn)) as query:
         try:

@@ -34,6 +34,14 @@ class Fenced(ClientError):
     """Another instance has taken over the work, so this one ends."""
 
 
+class MissingSource(ClientError):
+    """A check can't continue without these topics or patterns. Another job may create them."""
+
+    def __init__(self, message: str, topics: Sequence[str]) -> None:
+        super().__init__(message)
+        self.topics = topics
+
+
 class Stopped(Exception):
     """The caller has asked the work to stop."""
 
@@ -138,6 +146,7 @@ class Task:
     work_id: str | None = None  # See `Run` for these two.
     shares_target: bool = False
     source: OtherSource | None = None
+    targets: tuple[str, ...] = ()  # The topics that it may create, as names or patterns.
     destination: Destination | None = None  # A sink has one, for its status.
     origin: str | None = None  # The address of the source of a capture or a mirror, without login.
     query: str | None = None

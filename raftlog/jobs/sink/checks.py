@@ -7,10 +7,11 @@ from typing import Final
 
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, SubjectForbidden, Unreachable
+from raftlog.client.errors import ClientError, NotFound, SubjectForbidden, Unreachable
 from raftlog.client.session import Session
 from raftlog.jobs.capture.options import truncation_topic
 from raftlog.jobs.runtime.rights import may_use_topic
+from raftlog.jobs.runtime.work import MissingSource
 from raftlog.records.captured.definitions import places_text
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.newer_records import has_captured_records
@@ -49,7 +50,12 @@ def _problems_of(
     store = tables.store_of(topic)
     if not may_use_topic(brokers, topic, "READ"):
         return [f"it needs READ on the topic {topic}"]
-    found = client.find(topic)
+    try:
+        found = client.find(topic)
+    except NotFound as error:
+        if problems := store.problems():
+            return problems
+        raise MissingSource(str(error), [topic]) from None
     registry = options.registry
     if registry is not None and (schemas := client.registry(registry)) is not None:
         schemas.has_schema(topic)
