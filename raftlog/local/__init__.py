@@ -11,6 +11,8 @@ security/        creates the certificates, users and client properties of `--sec
 monitoring/      writes the configuration for Prometheus and the dashboard for Grafana
 processes.py     starts and stops child processes
 kept_process.py  restarts a child process for ever
+mailbox.py       lets a command ask a process to read its file again
+variables_file.py  reads the variables of jobs from jobs.env
 node_reports.py  follows the reports of a child node, and ends one that hangs
 ports.py         finds free ports
 growth.py        lets a small cluster's replication follow its machines

@@ -47,5 +47,10 @@ class KeptProcess:
         self._schedule(now_s)
         return f"was killed by signal {-status}" if status < 0 else f"ended with status {status}"
 
+    def skip_pause(self) -> None:
+        """Let the next tick start the process, which has ended."""
+        self._backoff.reset()
+        self._start_s = self._clock()
+
     def _schedule(self, now_s: float) -> None:
         self._start_s = now_s + self._backoff.next_pause_ms() / 1000

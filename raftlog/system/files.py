@@ -30,6 +30,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 if sys.platform == "win32":
@@ -113,3 +114,13 @@ def can_seek(stream: BinaryIO) -> bool:
     return stream.seekable() and (
         sys.platform != "win32" or stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
     )
+
+
+def temporary_directories() -> list[Path]:
+    """Return the places for temporary files. Those that do not depend on a variable come first."""
+    if sys.platform == "win32":
+        places = [os.path.expandvars(r"%LOCALAPPDATA%\Temp"), os.environ.get("TEMP", "")]
+    else:
+        # A container with a read-only file system still has /dev/shm.
+        places = ["/tmp", "/dev/shm", os.environ.get("TMPDIR", "")]
+    return list(dict.fromkeys(Path(place).resolve() for place in places if os.path.isdir(place)))

@@ -39,6 +39,15 @@ def owner_name(path: Path) -> str | None:
     return None
 
 
+def is_own(path: Path) -> bool:
+    """True if a path exists and belongs to this user. On Windows, the owner is not compared."""
+    try:
+        owner = path.lstat().st_uid
+    except OSError:
+        return False
+    return sys.platform == "win32" or owner == os.geteuid()
+
+
 def is_root() -> bool:
     return sys.platform != "win32" and os.geteuid() == 0
 

@@ -101,6 +101,20 @@ def test_check_finds_problems_and_changes_nothing(cluster: Cluster, tmp_path: Pa
     assert not (tmp_path / "lake").exists()
 
 
+def test_check_knows_the_topics_that_other_jobs_create(cluster: Cluster, tmp_path: Path) -> None:
+    text = (
+        f'[copy]\nmirror = "far.*"\nprefix = "x."\nfrom = "{cluster.bootstrap_servers}"\n'
+        f'to = "{cluster.bootstrap_servers}"\n'
+        '[query]\nsql = "with a as (from x.far.b) from a"\ninto = "made"\n'
+        '[lake]\nsink = "made"\ndelta = "lake"\n'
+        '[typo]\nsql = "from made join maid using (id)"\ninto = "other"\n'
+    )
+    file = write(tmp_path, text)
+    results = json.loads(run_here("jobs", "check", file, "--json", "--timeout=30", status=1)[0])
+    assert [each.get("waits_for") for each in results] == [None, ["copy"], ["query"], None]
+    assert [each["name"] for each in results if each["problems"]] == ["copy", "typo"]
+
+
 @pytest.mark.usefixtures("cluster")
 def test_check_continues_after_a_wrong_section(tmp_path: Path) -> None:
     file = write(tmp_path, f"[a]\nsink =\n{SINK}intervall = 1")
@@ -114,6 +128,7 @@ def test_service_prints_the_unit_of_a_file(tmp_path: Path) -> None:
     file = write(tmp_path, SINK)
     unit, _ = run_here("service", file)
     assert re.search(rf"ExecStart=.* jobs run \"?{re.escape(file)}", unit)
+    assert re.search(rf"ExecReload=.* jobs reload \"?{re.escape(file)}", unit)
     assert f"EnvironmentFile=-{tmp_path / 'jobs.env'}\n" in unit
 
 

@@ -8,13 +8,11 @@ import threading
 import time
 from contextlib import chdir, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.errors import RaftlogError
 from raftlog.pipeline.links import label_of
 from raftlog.pipeline.order import broken_first
 from raftlog.pipeline.owners import Pipeline
@@ -133,6 +131,9 @@ def run(
     child: Annotated[
         str | None, typer.Option("--job", hidden=True, help="Names the process of one job.")
     ] = None,
+    awaits_reload: Annotated[
+        bool, typer.Option("--await-reload", hidden=True, help="A reload will start the jobs.")
+    ] = False,
 ) -> None:
     """Run the jobs of a file until Ctrl-C, each in its own process.
 
@@ -172,6 +173,7 @@ def run(
             home=Home(make_session(given), session.is_chosen),
             is_stopped=is_stopped,
             log=log,
+            awaits_reload=awaits_reload,
         )
 
 
@@ -226,47 +228,29 @@ def check(session: CommandSession, file: FileArgument) -> int:
     The exit status is 1 if a job can't work, and 4 if it only can't report or have a standby.
     """
     from raftlog.jobs.runtime.job_file import read_file
+    from raftlog.local.variables_file import variables_of
+
+    from .check import check_job
 
     found = read_file(file)
     if not found.jobs:
         found.refuse_mistakes()
     given = _default_cluster(session)
-    with chdir(file.absolute().parent):
-        results = [_check_job(job, given) for job in found.jobs]
+    with variables_of(file), chdir(file.absolute().parent):
+        results = [check_job(job, found.jobs, given) for job in found.jobs]
     if session.as_json:
         print_json(results)
     else:
         for result in results:
             lines = [*result["problems"], *(f"warning: {text}" for text in result["warnings"])]
+            if others := ", ".join(result.get("waits_for", ())):
+                lines.append(f"ok so far; its source is yet to be created by {others}")
             for line in lines or ["ok"]:
                 print_text(f"{result['name']}: {line}")
     found.refuse_mistakes()
     if any(result["problems"] for result in results):
         return EXIT_FAILED
     return EXIT_WARNINGS if any(result["warnings"] for result in results) else EXIT_OK
-
-
-def _check_job(job: Job, given: Given) -> dict[str, Any]:
-    from raftlog.jobs.runtime.redaction import Redaction
-    from raftlog.jobs.runtime.rights import reporting_problems
-
-    from .tasks import task_of
-
-    problems: list[str] = []
-    warnings: list[str] = []
-    try:
-        task = task_of(job, given)
-        with Brokers(task.session) as brokers:
-            warnings += reporting_problems(brokers, job.name)
-        problems += task.check()
-    except (ClientError, RaftlogError) as error:
-        problems.append(str(error))
-    redact = Redaction(job)
-    return {
-        "name": job.name,
-        "problems": [*map(redact, problems)],
-        "warnings": [*map(redact, warnings)],
-    }
 
 
 @command(app, "snapshot", "jobs snapshot shop public.orders")

@@ -16,7 +16,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
 from raftlog.jobs.runtime.job_file import Job, JobFile, Mistake, Value, read_file, with_variables
 from raftlog.jobs.runtime.redaction import Redaction
-from raftlog.jobs.runtime.work import Task
+from raftlog.jobs.runtime.work import Task, work_id_of
 from raftlog.text.names import quoted_with_hint
 
 from ...command import command
@@ -49,11 +49,24 @@ def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> Job
             reason = (
                 str(error) if isinstance(error, InvalidArgument) else Redaction(job)(str(error))
             )
+            reason = file.with_line(job.name, reason)
             file.mistakes.append(Mistake(job.name, f"{path}: job {job.name}: {reason}"))
         else:
             file.jobs.append(job)
+            file.fingerprints[job.name] = _fingerprint(job, task)
             file.uses_home |= task.session.bootstrap_servers == given.bootstrap_servers
     return file
+
+
+def _fingerprint(job: Job, task: Task) -> str:
+    """Include what a job reads only at its start: variables, a file of SQL, and profiles."""
+    values = {
+        key: value if isinstance(value, bool) else [*map(with_variables, value)]
+        for key, value in job.values.items()
+    }
+    sessions = (task.session, (task.source or task).session)
+    clusters = [(each.bootstrap_servers, str(each.config)) for each in sessions]
+    return work_id_of(sorted(values.items()), task.query, clusters)
 
 
 def task_of(job: Job, given: Given) -> Task:

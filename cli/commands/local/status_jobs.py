@@ -14,6 +14,7 @@ from raftlog.jobs.runtime.job_file import mistakes_in, names_in
 from raftlog.local.up.local_jobs import JOBS_FILE, JOBS_LOG
 from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.reports import JobStatus
+from raftlog.text.shell import shell_command
 
 from ...terminal.output import print_text
 from ..jobs.display import job_document, print_findings, print_jobs
@@ -57,9 +58,10 @@ class JobsView:
         for note in self.notes:
             print_text(f"\n{note}")
         if self.unreported:
+            reload = shell_command("raftlog", "jobs", "reload", "--dir", self.directory)
             print_text(
                 f"\nThese jobs of {JOBS_FILE} have no report: {', '.join(self.unreported)}. "
-                f"A new job starts with the next `raftlog up`. See {self.directory / JOBS_LOG}."
+                f"A new job starts with `{reload}`. See {self.directory / JOBS_LOG}."
             )
         if self.unchecked and (self.declared or self.jobs):
             print_text(f"\nnot all jobs were checked: {self.unchecked}")

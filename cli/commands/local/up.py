@@ -17,6 +17,7 @@ from raftlog.local.up.local_jobs import JOBS_FILE
 from raftlog.local.up.running import LOG_OF_UP
 from raftlog.local.up.up import Stop, open_cluster, run_cluster
 from raftlog.local.up.up_options import UpOptions
+from raftlog.local.variables_file import variables_of
 from raftlog.server.log_file import LogFile
 from raftlog.system import background
 from raftlog.system.signals import STOP_SIGNALS
@@ -208,7 +209,9 @@ def _warn_of_wrong_jobs(file: Path) -> None:
         from ..jobs.tasks import checked_file
 
         # Any address will do, because the check does not connect.
-        for mistake in checked_file(file, Given(BOOTSTRAP_DEFAULT)).mistakes:
+        with variables_of(file):
+            mistakes = checked_file(file, Given(BOOTSTRAP_DEFAULT)).mistakes
+        for mistake in mistakes:
             print_warning(mistake.text)
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.text.decoding import NotText, read_text
 
-from .sections import parse_sections
+from .sections import line_of, parse_sections
 
 KINDS: Final = ("sink", "mirror", "capture", "sql")
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")  # It is a part of a topic's name.
@@ -53,6 +53,15 @@ class JobFile:
     kinds: dict[str, str | None] = field(default_factory=dict)  # By name, also of wrong sections.
     is_empty: bool = False
     uses_home: bool = False  # True if one of `jobs` is known to report to its runner's cluster.
+    # By name, a hash of what each checked job runs. A reload restarts the job if it differs.
+    fingerprints: dict[str, str] = field(default_factory=dict, repr=False)
+    text: str = field(default="", repr=False)
+
+    def with_line(self, name: str, reason: str) -> str:
+        """Add the line to the reason why a section is wrong, unless the reason has it."""
+        if "(at line " in reason:
+            return reason
+        return f"{reason} (at line {line_of(self.text, name, reason)})"
 
     def refuse_mistakes(self) -> None:
         """Raise InvalidArgument if there is a mistake."""
@@ -63,22 +72,26 @@ class JobFile:
 def read_file(path: Path, kinds: Collection[str] = KINDS) -> JobFile:
     """Read all sections whose syntax and structure are right. This raises nothing."""
     try:
-        tables, errors = parse_sections(read_text(path))
+        content = read_text(path)
     except (OSError, NotText) as error:
         return JobFile(mistakes=[Mistake(None, str(file_error(path, error)))])
+    tables, errors = parse_sections(content)
     if not tables and not errors:
         text = f"{path} has no jobs; `raftlog docs run-jobs` has an example"
         return JobFile(mistakes=[Mistake(None, text)], is_empty=True)
 
-    file = JobFile(kinds=dict.fromkeys(filter(NAME.fullmatch, errors)))
-    texts = {name: f"{path} is not valid TOML: {reason}" for name, reason in errors.items()}
+    file = JobFile(kinds=dict.fromkeys(filter(NAME.fullmatch, errors)), text=content)
+    texts = {
+        name: f"{path} is not valid TOML: {file.with_line(name, reason)}"
+        for name, reason in errors.items()
+    }
     for name, table in tables.items():
         if isinstance(table, dict) and NAME.fullmatch(name):
             file.kinds[name] = next((kind for kind in kinds if kind in table), None)
         try:
             file.jobs.append(replace(_job_of(name, table, kinds), file=os.path.abspath(path)))
         except InvalidArgument as error:
-            texts[name] = f"{path}: {error}"
+            texts[name] = f"{path}: {file.with_line(name, str(error))}"
         except RecursionError:
             texts[name] = f"{path} has a key that is nested too deeply"
     file.mistakes = [Mistake(name if name in file.kinds else None, texts[name]) for name in texts]
@@ -94,7 +107,8 @@ def read_jobs(path: Path, kinds: Collection[str]) -> list[Job]:
 
 def mistakes_in(file: Path) -> list[str]:
     """Return the mistakes of syntax and structure. Only the runner has the right variables."""
-    return [each.text for each in read_file(file).mistakes]
+    found = read_file(file)
+    return [] if found.is_empty else [each.text for each in found.mistakes]
 
 
 def names_in(file: Path) -> list[str]:

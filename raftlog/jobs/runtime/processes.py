@@ -15,18 +15,22 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.local.kept_process import HEALTHY_AFTER_S, KeptProcess
-from raftlog.local.processes import stop_processes
-from raftlog.system.processes import Process, start_child
+from raftlog.local.mailbox import Mailbox
+from raftlog.local.processes import STOP_TIMEOUT_S, is_running, stop_processes, tell_running
+from raftlog.local.variables_file import VariablesFile, set_environment
+from raftlog.system.processes import Process, start_child, terminate
 
 from .absences import Absences, Home
-from .job_file import Job, JobFile, Mistake
+from .job_file import VARIABLE, Job, JobFile
 from .redaction import Redaction
+from .reloading import Reload
 
 # A process gets its job in this variable, because other users can see a command line.
 JOB_VARIABLE: Final = "JOB_OF_RAFTLOG"
 TICK_S: Final = 0.1
 LAST_OUTPUT_S_MAX: Final = 2.0
 READ_INTERVAL_S: Final = 5.0  # How often a file with mistakes is read again.
+RELOAD_WAIT_S_MAX: Final = 10.0  # A runner that was started for a reload waits this long for it.
 START_S_MAX: Final = 10.0  # A process that has lived this long reports for itself.
 # After this many crashes in a series, a process must outlast the one before it to be healthy.
 SERIES_CRASHES_MIN: Final = 3
@@ -57,41 +61,179 @@ def run_processes(
     home: Home,
     is_stopped: Callable[[], bool],
     log: Callable[[str, str], None],
+    awaits_reload: bool = False,
 ) -> None:
     """Keep a process running for each job that can start, until `is_stopped` returns True.
 
     `read` returns the checked file, without the jobs whose names it gets.
     `log` gets the name of a job and a line of its output, without secrets, from several threads.
+    With `awaits_reload`, the first reload starts the jobs, so that it can tell the result.
     Raises InvalidArgument if no job can start.
     """
-    children: dict[str, _Child] = {}
-    file = read(())
-    logged: list[Mistake] = []
-    read_s = time.monotonic()
-    with closing(Absences(home, path)) as absences:
-        absences.note(file, {})
-        if not file.jobs:
-            file.refuse_mistakes()
-        try:
+
+    def child_of(job: Job, file: JobFile) -> _Child:
+        has_home = home.is_chosen or file.uses_home
+        return _Child(job, command_of(job), path.parent, log, has_home)
+
+    with (
+        closing(Absences(home, path)) as absences,
+        closing(_Runner(path, read, child_of, absences, log)) as runner,
+    ):
+        if not awaits_reload:
+            runner.start()
+        start_s = time.monotonic() + RELOAD_WAIT_S_MAX
+        with closing(Mailbox("runner", path)) as mailbox:
             while not is_stopped():
-                for name, text in (each for each in file.mistakes if each not in logged):
-                    log(name or path.name, f"can't start: {text}")
-                logged = file.mistakes
-                has_home = home.is_chosen or file.uses_home
-                for job in (each for each in file.jobs if each.name not in children):
-                    children[job.name] = _Child(job, command_of(job), path.parent, log, has_home)
-                for child in children.values():
-                    child.tick()
-                absences.note(file, _recent_crashes(children))
+                runner.tick()
+                runner.answer_reloads(mailbox)
+                if not runner.has_read and time.monotonic() >= start_s:
+                    runner.start()  # The command that wanted to reload was interrupted.
                 time.sleep(TICK_S)
-                if file.mistakes and time.monotonic() - read_s >= READ_INTERVAL_S:
-                    file = corrected(file, read(children))
-                    read_s = time.monotonic()
-        finally:
-            absences.note(file, {})
-            stop_processes(child.kept.process for child in children.values())
-            for child in children.values():
+
+
+class _Runner:
+    """The processes of one file. Only `close` waits for them, so a slow stop delays no others."""
+
+    def __init__(
+        self,
+        path: Path,
+        read: Callable[[Collection[str]], JobFile],
+        child_of: Callable[[Job, JobFile], _Child],
+        absences: Absences,
+        log: Callable[[str, str], None],
+    ) -> None:
+        self.has_read = False
+        self._path = path
+        self._read = read
+        self._child_of = child_of
+        self._absences = absences
+        self._log = log
+        self._inherited = dict(os.environ)
+        self._variables = VariablesFile(path)
+        self._file = JobFile()
+        self._read_s = time.monotonic()
+        self._children: dict[str, _Child] = {}
+        self._fingerprints: dict[str, str] = {}
+        # These belong to the reload in progress.
+        self._request: Path | None = None
+        self._result = Reload()
+        self._stopping: dict[str, _Child] = {}
+        self._kill_s = 0.0
+
+    def start(self) -> None:
+        self.has_read = True
+        os.environ.update(self._variables.read_if_possible())
+        file = self._read(())
+        if not file.jobs:
+            self._file = file  # `close` reports its mistakes.
+            file.refuse_mistakes()
+        self._follow(file)
+
+    def tick(self) -> None:
+        if self._file.mistakes and time.monotonic() - self._read_s >= READ_INTERVAL_S:
+            self._follow(corrected(self._file, self._read(self._children)))
+        self._watch_stops()
+        for name, child in self._children.items():
+            if not self._has_predecessor(name):
+                child.tick()
+        self._absences.note(self._file, _recent_crashes(self._children))
+
+    def answer_reloads(self, mailbox: Mailbox) -> None:
+        """Begin a reload, or answer the one that `tick` has finished. Others wait their turn."""
+        if self._request is None:
+            self._request = mailbox.take()
+            if self._request is not None:
+                self._result = self._reload()
+        elif not self._stopping:
+            for name in (*self._result.started, *self._result.restarted):
+                if crash := self._children[name].recent_crash():
+                    self._result.warnings.append(f"job {name}: {crash}")
+            mailbox.answer(self._request, asdict(self._result))
+            self._request = None
+
+    def close(self) -> None:
+        self._absences.note(self._file, {})
+        children = [*self._children.values(), *self._stopping.values()]
+        stop_processes(child.kept.process for child in children)
+        for child in children:
+            child.wait_for_output()
+
+    def _follow(self, file: JobFile) -> None:
+        """Add the jobs that have no child yet. The next tick starts their processes."""
+        for name, text in (each for each in file.mistakes if each not in self._file.mistakes):
+            self._log(name or self._path.name, f"can't start: {text}")
+        for job in (each for each in file.jobs if each.name not in self._children):
+            self._children[job.name] = self._child_of(job, file)
+            self._fingerprints[job.name] = file.fingerprints[job.name]
+        self._file = file
+        self._read_s = time.monotonic()
+
+    def _reload(self) -> Reload:
+        self.has_read = True
+        before = dict(os.environ)
+        try:
+            variables = self._variables.read()
+            set_environment(self._inherited | variables)
+            file = self._read(())
+            if file.is_empty:  # The last job was removed.
+                file = JobFile()
+            file.refuse_mistakes()
+        except Exception as error:  # Even an import that fails after an upgrade must end no job.
+            set_environment(before)
+            self._log(self._path.name, f"not reloaded: {error}")
+            return Reload(error=str(error))
+
+        result = self._changes(file)
+        if result.unchanged:
+            changed = {name for name, _ in variables.items() - before.items()}
+            result.warnings += _unapplied_variables(file, changed)
+        for name in (*result.stopped, *result.restarted):
+            if name in self._children:
+                self._log(name, "stopping it for a reload")
+                self._stopping[name] = self._children.pop(name)
+        tell_running((child.kept.process for child in self._stopping.values()), terminate)
+        self._kill_s = time.monotonic() + STOP_TIMEOUT_S
+        self._follow(file)
+        return result
+
+    def _changes(self, file: JobFile) -> Reload:
+        known = [*self._children, *(each.name for each in self._file.mistakes if each.name)]
+        result = Reload(stopped=[name for name in known if name not in file.kinds])
+        for name, fingerprint in file.fingerprints.items():
+            if name not in self._children:
+                result.started.append(name)
+            elif fingerprint != self._fingerprints[name]:
+                result.restarted.append(name)
+            else:
+                result.unchanged.append(name)
+        return result
+
+    def _watch_stops(self) -> None:
+        for name, child in list(self._stopping.items()):
+            if not is_running(child.kept.process):
                 child.wait_for_output()
+                del self._stopping[name]
+            elif time.monotonic() >= self._kill_s:
+                child.kept.process.kill()
+                warning = f"job {name} was killed, because it did not stop in {STOP_TIMEOUT_S:g} s"
+                if warning not in self._result.warnings:
+                    self._result.warnings.append(warning)
+
+    def _has_predecessor(self, name: str) -> bool:
+        """True if an old process may still do this job's work. A new job may be a renamed one."""
+        old_names = self._result.stopped if name in self._result.started else [name]
+        return any(each in self._stopping for each in old_names)
+
+
+def _unapplied_variables(file: JobFile, changed: set[str]) -> list[str]:
+    """Warn of changed variables such as PGPASSWORD. Nothing shows which jobs use them."""
+    texts = (text for job in file.jobs for text in job.texts())
+    named = {name for text in texts for _, name in VARIABLE.findall(text)}
+    return [
+        f"no section names the changed variable {name}; "
+        "if a running job needs it, use `raftlog jobs restart NAME`"
+        for name in sorted(changed - named)
+    ]
 
 
 def corrected(before: JobFile, now: JobFile) -> JobFile:
@@ -148,8 +290,11 @@ class _Child:
         lived_s = time.monotonic() - self._started_s
         if process is not None and process.returncode == 0:  # Somebody has asked it to stop.
             self._crash_count = 0
-        else:
-            self._crash_count = 1 if lived_s > SERIES_PAUSE_S_MAX else self._crash_count + 1
+            self._next = self._next._replace(crash=None, probation_s=0)
+            self.kept.skip_pause()
+            self.wait_for_output()
+            return
+        self._crash_count = 1 if lived_s > SERIES_PAUSE_S_MAX else self._crash_count + 1
         is_series = self._crash_count >= SERIES_CRASHES_MIN
         self.wait_for_output()
         crash = f"its process {end}"

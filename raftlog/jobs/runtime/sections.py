@@ -13,6 +13,7 @@ from raftlog.grouping import grouped
 HEADER: Final = re.compile(
     r"""\s*+(?:\[++\s*+|(?=[\w-]++\]))(?:"([^"]*)"|'([^']*)'|["']?([\w-]++))[^=,#]*+(?:#.*)?"""
 )
+KEY: Final = re.compile(r"""\s*+["']?([\w-]++)[^=]*+=""")
 FALSE_HEADERS_MAX: Final = 20  # How many lines in the strings of a section may look like headers.
 
 
@@ -35,6 +36,20 @@ def parse_sections(text: str) -> tuple[dict[str, Any], dict[str, str]]:
     if not errors:  # The sections contradict each other.
         return {}, {"": whole}
     return {name: table for name, table in tables.items() if name not in errors}, errors
+
+
+def line_of(text: str, name: str, reason: str) -> int:
+    """Return the line of the first key or variable that `reason` names, or else of the header."""
+    lines = text.replace("\r\n", "\n").split("\n")
+    spans = grouped(_sections(lines))
+    own = [number for span in spans.get(name, [range(len(lines))]) for number in span]
+    numbers: dict[str, int] = {}
+    for number in own:
+        if key := KEY.match(lines[number]):
+            for word in (key[1], *re.findall(r"\$\{(\w+)", lines[number])):
+                numbers.setdefault(word, number)
+    words = re.findall(r"\w[\w-]*", reason.removeprefix(f"job {name}"))
+    return 1 + next((numbers[word] for word in words if word in numbers), own[0])
 
 
 def _sections(lines: Sequence[str]) -> Iterator[tuple[str, range]]:

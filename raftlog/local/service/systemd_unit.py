@@ -32,6 +32,7 @@ from raftlog.local.up.last_start import read_last_start, was_started
 from raftlog.local.up.local_jobs import JOBS_FILE
 from raftlog.local.up.running import last_services_of, process_of
 from raftlog.local.up.side_services import CONSOLE, REGISTRY
+from raftlog.local.variables_file import variables_path
 from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
 from raftlog.system.permissions import owner_name, private_parent
@@ -82,7 +83,9 @@ CLUSTER_SETTINGS: Final = """\
 # If one node or job runs out of memory, only that one is started again.
 OOMPolicy=continue
 # Write the variables of jobs into this file, NAME=VALUE on each line, with mode 0600.
+# The user of this service must own it, so that `systemctl reload` can read it again.
 EnvironmentFile=-{jobs_variables}
+ExecReload={reload}
 """
 CLUSTER_NOTE: Final = (
     "# That user must be able to read the files that jobs name, and to write their tables."
@@ -103,8 +106,10 @@ StartLimitIntervalSec=0
 [Service]
 User={user}
 # Write the variables of the jobs into this file, NAME=VALUE on each line, with mode 0600.
+# The user of this service must own it, so that `systemctl reload` can read it again.
 EnvironmentFile=-{variables}
 ExecStart={command}
+ExecReload={reload}
 SyslogIdentifier=raftlog-jobs
 NoNewPrivileges=yes
 Restart=always
@@ -184,8 +189,10 @@ def cluster_unit_of(
     _check_paths(python, *directories)
 
     steps = _steps([] if user == owner else _handover(user, directories))
-    jobs_variables = _file_pattern((home / JOBS_FILE).with_suffix(".env"))
-    cluster_settings = CLUSTER_SETTINGS.format(jobs_variables=jobs_variables)
+    cluster_settings = CLUSTER_SETTINGS.format(
+        jobs_variables=_file_pattern(variables_path(home / JOBS_FILE)),
+        reload=_command_line(python, ["jobs", "reload", "--dir", str(home)]),
+    )
     return UNIT.format(
         title="A cluster of `raftlog up`",
         name="cluster",
@@ -248,7 +255,8 @@ def jobs_unit_of(file: Path, *, user: str, python: str = sys.executable) -> str:
         create_user=_user_creation(user),
         mounts=_words([str(file.parent)]),
         user=user,
-        variables=_file_pattern(file.with_suffix(".env")),
+        variables=_file_pattern(variables_path(file)),
+        reload=_command_line(python, ["jobs", "reload", str(file)]),
         command=_command_line(python, ["jobs", "run", str(file)]),
     )
 

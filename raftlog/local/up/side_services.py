@@ -62,7 +62,7 @@ class SideServices:
         self._console: LazyConsole | None = None
         self._registry: EmbeddedRegistry | None = None
         self._spreading: Spreading | None = None
-        self._jobs: LocalJobs | None = None
+        self._jobs = LocalJobs(directory)
         self._addresses: dict[str, str] = {}
         self._late_registries: queue.SimpleQueue[EmbeddedRegistry] = queue.SimpleQueue()
         self._is_closed = threading.Event()
@@ -99,9 +99,9 @@ class SideServices:
                 found[CONSOLE] = f"could not start: {error}"
             if self._console is not None:
                 found = {CONSOLE: self._console.address, **found}
-        if (self._directory / JOBS_FILE).exists():
-            self._jobs = LocalJobs(self._directory, servers, config)
-            found[JOBS] = f"{self._directory / JOBS_FILE}, with the log {self._jobs.log_path}"
+        self._jobs.start(servers, config)
+        if self._jobs.is_wanted:
+            found[JOBS] = self._jobs_address()
         if self._has_new_nodes:
             self._spreading = Spreading(
                 servers, config=config, grows_replication=self._grows_replication
@@ -110,6 +110,15 @@ class SideServices:
         write_services(self._directory, found)
         self._addresses = found
         return found
+
+    def _jobs_address(self) -> str:
+        return f"{self._directory / JOBS_FILE}, with the log {self._jobs.log_path}"
+
+    def _announce(self, service: str, address: str) -> tuple[str, str]:
+        """Store the address of a service that has started late, and return its event."""
+        self._addresses = self._addresses | {service: address}
+        write_services(self._directory, self._addresses)
+        return "service", f"{service}: {address}"
 
     def _retry_registry(self, session: Session, port: int) -> None:
         """Try until the registry starts. After a boot, its topic may get a leader only later."""
@@ -122,10 +131,11 @@ class SideServices:
         """Start what is due, and yield the kind and the text of each event. Call this often."""
         if not self._late_registries.empty():
             self._registry = self._late_registries.get()
-            write_services(self._directory, self._addresses | {REGISTRY: self._registry.url})
-            yield "service", f"{REGISTRY}: {self._registry.url}"
-        if self._jobs is not None and (problem := self._jobs.tick()) is not None:
+            yield self._announce(REGISTRY, self._registry.url)
+        if (problem := self._jobs.tick()) is not None:
             yield JOBS, problem
+        if self._jobs.is_wanted and JOBS not in self._addresses:
+            yield self._announce(JOBS, self._jobs_address())
         if self._console is not None:
             self._console.tick()
         while self._spreading is not None and not self._spreading.events.empty():
@@ -133,8 +143,7 @@ class SideServices:
 
     def close(self, *, impatient: Callable[[], bool] = lambda: False) -> None:
         self._is_closed.set()
-        if self._jobs is not None:
-            self._jobs.close(impatient=impatient)
+        self._jobs.close(impatient=impatient)
         if self._console is not None:
             self._console.close()
         if self._registry is not None:

@@ -82,6 +82,10 @@ def test_it_reports_its_state_and_restarts_a_node_that_hangs(
     # A suspended node continues while its stacks are written, so the last one may be incomplete.
     assert re.search(r'\.py", line \d+ in \w+', (box / "node-1" / "node.log").read_text())
 
+    # The file is empty, so `up` has no runner yet.
+    (reload,) = re.findall(r"^ExecReload=(.*)", cluster_unit_of(box), re.MULTILINE)
+    subprocess.run(shlex.split(reload), check=True, timeout=WAIT_S)
+
     service.process.terminate()
     service.wait_for("STOPPING=1")
     assert service.process.wait(WAIT_S) == 0
