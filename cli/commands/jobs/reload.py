@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.local.up.running import DIRECTORY_DEFAULT
 from raftlog.text.display import printable
 from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_text, print_warning
-from ..local.options import DIRECTORY_DEFAULT
 from .command import app
 
 if TYPE_CHECKING:

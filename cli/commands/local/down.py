@@ -6,11 +6,11 @@ import typer
 
 from raftlog.local.files.machine_files import check_not_machine
 from raftlog.local.up.last_uploads import LastUploads
-from raftlog.local.up.running import stop_cluster
+from raftlog.local.up.running import DIRECTORY_DEFAULT, stop_cluster
 
 from ...command import CommandSession, command
 from ...terminal.output import StatusLine, print_json, print_text, print_warning
-from .options import DIRECTORY_DEFAULT, DirectoryOption
+from .options import DirectoryOption
 
 
 def register(app: typer.Typer) -> None:

@@ -13,5 +13,4 @@ DirectoryOption = Annotated[
         "--dir", "-d", help="The directory of the cluster's configuration, data and logs."
     ),
 ]
-DIRECTORY_DEFAULT: Final = Path("raftlog-data")
 NODES_MAX: Final = 32

@@ -10,6 +10,7 @@ import typer
 
 from raftlog.client.errors import Interrupted, as_invalid_argument
 from raftlog.client.progress import Progress
+from raftlog.local.up.running import DIRECTORY_DEFAULT
 from raftlog.text.display import counted, duration_text, iso_time
 from raftlog.text.times import parse_time
 
@@ -24,7 +25,7 @@ from ...terminal.output import (
     print_text,
     print_warning,
 )
-from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
+from .options import NODES_MAX, DirectoryOption
 
 if TYPE_CHECKING:
     from raftlog.restore.moments import At

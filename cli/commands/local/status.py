@@ -9,14 +9,14 @@ import typer
 from raftlog.client.session import Session
 from raftlog.local.files.machine_files import check_not_machine
 from raftlog.local.files.node_files import prepared_nodes
-from raftlog.local.up.running import lack_of_room, process_of
+from raftlog.local.up.running import DIRECTORY_DEFAULT, lack_of_room, process_of
 from raftlog.local.up.status import READY, admin_config, cluster_status
 from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
 from ...terminal.output import print_json, print_rows, print_text, print_warning
-from .options import DIRECTORY_DEFAULT, DirectoryOption
+from .options import DirectoryOption
 from .up_view import summary_line
 
 

@@ -14,7 +14,7 @@ from raftlog.client.session import BOOTSTRAP_DEFAULT
 from raftlog.local.monitoring.prometheus import how_to_watch
 from raftlog.local.processes import raftlog_command
 from raftlog.local.up.local_jobs import JOBS_FILE
-from raftlog.local.up.running import LOG_OF_UP
+from raftlog.local.up.running import DIRECTORY_DEFAULT, LOG_OF_UP
 from raftlog.local.up.up import Stop, open_cluster, run_cluster
 from raftlog.local.up.up_options import UpOptions
 from raftlog.local.variables_file import variables_of
@@ -28,7 +28,7 @@ from ...exits import EXIT_OK
 from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
 from ...terminal.output import print_text, print_warning
 from ...terminal.signals import check_interrupted
-from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
+from .options import NODES_MAX, DirectoryOption
 from .up_view import JsonView, LiveView, View
 
 

@@ -23,6 +23,7 @@ from raftlog.system.locks import try_lock
 from raftlog.system.signals import ask_to_stop
 from raftlog.text.shell import shell_command
 
+DIRECTORY_DEFAULT: Final = Path("raftlog-data")
 LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.
 # This file exists while `raftlog up` runs. After a kill, it stays until the nodes have ended.
 RUNNING_FILE: Final = ".up.running"
