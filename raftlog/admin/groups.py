@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
-from typing import Final, Literal
+from typing import Final, Literal, TypeAlias
 
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound, Refused, errors_about
 from raftlog.codes import Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import WORKER_MARK, TopicPartition
 from raftlog.text.display import counted
 
 from .arguments import (
@@ -27,8 +27,9 @@ from .arguments import (
 from .connected import Connected
 from .group_lag import summaries_with_lag, with_partitions, with_share_partitions
 from .group_results import GroupDescription, GroupSummary, Member, OffsetChange, OffsetChanges
+from .job_groups import job_kind, refuse_job_group
 from .queries import groups as queries
-from .queries.groups import GROUPS_PER_REQUEST_MAX, SHARE, WITHOUT_MEMBERS
+from .queries.groups import GROUPS_PER_REQUEST_MAX, SHARE, WITHOUT_MEMBERS, Commit
 from .queries.names import kafka_names
 from .queries.offsets import OFFSET_MAX, OffsetChoice, choose_offsets
 from .queries.partitions import Choice, find_partitions, grouped
@@ -47,6 +48,9 @@ STATES: Final = (
 )
 TYPES: Final = ("Classic", "Consumer", "Share", "Streams")
 ENDS: Final = {"earliest": 0, "latest": OFFSET_MAX}
+HEALTHY_WORKER: Final = f"{WORKER_MARK} 0 "
+
+Commits: TypeAlias = Mapping[TopicPartition, Commit]
 
 
 class NoOffsets(NotFound):
@@ -118,10 +122,14 @@ class GroupAdmin(Connected):
 
         Raises:
             NotFound: The group does not exist.
-            Refused: The group has members.
+            Refused: The group has members, or the position of a query that still runs.
         """
         with errors_about(f"group {group}"):
-            queries.delete_group(self._brokers, one_name(group, "group"))
+            self._check_deletion(one_name(group, "group"))
+            queries.delete_group(self._brokers, group)
+
+    def _check_deletion(self, group: str) -> None:
+        """Raise Refused to keep a group. `pipeline/group_deletion.py` overrides this."""
 
     def remove_members(
         self,
@@ -196,7 +204,7 @@ class GroupAdmin(Connected):
             shift_by: Add this to the committed offset, or to the end if there is none.
             partitions: A topic, a pattern, a partition or a list of them, such as `"orders:0,2-4"`
                 or `("orders", 0)`. With it, the group may be new. The default is all partitions
-                with a committed offset, but a share group's retry topics only move forward.
+                with a committed offset, but the retry topics of workers only move forward.
             dry_run: Only return the changes, and commit nothing.
             on_error: Called with each partition that fails, and its error. Without it, the first
                 error is raised.
@@ -205,10 +213,12 @@ class GroupAdmin(Connected):
             NotFound: A partition does not exist. Without `partitions`, also if the group does not
                 exist or has no committed offsets.
             Refused: The group has members. A dry run returns this as a `warning` instead.
+                The group of a sink or a query is refused in a dry run, too.
         """
         choice = _offset_choice(to, to_time, shift_by)
         choices = None if partitions is None else _some_choices(partitions)
-        found, old = self._group_with_offsets(group)
+        found, old, commits = self._group_with_offsets(group)
+        refuse_job_group(self._brokers, group, commits.values())
         committed = {key: offset for key, offset in old.items() if offset is not None}
         obstacle = _has_members(found)
         if obstacle is not None and not dry_run:
@@ -223,14 +233,14 @@ class GroupAdmin(Connected):
 
         keys = sorted(committed) if choices is None else find_partitions(self._brokers, choices)
         new = successes(choose_offsets(self._brokers, keys, choice, committed=committed), on_error)
-        if choices is None and found is not None and found.type == SHARE:
+        if choices is None and (_is_ordered(commits) or (found and found.type == SHARE)):
             # Retry topics have copies of jobs, which a replay would run a second time.
             new = {
                 key: offset
                 for key, offset in new.items()
                 if offset >= committed[key] or not key.topic.startswith(retry_prefix(group))
             }
-        done = new if dry_run else self._commit_offsets(group, found, new, on_error)
+        done = new if dry_run else self._commit_offsets(group, found, commits, new, on_error)
         changes = tuple(
             OffsetChange(key, old.get(key), offset) for key, offset in new.items() if key in done
         )
@@ -258,7 +268,7 @@ class GroupAdmin(Connected):
                 error is raised after all have been tried.
 
         Raises:
-            Refused: The group has members, or the coordinator rejects a partition.
+            Refused: The group has members or belongs to a job, or a partition is rejected.
         """
         if not isinstance(offsets, Mapping):
             raise InvalidArgument(
@@ -268,10 +278,11 @@ class GroupAdmin(Connected):
             partition_of(key): _as_offset(offset, f"the offset of {key}")
             for key, offset in offsets.items()
         }
-        found, old = self._group_with_offsets(group)
+        found, old, commits = self._group_with_offsets(group)
+        refuse_job_group(self._brokers, group, commits.values())
         if (obstacle := _has_members(found)) is not None:
             raise obstacle
-        done = self._commit_offsets(group, found, new, on_error)
+        done = self._commit_offsets(group, found, commits, new, on_error)
         return OffsetChanges(
             None if found is None else found.type,
             tuple(OffsetChange(key, old.get(key), new[key]) for key in sorted(done)),
@@ -301,9 +312,10 @@ class GroupAdmin(Connected):
                 deleted for whole topics.
             NotFound: The group has no offsets in these partitions.
             Refused: A member is subscribed to one of the topics, or a share group has members.
+                The position of a query is refused, too.
         """
         choices = _some_choices(partitions)
-        found, old = self._group_with_offsets(group)
+        found, old, commits = self._group_with_offsets(group)
         kind = None if found is None else found.type
         keys = _chosen(old, choices)
         if not keys:
@@ -316,6 +328,9 @@ class GroupAdmin(Connected):
             raise NoOffsets(code, f"group {group} has no {offsets} for these topics")
         if kind == SHARE and any(choice.partitions is not None for choice in choices):
             raise InvalidArgument("a share group's offsets can only be deleted for whole topics")
+        deleted = [commits[key] for key in keys if key in commits]
+        if job_kind(deleted) == "sql":  # A sink commits its offsets again.
+            refuse_job_group(self._brokers, group, deleted)
         errors: Mapping[TopicPartition, ClientError | None] = {}
         if not dry_run:
             delete = delete_share_offsets if kind == SHARE else queries.delete_offsets
@@ -349,32 +364,37 @@ class GroupAdmin(Connected):
 
     def _group_with_offsets(
         self, name: str
-    ) -> tuple[GroupDescription | None, Mapping[TopicPartition, int | None]]:
-        """Return the group, or None if it does not exist, and its offsets.
+    ) -> tuple[GroupDescription | None, Mapping[TopicPartition, int | None], Commits]:
+        """Return the group, or None if it does not exist, its offsets, and their commits.
 
         An offset is None where a share group has not begun to read.
         """
         found = queries.describe_group(self._brokers, one_name(name, "group"))
         if found is not None and found.type == SHARE:
-            return found, {
-                key: offset.start
-                for key, offset in share_offsets(self._brokers, [name])[name].items()
-            }
-        return found, queries.committed_offsets(self._brokers, name)
+            shared = share_offsets(self._brokers, [name])[name]
+            return found, {key: offset.start for key, offset in shared.items()}, {}
+        commits = queries.commits_of(self._brokers, name)
+        return found, {key: commit.offset for key, commit in commits.items()}, commits
 
     def _commit_offsets(
         self,
         name: str,
         group: GroupDescription | None,
+        old: Commits,
         offsets: Mapping[TopicPartition, int],
         on_error: OnError[TopicPartition] | None,
     ) -> Mapping[TopicPartition, None]:
-        commit = (
-            alter_share_offsets
-            if group is not None and group.type == SHARE
-            else queries.commit_offsets
-        )
-        return successes(commit(self._brokers, name, offsets), on_error) if offsets else {}
+        if not offsets:
+            return {}
+        if group is not None and group.type == SHARE:
+            return successes(alter_share_offsets(self._brokers, name, offsets), on_error)
+        # The mark stays, so that a second reset also spares the retry topics.
+        mark = HEALTHY_WORKER if _is_ordered(old) else ""
+        return successes(queries.commit_offsets(self._brokers, name, offsets, mark), on_error)
+
+
+def _is_ordered(commits: Commits) -> bool:
+    return any(commit.metadata.startswith(f"{WORKER_MARK} ") for commit in commits.values())
 
 
 def _no_such_group(name: str) -> Refused:

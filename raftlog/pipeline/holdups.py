@@ -10,7 +10,9 @@ import re
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-MARK: Final = "raftlog work 1"
+from raftlog.ids import WORKER_MARK
+
+MARK: Final = WORKER_MARK
 STILL_S: Final = 120.0  # Workers that end no job for this long are named.
 
 

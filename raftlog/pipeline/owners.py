@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from raftlog.admin.dead_letter_topics import TOPIC_NAME
 from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.job_groups import job_kind
 from raftlog.admin.queries.cluster import is_raftlog
 from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.groups import SHARE, Commit, commits_by_group, is_copy, list_groups
@@ -93,13 +94,12 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
         return "internal" if name.endswith(POSITION_GROUP_SUFFIX) else "queue"
     if name.startswith(JOB_TOPIC_PREFIX):
         return "internal"
-    marks = {commit.metadata for commit in commits}
-    if any(mark.startswith(SQL_MARK) for mark in marks):
-        return "sql"
-    if marks and all(mark.startswith(SINK_MARK) for mark in marks):
-        return "sink"
+    commits = list(commits)
+    if kind := job_kind(commits):
+        return kind
     if is_throwaway(name):
         return "throwaway"
+    marks = {commit.metadata for commit in commits}
     return "copy" if marks == {MIRROR_MARK} else "consumer"
 
 

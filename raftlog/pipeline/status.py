@@ -24,11 +24,12 @@ from typing import Any, Final, TypeVar, get_args
 import msgspec
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
+from raftlog.admin.queries.groups import describe_group
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.errors import RaftlogError
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record, iterate_batches
@@ -141,6 +142,15 @@ def read_status(brokers: Brokers, name: str) -> JobStatus:
     if status is None:
         return _unknown(name, "it has not reported yet, or its release is newer than this one")
     return _as_of_now(brokers, status)
+
+
+def is_running(brokers: Brokers, name: str) -> bool:
+    """True if an instance of the job is alive. Raises ClientError."""
+    with suppress(NotAuthorized):
+        group = describe_group(brokers, job_topic(name))
+        if group is not None and group.members:
+            return True
+    return read_status(brokers, name).state in LIVE_STATES
 
 
 def _as_of_now(brokers: Brokers, status: JobStatus) -> JobStatus:

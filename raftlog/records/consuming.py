@@ -10,15 +10,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final, TypeAlias
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
+from raftlog.admin.job_groups import OTHER_GROUP, refuse_job_group
+from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
 from raftlog.admin.queries.partitions import Choice, choose_partitions, find_topics
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.text.spelling import Spelling, as_keyword, as_option
@@ -213,6 +216,8 @@ class Consumption:
         self._numbers = _partition_numbers(options.partitions)
         self._partitions = self._find_partitions(brokers, warn)
         self._range = self._find_range(brokers, start, until_ms)
+        if options.group is not None:
+            _check_group(brokers, options.group)
         self.session = brokers.live_session()
 
     def _find_partitions(
@@ -293,6 +298,13 @@ class Consumption:
         else:
             reader.seek(self._range)
         return reader.records(self._selection)
+
+
+def _check_group(brokers: Brokers, group: str) -> None:
+    commits = {}
+    with suppress(ClientError):  # The member waits for its coordinator, and explains a refusal.
+        commits = commits_of(brokers, group)
+    refuse_job_group(brokers, group, commits.values(), advice=OTHER_GROUP)
 
 
 def _selection_of(options: ConsumeOptions, note: Callable[[str], None]) -> Selection:

@@ -21,9 +21,10 @@ from raftlog.admin.dead_letter_topics import (
     TOPIC_NAME,
     dead_letter_problem,
 )
+from raftlog.admin.job_groups import OTHER_GROUP, refuse_job_group
 from raftlog.admin.queries.configs import RESOURCE_TYPES
 from raftlog.admin.queries.features import list_features
-from raftlog.admin.queries.groups import describe_group
+from raftlog.admin.queries.groups import commits_of, describe_group
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.topics import TopicAdmin
@@ -110,11 +111,14 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         return share_offsets(self._brokers, [group])[group]
 
     def _refuse_other_type(self, group: str, *types: str) -> None:
-        """The broker would refuse the worker too, but only after the group was set up."""
+        """Also refuse a job's group. A broker refuses a type only after the group was set up."""
         try:
             found = describe_group(self._brokers, group)
         except NotAuthorized:  # Another member may read a topic that this user must not see.
             return
+        has_commits = found is not None and found.type in ("classic", "consumer")
+        commits = commits_of(self._brokers, group) if has_commits else {}
+        refuse_job_group(self._brokers, group, commits.values(), advice=OTHER_GROUP)
         if found is not None and found.type not in types:
             delete = shell_command("raftlog", "groups", "delete", names=[group])
             raise NotFound(

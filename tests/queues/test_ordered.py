@@ -211,6 +211,18 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     assert not service.findings()
 
 
+def test_a_replay_runs_a_retried_record_once(service: Service) -> None:
+    service.send("a")
+    service.drain(service.note, value_type=int)
+    service.admin.retry_dead_letters(service.name)
+    service.drain(service.note)
+    service.seen.clear()
+    service.admin.reset_offsets(service.name, to="latest")
+    service.admin.reset_offsets(service.name, to="earliest")
+    service.drain(service.note)
+    assert service.seen == ["a"]
+
+
 def test_the_letters_of_a_deleted_group_can_be_retried(service: Service) -> None:
     service.send("a")
     service.drain(service.note, value_type=int)

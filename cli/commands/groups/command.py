@@ -130,8 +130,10 @@ def describe(
 @command(app, "delete")
 def delete(session: CommandSession, names: GroupArguments, yes: YesOption = False) -> int:
     """Delete groups that have no members, and their committed offsets."""
+    from raftlog.pipeline.group_deletion import GuardedGroupAdmin
+
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes=yes)
-    with connect(GroupAdmin, session) as admin:
+    with connect(GuardedGroupAdmin, session) as admin:
         outcomes = [
             Outcome(
                 f"group {name}",

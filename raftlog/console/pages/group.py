@@ -26,6 +26,7 @@ from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.time_arguments import parse_timestamp
 from raftlog.doctor.group_progress import STUCK_S, GroupProgress, reader_of
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.group_deletion import GuardedGroupAdmin
 from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
 from raftlog.text.display import counted
 
@@ -224,7 +225,7 @@ async def change(request: Request) -> Response:
         if fields.get("action") == "delete":
             check_confirmed(fields, name)
             await cluster_of(request).do(
-                lambda brokers: connect(GroupAdmin, brokers).delete_group(name)
+                lambda brokers: connect(GuardedGroupAdmin, brokers).delete_group(name)
             )
             return done("/groups", f"group {name} is deleted")
         plan = decode_plan(fields.get("plan", ""))

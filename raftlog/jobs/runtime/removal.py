@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from raftlog.admin.queries.groups import delete_group, describe_group
+from raftlog.admin.queries.groups import delete_group
 from raftlog.admin.queries.topics import delete_topics
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotAuthorized, NotFound
+from raftlog.client.errors import ClientError, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.pipeline.owners import Pipeline
-from raftlog.pipeline.reports import LIVE_STATES
 from raftlog.pipeline.same_work import supersedes
-from raftlog.pipeline.status import job_topic, read_status
+from raftlog.pipeline.status import is_running as is_running
+from raftlog.pipeline.status import job_topic
 from raftlog.text.shell import shell_command
 
 
@@ -99,12 +99,3 @@ def delete_topic(brokers: Brokers, topic: str) -> None:
     error = delete_topics(brokers, [topic])[topic]
     if error is not None:
         check(error.code, str(error), about=f"topic {topic}")
-
-
-def is_running(brokers: Brokers, name: str) -> bool:
-    """True if an instance of the job is alive. Raises ClientError."""
-    with suppress(NotAuthorized):
-        group = describe_group(brokers, job_topic(name))
-        if group is not None and group.members:
-            return True
-    return read_status(brokers, name).state in LIVE_STATES

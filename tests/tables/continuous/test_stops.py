@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftlog import Record
+from raftlog.admin.queries.groups import commit_offsets
+from raftlog.ids import TopicPartition
 from tests.in_process import run_here
 from tests.tables.continuous.runs import BY_MINUTE, BY_PAGE, COUNT, SLOW, Pipeline, at
 
@@ -192,15 +194,26 @@ def test_a_lost_position_stops_it(pipeline: Pipeline, loss: str) -> None:
     pipeline.run(COUNT, *BY_MINUTE)
     if loss == "expired":
         pipeline.admin.delete_group(pipeline.group)
-    elif loss == "reset":
-        pipeline.admin.reset_offsets(pipeline.group, to="earliest")
-    else:
-        pipeline.admin.alter_offsets(pipeline.group, offsets={(pipeline.source, 1): 0})
+    else:  # Kafka's own tools do not refuse this.
+        numbers = range(3) if loss == "reset" else [1]
+        offsets = {TopicPartition(pipeline.source, number): 0 for number in numbers}
+        commit_offsets(pipeline.admin._brokers, pipeline.group, offsets)
     pipeline.send(at(0, id=3))
     assert "they have expired or were reset" in pipeline.run(COUNT, *BY_MINUTE, status=1)
     pipeline.run(COUNT, *BY_MINUTE, "--accept-loss")
     pipeline.run(COUNT, *BY_MINUTE)
     assert pipeline.counts() == {"10:00": 3}
+
+
+def test_a_reset_is_refused_and_its_advice_computes_the_rows_again(pipeline: Pipeline) -> None:
+    pipeline.send(at(0, id=1), at(0, 1, id=2))
+    pipeline.run(IDS)
+    reset = ("groups", "reset-offsets", pipeline.group, "--to-earliest", "--execute")
+    _, printed = run_here(*reset, "-b", pipeline.servers, status=1)
+    pipeline.run(IDS)
+    run_here(*printed.split("`")[1].split()[1:], "--yes", "-b", pipeline.servers)
+    assert "from its start" in pipeline.run(IDS)
+    assert ids_in(pipeline) == [1, 2]
 
 
 def test_a_window_beyond_the_memory_limit_stops_it(pipeline: Pipeline) -> None:
