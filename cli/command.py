@@ -151,6 +151,7 @@ def make_session(given: Given) -> CommandSession:
         as_json=given.as_json,
         timeout_s=timeout_s,
         config=config,
+        config_profile=None if given.config else profile,
         shows_waiting=True,
         profile=profile,
         is_chosen=any((given.bootstrap_servers, config, profile, os.getenv(BOOTSTRAP_VARIABLE))),

@@ -218,13 +218,18 @@ def _session_of(cluster: str, config: Path | None, flag: str, common: Session) -
     """
     is_address = cluster not in read_profiles().by_name and ":" in cluster
     servers = cluster
+    profile = None if is_address or config else cluster
     if not is_address:
         try:
             servers, config, _ = choose_cluster(None, config, cluster)
         except InvalidArgument as error:
             raise InvalidArgument(f"{flag} needs HOST:PORT or a profile: {error}") from None
     return Session(
-        servers, timeout_s=common.timeout_s, config=config, config_argument=f"{flag}-config"
+        servers,
+        timeout_s=common.timeout_s,
+        config=config,
+        config_argument=f"{flag}-config",
+        config_profile=profile,
     )
 
 

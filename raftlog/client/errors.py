@@ -70,6 +70,10 @@ class InvalidCertificate(ClientError):
         self.reason = reason
 
 
+class BadClientFile(ClientError):
+    """A file of client properties, or a certificate that it names, is unreadable or wrong."""
+
+
 class SubjectForbidden(ClientError):
     """The schema registry refused a request, because no ACL allows it."""
 

@@ -52,6 +52,7 @@ class ClientLogin:
                 f"{', '.join(SecurityProtocol.__members__)}"
             )
         self.protocol = SecurityProtocol[protocol]
+        self.file_problem: str | None = None  # Why a newer version of its file can't be used.
 
         given = {**_of_librdkafka(properties), **properties}
         keys = {

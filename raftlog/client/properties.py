@@ -11,7 +11,7 @@ from typing import Final
 from raftlog.text.names import nearest
 from raftlog.text.properties import PLACEHOLDER, read_properties
 
-from .errors import ClientError, file_error
+from .errors import BadClientFile, ClientError, file_error
 
 SERVERS: Final = "bootstrap.servers"
 SERVERS_OF_LIBRDKAFKA: Final = "metadata.broker.list"
@@ -62,16 +62,16 @@ NAME: Final = re.compile(r"[\w.$-]+")
 def read_client_properties(path: Path) -> dict[str, str]:
     """Return the values by name.
 
-    Raises ClientError if the file can't be read, or if a name that decides about the connection is
-    misspelt.
+    Raises BadClientFile if the file can't be read, or if a name that decides about the connection
+    is misspelt.
     """
     try:
         found = read_properties(path)
+        return checked_properties(found, source=path, folder=path.absolute().parent)
     except OSError as error:
-        raise file_error(path, error) from None
-    except ValueError as error:
-        raise ClientError(str(error)) from None
-    return checked_properties(found, source=path, folder=path.absolute().parent)
+        raise BadClientFile(str(file_error(path, error))) from None
+    except (ValueError, ClientError) as error:
+        raise BadClientFile(str(error)) from None
 
 
 def checked_properties(

@@ -28,6 +28,7 @@ from .progress import Status
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Producer
 
+    from .client_file import ClientFile
     from .login import ClientLogin
 
 
@@ -59,6 +60,8 @@ class Session:
     )
     # How the user gives client properties, for advice in errors.
     config_argument: str = field(default=CONFIG_OPTION, kw_only=True)
+    # The profile that has named `config`. It may name another file later.
+    config_profile: str | None = field(default=None, kw_only=True, compare=False)
 
     def status(self) -> Status:
         """Return the status line that says what the caller is waiting for.
@@ -70,19 +73,32 @@ class Session:
     @property
     def properties(self) -> Mapping[str, str]:
         """The client properties. Raises ClientError if their file is wrong."""
-        if self.config is None:
-            return self.inline_config or {}
-        from .properties import read_client_properties
+        return (self.inline_config or {}) if self._file is None else self._file.properties()
 
-        return read_client_properties(self.config)
-
-    @cached_property
+    @property
     def login(self) -> ClientLogin | None:
-        """The TLS and SASL settings.
+        """The TLS and SASL settings, as their files have them now.
 
         None if there are no client properties. Raises ClientError.
         """
-        if self.config is None and not self.inline_config:
+        return self._inline_login if self._file is None else self._file.login()
+
+    @property
+    def secrets(self) -> frozenset[str]:
+        """The passwords that this session has read from its file so far."""
+        return frozenset() if self._file is None else self._file.secrets
+
+    @cached_property
+    def _file(self) -> ClientFile | None:
+        if self.config is None:
+            return None
+        from .client_file import ClientFile
+
+        return ClientFile(self.config, profile=self.config_profile, servers=self.bootstrap_servers)
+
+    @cached_property
+    def _inline_login(self) -> ClientLogin | None:
+        if not self.inline_config:
             return None
         from raftlog.errors import ConfigError
 
@@ -91,7 +107,7 @@ class Session:
         try:
             return ClientLogin(self.properties)
         except ConfigError as error:
-            raise ClientError(f"{self.config or INLINE}: {error}") from None
+            raise ClientError(f"{INLINE}: {error}") from None
 
     @cached_property
     def servers(self) -> list[Server]:

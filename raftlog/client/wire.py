@@ -22,6 +22,7 @@ from raftlog.system.clocks import monotonic_s
 
 from .deadlines import limited
 from .errors import (
+    BadClientFile,
     ClientError,
     InvalidArgument,
     InvalidCertificate,
@@ -163,6 +164,9 @@ class WireClient:
                 raise InvalidCertificate(problem, error.verify_message) from None
             raise ClientError(problem) from None
         except LoginFailed as error:
+            if login.file_problem is not None:
+                problem = f"{login.file_problem}; {self.address} refuses the earlier login: {error}"
+                raise BadClientFile(problem) from None
             raise ClientError(f"{self.address}: {error}") from None
 
     def __enter__(self) -> WireClient:

@@ -37,6 +37,7 @@ class Cause(StrEnum):
     CRASHED = "job-crashed"
     UNREACHABLE = "server-unreachable"
     LOGIN_REFUSED = "login-refused"
+    CLIENT_FILE = "client-file-unusable"
     RIGHT_MISSING = "right-missing"
     TOPIC_MISSING = "topic-missing"
     TABLE_LOCKED = "table-locked"
@@ -139,7 +140,14 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         Form.FAILURE, "A server does not answer. Start it, or repair the link to it."
     ),
     Cause.LOGIN_REFUSED: _warning(
-        Form.FAILURE, "A password or a certificate was refused. Correct it, and restart the job."
+        Form.FAILURE,
+        "A password or a certificate was refused. Correct it. The job reads its files again, "
+        "but a variable needs a restart of its runner.",
+    ),
+    Cause.CLIENT_FILE: _warning(
+        Form.FAILURE,
+        "Its client properties or a certificate are missing, unreadable or wrong. "
+        "Correct the file, and the job continues by itself.",
     ),
     Cause.RIGHT_MISSING: _warning(
         Form.FAILURE, "Its user lacks a right. Grant it.", "resource", "topic", "schema", "table"

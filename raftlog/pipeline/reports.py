@@ -190,7 +190,7 @@ def without_details(job: JobStatus, *, keeps_failure: bool = False) -> JobStatus
     With `keeps_failure`, the error stays if it is about the job's process or its connections.
     """
     hidden = f"the details are in the log of the job on {job.host}"
-    public = (Cause.UNREACHABLE, Cause.LOGIN_REFUSED, Cause.CRASHED, Cause.DEAD)
+    public = (Cause.UNREACHABLE, Cause.LOGIN_REFUSED, Cause.CLIENT_FILE, Cause.CRASHED, Cause.DEAD)
     # Work without links has not read anything yet.
     kept = [
         each

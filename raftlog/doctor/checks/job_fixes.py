@@ -41,7 +41,7 @@ def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
     if problem.code is Cause.WRONG_CLOCK:  # The job may be well.
         return fixes
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
-        if job.run.file and problem.code is not Cause.CANNOT_START:
+        if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.CLIENT_FILE):
             fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))
         fixes += _retirement(facts, job)
     return fixes or [Fix("raftlog docs problem-codes", f"explains {problem.code}")]

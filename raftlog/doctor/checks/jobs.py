@@ -25,6 +25,7 @@ START_AGAIN: Final = "Start its command again: it continues where it was."
 # What follows the name of a job: by the code of its problem, or else by its state.
 HEADLINES: Final[Mapping[str, str]] = {
     Cause.CANNOT_START: "can't start",
+    Cause.CLIENT_FILE: "can't use its client properties",
     Cause.WRONG_CLOCK: "may be dead",
     "dead": "is dead",
     "stopped": "has stopped at a possible loss",

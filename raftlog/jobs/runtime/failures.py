@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
-from raftlog.client.errors import ClientError, Refused, SubjectForbidden, Unreachable
+from raftlog.client.errors import BadClientFile, ClientError, Refused, SubjectForbidden, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.pipeline.problems import Cause, Problem
@@ -20,6 +20,8 @@ from raftlog.pipeline.problems import Cause, Problem
 E = TypeVar("E", bound=BaseException)
 
 CHAIN_LENGTH_MAX: Final = 20
+# Only a line of text tells a runner why a job has not started. These words in it give the cause.
+BAD_CLIENT_FILE: Final = "can't use the client properties"
 ERRNOS: Final[Mapping[int | None, Cause]] = {
     **dict.fromkeys((errno.EACCES, errno.EPERM, errno.EROFS), Cause.NOT_WRITABLE),
     **dict.fromkeys((errno.ENOSPC, errno.EDQUOT), Cause.TARGET_FULL),
@@ -112,6 +114,11 @@ def failure_of(error: BaseException) -> Problem:
     return Problem(code, detail=str(error), figures=figures)
 
 
+def start_failure(usual: Cause, text: str) -> Problem:
+    """Return why a job has no process, from a mistake in its file or the end of its last one."""
+    return Problem(Cause.CLIENT_FILE if BAD_CLIENT_FILE in text else usual, detail=text)
+
+
 def user_of(session: Session) -> str:
     """Return the name that ACLs have for the user of a session, or "" if it is not known."""
     with suppress(ClientError):
@@ -136,6 +143,8 @@ def _clue_in(error: BaseException) -> _Clue:
 
     if isinstance(error, Refused):
         return _kafka_clue(error.code)
+    if isinstance(error, BadClientFile):
+        return _Clue(Cause.CLIENT_FILE, {})
     if isinstance(error, SubjectForbidden):
         return _Clue(Cause.RIGHT_MISSING, {})
     if isinstance(error, ClientError | ConnectionError | ssl.SSLEOFError):

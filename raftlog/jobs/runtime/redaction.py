@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote, unquote
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.client.session import Session
 from raftlog.pipeline.links import Destination
 from raftlog.text.passwords import HIDDEN, secrets_of, without_passwords
 
@@ -16,6 +18,8 @@ from .job_file import VARIABLE, Job, with_variables
 
 # A shorter secret is hidden only as a whole word, or it would be found in most lines.
 ANYWHERE_CHARS_MIN: Final = 4
+# A shorter password in a client file is often also a name, which advice needs.
+PASSWORD_CHARS_MIN: Final = 8
 QUERY_CHARS_MAX: Final = 20_000
 QUOTED: Final = re.compile(r"(?<!\w)'.*?'(?!\w)")  # An apostrophe within a word is no quote.
 # The parts of SQL that can hold any text. One that is not closed reaches to the end. Comments can
@@ -31,9 +35,13 @@ SQL_TEXT: Final = re.compile(
 
 
 class Redaction:
-    """Shows the values of a job's variables as `${NAME}`, and the passwords in URLs as `***`."""
+    """Shows the values of a job's variables as `${NAME}`, and the passwords in URLs as `***`.
 
-    def __init__(self, job: Job) -> None:
+    It also hides the passwords in the client files of `sessions`, before and after a rotation.
+    """
+
+    def __init__(self, job: Job, sessions: Sequence[Session] = ()) -> None:
+        self._sessions = sessions
         self._job = job
         shown: dict[str, str] = {}
         for text in job.texts():
@@ -63,6 +71,10 @@ class Redaction:
     def __call__(self, text: str) -> str:
         if self._names:
             text = self._pattern.sub(lambda found: self._names[(found.lastindex or 1) - 1], text)
+        passwords = (secret for session in self._sessions for secret in session.secrets)
+        for password in sorted(passwords, key=len, reverse=True):
+            if len(password) >= PASSWORD_CHARS_MIN:
+                text = text.replace(password, HIDDEN)
         return without_passwords(text)
 
     def target(self, destination: Destination) -> str | None:

@@ -16,6 +16,8 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
 from raftlog.pipeline.status import ensure_job_topic, job_topic
 
+from .credentials import LibrdkafkaLogin
+
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, TopicPartition
 
@@ -56,6 +58,7 @@ class Election:
         self._news: str | None = None
 
     def poll(self, wait_s: float) -> None:
+        self._follow_login()
         # A standby checks the topic regularly: if it is deleted, no member gets its partition.
         if not self._has_partition and time.monotonic() >= self._look_s:
             self._join()
@@ -73,11 +76,20 @@ class Election:
         if self._consumer is not None:
             self._consumer.close()
 
+    def _follow_login(self) -> None:
+        """Join again if the consumer can't take the new login, such as a certificate."""
+        if self._consumer is not None and not self._login.update(self._consumer):
+            self._consumer.close()
+            self._consumer = None
+            self._has_partition = False
+            self._look_s = time.monotonic()
+
     def _join(self) -> None:
         topic = job_topic(self._name)
         try:
             ensure_job_topic(self._brokers, self._name)
             if self._consumer is None:
+                self._login = LibrdkafkaLogin(self._brokers.session)
                 self._consumer = self._brokers.session.consumer(**SETTINGS, **{"group.id": topic})
                 self._consumer.subscribe(
                     [topic], on_assign=self._assigned, on_revoke=self._lost, on_lost=self._lost

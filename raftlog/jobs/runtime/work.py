@@ -146,3 +146,7 @@ class Task:
     fails_if_different: bool = True
     # Like `open`, for an attempt after a decision. Work that needs no decisions lacks it.
     open_with: Callable[[Decisions], AbstractContextManager[Work]] | None = None
+
+    @property
+    def sessions(self) -> list[Session]:
+        return [self.session] if self.source is None else [self.session, self.source.session]

@@ -23,6 +23,7 @@ from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
 from raftlog.records.sending.transaction_calls import STEP_S, finish, kafka_error_of
 
+from .credentials import LibrdkafkaLogin
 from .failures import explained, failure_of
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class TransactionalWriter:
             "delivery.report.only.error": True,
             "on_delivery": self.on_delivery,
         }
+        self._login = LibrdkafkaLogin(session)
         self._producer = session.producer(**{**usual, **settings})
         with self._aborting():
             for topic in topics:
@@ -115,7 +117,7 @@ class TransactionalWriter:
         started_s = time.monotonic()
         # After a refusal, librdkafka may keep the later records until they time out.
         while self._producer.flush(STEP_S) and not self._refusals:
-            self._on_wait(time.monotonic() - started_s)
+            self._note_wait(time.monotonic() - started_s)
         if self._refusals:
             raise self._explained(*self._refusals[0])
 
@@ -136,7 +138,12 @@ class TransactionalWriter:
             return consumer.consumer_group_metadata()
 
     def _finish(self, call: Callable[[float], object]) -> None:
-        finish(call, TRANSACTION_S_MAX, self._on_wait)
+        finish(call, TRANSACTION_S_MAX, self._note_wait)
+
+    def _note_wait(self, waited_s: float) -> None:
+        # After any other change than a password, the wait times out, and a new writer follows.
+        self._login.update(self._producer)
+        self._on_wait(waited_s)
 
     @contextmanager
     def _aborting(self) -> Iterator[None]:
