@@ -14,7 +14,7 @@ from raftlog.jobs.runtime.standby import LOOK_INTERVAL_S, SESSION_S
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.pipeline.problems import Cause, Problem
 
-TASK = Mock(destination=None, origin=None, query=None)
+TASK = Mock(sessions=(), destination=None, origin=None, query=None)
 
 
 def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,7 +46,9 @@ def test_a_status_has_the_alerts_of_the_work() -> None:
 
 
 def test_an_error_does_not_reveal_a_string_of_the_query() -> None:
-    task = Mock(destination=None, origin=None, query="select id + 'pepper', 'x' from t")
+    task = Mock(
+        sessions=(), destination=None, origin=None, query="select id + 'pepper', 'x' from t"
+    )
     reporter = runner.Reporter(Job("a", "sql", {}), Mock(), None, print, task)
     worker = runner.Observed()
     worker.note(

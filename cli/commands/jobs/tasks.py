@@ -12,8 +12,10 @@ from typing import Any, Final
 import typer
 from typer.core import TyperOption
 
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import BadClientFile, ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
+from raftlog.jobs.runtime.credentials import following_credentials
+from raftlog.jobs.runtime.failures import BAD_CLIENT_FILE
 from raftlog.jobs.runtime.job_file import Job, JobFile, Mistake, Value, read_file, with_variables
 from raftlog.jobs.runtime.redaction import Redaction
 from raftlog.jobs.runtime.work import Task
@@ -77,13 +79,15 @@ def task_of(job: Job, given: Given) -> Task:
         if not isinstance(task, Task):
             raise InvalidArgument("a promotion can't be a job; run it as a command")
         _ = task.session.servers  # This checks the addresses and the client properties.
+    except BadClientFile as error:
+        raise InvalidArgument(f"{BAD_CLIENT_FILE}: {Redaction(job)(str(error))}") from None
     except Exception as error:
         # The usage errors of typer have `format_message`, and no public base class.
         if not isinstance(error, ClientError) and not hasattr(error, "format_message"):
             raise
         reason = getattr(error, "format_message", error.__str__)().rstrip(".")
         raise InvalidArgument(Redaction(job)(reason)) from None
-    return task
+    return following_credentials(task)
 
 
 def _arguments_of(job: Job, parser: Any) -> list[str]:

@@ -22,6 +22,7 @@ from raftlog.pipeline.reports import JobStatus, with_failure
 from raftlog.pipeline.status import REPORT_INTERVAL_S, UNKNOWN, StatusWriter, stored_status
 
 from .background import quiet_brokers, wait_for_last_report
+from .failures import start_failure
 from .job_file import JobFile
 from .removal import is_running
 
@@ -63,6 +64,8 @@ class Absences:
         is_last = False
         with self._brokers:
             while not is_last:
+                with suppress(ClientError):  # A report may have to say that the file is gone.
+                    _ = self._brokers.session.login
                 # Look again without news: an instance on another machine may have ended.
                 self._has_news.wait(REPORT_INTERVAL_S)
                 self._has_news.clear()
@@ -73,10 +76,10 @@ class Absences:
                         self._report(name, problem, file)
 
     def _problems(self, file: JobFile, crashes: Mapping[str, str]) -> dict[str, Problem]:
-        problems = {name: Problem(Cause.CRASHED, detail=text) for name, text in crashes.items()}
+        problems = {name: start_failure(Cause.CRASHED, text) for name, text in crashes.items()}
         for name, text in file.mistakes:
             for each in [name] if name else self._vanished(file):
-                problems[each] = Problem(Cause.CANNOT_START, detail=text[:TEXT_CHARS_MAX])
+                problems[each] = start_failure(Cause.CANNOT_START, text[:TEXT_CHARS_MAX])
         return problems
 
     def _vanished(self, file: JobFile) -> list[str]:
@@ -115,6 +118,6 @@ class Absences:
                 return False
         if last.state == "dead" and problem in last.problems:
             return False
-        if last.state == "stopped" and problem.code is Cause.CRASHED:
+        if last.state == "stopped" and problem.code is not Cause.CANNOT_START:
             return False
         return not is_running(self._brokers, last.name)

@@ -155,6 +155,7 @@ class _Child:
         crash = f"its process {end}"
         if process is not None and process.returncode == WRONG_OPTIONS_STATUS and self._last_line:
             crash += f": {self._last_line}"
+            is_series = False  # A process that starts has overcome this, and needs no probation.
         self._next = self._next._replace(
             crash=crash,
             probation_s=max(HEALTHY_AFTER_S, 2 * lived_s) if is_series else 0,

@@ -29,7 +29,7 @@ from raftlog.pipeline.status import (
 )
 from raftlog.pipeline.waits import WaitWatch
 
-from .failures import failure_of, user_of
+from .failures import failure_of, start_failure, user_of
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction, without_strings
@@ -173,7 +173,7 @@ class _Worker(Observed):
         super().__init__()
         if crash is not None:
             self.has_begun = True
-            self.crash = Problem(Cause.CRASHED, detail=crash)
+            self.crash = start_failure(Cause.CRASHED, crash)
             self.health.note_failure(self.crash, now_s=time.monotonic())
         self._task = task
         self._log = log
@@ -242,7 +242,7 @@ class Reporter:
         self._job = job
         self._election = election
         self._log = log
-        self._redact = Redaction(job)
+        self._redact = Redaction(job, task.sessions)
         self._brokers = brokers
         self._dismissals = Dismissals(brokers, job.name)
         self._writer = StatusWriter(brokers)
