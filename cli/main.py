@@ -124,7 +124,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "sink": ("records.sink",),
     "mirror": ("mirror",),
     "capture": ("capture",),
-    "jobs": ("jobs.command", "jobs.remove", "jobs.verify", "jobs.bad_records"),
+    "jobs": ("jobs.command", "jobs.control", "jobs.remove", "jobs.verify", "jobs.bad_records"),
     "registry": ("registry",),
     "offsets": ("offsets",),
     "groups": ("groups.command", "groups.offsets", "groups.dead_letters"),

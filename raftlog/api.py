@@ -33,6 +33,7 @@ from raftlog.records.dead_letters.admin import DeadLetterAdmin
 if TYPE_CHECKING:
     from raftlog.doctor.findings import Diagnosis
     from raftlog.doctor.group_progress import GroupProgress
+    from raftlog.pipeline.control import JobControl
     from raftlog.pipeline.reports import JobStatus
 
 
@@ -87,6 +88,61 @@ class Admin(
         from raftlog.pipeline.assessment import list_jobs
 
         return list_jobs(self._brokers)
+
+    def pause_job(self, name: str | JobStatus) -> JobStatus:
+        """Pause a job until it is resumed, and return its status when it has paused.
+
+        Raises:
+            NotFound: There is no such job.
+            NotAuthorized: The user lacks READ or WRITE on the topic `_jobs.NAME`.
+            ClientError: No runner answers. The message says whether the pause stays.
+        """
+        return self._control(name).pause()
+
+    def resume_job(
+        self,
+        name: str | JobStatus,
+        *,
+        accept_loss: bool = False,
+        accept_change: bool = False,
+        repair: bool = False,
+    ) -> JobStatus:
+        """Continue a job that is paused or has stopped, and return its next status.
+
+        Check the `state` of the result: the job may have stopped again.
+
+        Args:
+            name: The job. Give a status from `list_jobs` to accept only what that status shows.
+            accept_loss: Accept the loss at which the job has stopped, but no later one.
+            accept_change: Accept the change at which the job has stopped, but no later one.
+            repair: Let a sink try its bad records again, once.
+
+        Raises:
+            InvalidArgument: The job does not show such a loss or change, or can't repair.
+            ClientError: As for `pause_job`.
+        """
+        from raftlog.pipeline.control import ids_to_accept
+
+        control = self._control(name)
+        shown = control.job if isinstance(name, str) else name
+        ids = ids_to_accept(shown, loss=accept_loss, change=accept_change)
+        return control.resume(ids, repair=repair)
+
+    def restart_job(self, name: str | JobStatus) -> JobStatus:
+        """Start a job in a new process, and return its next status. It keeps its position.
+
+        Raises:
+            InvalidArgument: The job is paused.
+            ClientError: As for `pause_job`.
+        """
+        return self._control(name).restart()
+
+    def _control(self, job: str | JobStatus) -> JobControl:
+        from raftlog.pipeline.control import JobControl
+        from raftlog.pipeline.reports import JobStatus
+
+        name = job.name if isinstance(job, JobStatus) else one_name(job, "name")
+        return JobControl(self._brokers, name)
 
     def watch_group(self, group: str, *, interval_s: float = 2.0) -> Iterator[GroupProgress]:
         """Describe a group repeatedly, with its pace and the reasons for its lag.

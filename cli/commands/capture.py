@@ -20,7 +20,7 @@ from raftlog.jobs.capture.options import (
     qualified,
 )
 from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import OnReport, Task, work_id_of
+from raftlog.jobs.runtime.work import OnReport, Task, WorkReport, work_id_of
 from raftlog.records.captured.values import Format
 from raftlog.text.display import counted
 from raftlog.text.passwords import without_login
@@ -156,7 +156,14 @@ def capture(
         work_id=work_id_of(without_login(url), options.name),
         origin=without_login(url),
         fails_if_different=False,
+        measure=lambda _complete_ms: _measure(options),
     )
+
+
+def _measure(options: CaptureOptions) -> WorkReport:
+    from raftlog.jobs.capture.checks import retained_wal_bytes
+
+    return WorkReport(retained_wal_bytes=retained_wal_bytes(options))
 
 
 def _checked_prefix(given: str | None, url: str) -> str:

@@ -21,7 +21,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
-from raftlog.jobs.runtime.work import OnReport, OtherSource, Task, work_id_of
+from raftlog.jobs.runtime.work import OnReport, OtherSource, Task, WorkReport, work_id_of
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -192,7 +192,14 @@ def mirror(
         work_id=_work_id(source_session.bootstrap_servers, options),
         shares_target=into is not None,
         source=OtherSource(source_session, options.matches),
+        measure=partial(_measure, source_session, options),
     )
+
+
+def _measure(source: Session, options: MirrorOptions, complete_ms: int | None) -> WorkReport:
+    from raftlog.jobs.mirror.paused import measure_source
+
+    return measure_source(source, options, complete_ms)
 
 
 def _work_id(source: str, options: MirrorOptions) -> str:

@@ -15,6 +15,10 @@ Roles
     same_work.py        recognises the same work in reports with different names
     results.py          whether a topic has the versions of a query's rows
 
+Requests
+    control.py          pauses, resumes and restarts a job, and waits for the result
+    requests.py         writes and reads those requests
+
 Health
     verdict.py          decides the health of each job
     evidence.py         the input of that decision

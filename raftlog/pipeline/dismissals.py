@@ -116,5 +116,5 @@ def without_dismissed(brokers: Brokers, job: JobStatus) -> JobStatus:
         state="running" if job.state == "differs" and not differences else job.state,
         problems=tuple(each for each in job.problems if each not in closed),
         differences=differences,
-        run=replace(job.run, bad_tables=tables),
+        run=replace(job.run, bad_tables=tables, dismissals_end=dismissals.end),
     )

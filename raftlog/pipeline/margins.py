@@ -54,7 +54,10 @@ def _with_pause(mirror: JobStatus, own: JobEvidence, now_ms: int) -> JobStatus:
     may_be_finished = mirror.state == "ended" and (mirror.run.is_unnamed or is_elsewhere)
     if is_promoted or may_be_finished:
         return replace(mirror, retention_left_s=None)
-    return replace(mirror, lag_s=max(now_ms - mirror.reported_ms, 0) / 1000)
+    since_ms = mirror.reported_ms
+    if mirror.run.paused_ms is not None:  # It still reports.
+        since_ms = mirror.run.complete_ms or mirror.run.paused_ms
+    return replace(mirror, lag_s=max(now_ms - since_ms, 0) / 1000)
 
 
 def _with_checked_positions(

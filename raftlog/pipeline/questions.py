@@ -16,3 +16,9 @@ def ids_in(problems: Iterable[Problem], question: Question) -> frozenset[str]:
     return frozenset(
         each for problem in problems for each in str(problem.figures.get(question, "")).split()
     )
+
+
+def details_of(problems: Iterable[Problem], ids: frozenset[str]) -> list[str]:
+    """Return the texts of the losses and changes that have these ids."""
+    found = (each for each in problems if ids & (ids_in([each], "loss") | ids_in([each], "change")))
+    return list(dict.fromkeys(each.detail for each in found))

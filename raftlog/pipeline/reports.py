@@ -23,7 +23,9 @@ from .problems import (
     form_of,
 )
 
-JobState: TypeAlias = Literal["running", "differs", "retrying", "stuck", "stopped", "dead", "ended"]
+JobState: TypeAlias = Literal[
+    "running", "differs", "retrying", "stuck", "stopped", "dead", "ended", "paused"
+]
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e9)]  # Checked in a stored report.
 
 LIVE_STATES: Final = ("running", "differs", "retrying", "stuck")
@@ -46,6 +48,30 @@ class Wait:
     is_held: bool  # True if an open transaction keeps all readers from going on.
     waited_s: Seconds
     still_s: Seconds
+
+
+@dataclass(frozen=True, kw_only=True, order=True)
+class Request:
+    """What a person asks of a job. Only the request with the highest `serial` holds.
+
+    It tells every instance whether the job is paused. All else in it applies only to the `turn`
+    that the sender saw, so it happens once: not again on a standby, or after a restore.
+    """
+
+    version: Literal[1] = 1
+    serial: int = 0
+    action: Literal["pause", "resume", "restart"]
+    turn: str = ""
+    accepted_ids: tuple[str, ...] = ()
+    repairs: bool = False
+
+
+@dataclass(frozen=True)
+class Checkpoint:
+    """The last request before the offset `end` of a job's topic."""
+
+    request: Request | None = None
+    end: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,6 +97,15 @@ class Run:
     retentions_ms: tuple[tuple[str, int], ...] = ()  # See `WorkReport`.
     bad_tables: tuple[BadTable, ...] = ()
     dismissals_end: int = 0  # The job has applied the dismissals before this offset of its topic.
+    # A random id, which changes at each start, takeover and request. None if it takes no requests.
+    turn: str | None = None
+    heard_serial: int = 0  # The newest request that it has received, in any cluster.
+    checkpoint: Checkpoint = Checkpoint()
+    paused_ms: int | None = None  # When its pause began.
+    is_watched: bool = False  # True while a paused job measures its slot or its source.
+    complete_ms: int | None = None  # It has delivered all that its source had at this time.
+    is_repairing: bool = False
+    repaired_count: int | None = None  # The result of a repair in this turn.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -85,6 +120,8 @@ class JobStatus:
     it has finished or was asked to stop. It `differs` if it works, but a table is not equal to its
     source. `differences` has those tables, in any state. `alerts` are the `warnings` that need
     action, because something is not copied or may soon be lost.
+
+    A job is `paused` from `raftlog jobs pause` until it is resumed. Its health is then `idle`.
 
     A job without a readable report is `dead`, and its `reported_ms` is 0.
     """
@@ -158,6 +195,7 @@ def with_failure(job: JobStatus, state: JobState, failure: Problem, *, now_ms: i
         last_error=failure.detail,
         last_error_ms=now_ms,
         problems=(replace(failure, since_ms=failure.since_ms or now_ms), *lasting),
+        run=replace(job.run, paused_ms=None, is_watched=False),
     )
 
 
@@ -173,7 +211,8 @@ def continued(job: JobStatus, last: JobStatus) -> JobStatus:
         if each.source not in found
         if not job.links or each.source in job.run.uncounted_sources
     )
-    job = replace(job, links=job.links or last.links)
+    run = replace(job.run, complete_ms=job.run.complete_ms or last.run.complete_ms)
+    job = replace(job, links=job.links or last.links, run=run)
     if not tables:
         return job
     # Readers must apply each dismissal that either report has not.

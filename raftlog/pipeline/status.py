@@ -4,7 +4,8 @@ Each job has a compacted topic with one partition. Its status is the last record
 `status`: a JSON object with a `version` and the fields of `JobStatus`, except the name, the time
 and the health. Later releases may add fields, and records with other keys. They raise the version
 only if this reader would misunderstand the record. The state `differs` is stored as `retrying` with
-the field `differs`, because earlier releases skip a record with an unknown state.
+the field `differs`, because earlier releases skip a record with an unknown state. Likewise,
+`paused` is stored as `ended` with the field `paused`.
 
 The time of a report is the record's. The broker sets it, so the job's own clock does not matter.
 """
@@ -163,6 +164,7 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
         status = replace(status, moment_age_s=status.moment_age_s + max(age_s, 0))
     if abs(age_s) <= DEAD_AFTER_S:
         return status
+    status = replace(status, run=replace(status.run, turn=None, is_watched=False))
     if status.state in LIVE_STATES:
         # A report from the future would otherwise look fresh for as long as the clocks differ.
         silence = Problem(Cause.DEAD if age_s > 0 else Cause.WRONG_CLOCK)
@@ -191,6 +193,8 @@ def encode(status: JobStatus) -> bytes:
     del fields["name"], fields["reported_ms"], fields["health"]
     if status.state == "differs":
         fields |= {"state": "retrying", "differs": True}
+    elif status.state == "paused":
+        fields |= {"state": "ended", "paused": True}
     while True:
         value = json.dumps({"version": VERSION, **fields}).encode()
         if len(value) <= REPORT_BYTES_MAX or not _halve_largest_list(fields):
@@ -223,6 +227,8 @@ def decode(name: str, record: Record) -> JobStatus | None:
         return None
     if fields.get("state") not in get_args(JobState):
         return None
+    if fields.get("paused") is True:
+        fields["state"] = "paused"
     lag_records = _number(fields.get("lag_records"))
     wal_bytes = _number(fields.get("retained_wal_bytes"))
     warnings = _texts(fields.get("warnings"))
@@ -255,7 +261,9 @@ def decode(name: str, record: Record) -> JobStatus | None:
     uncoded = (each for each in status.differences if each not in coded)
     problems += tuple(Problem(Cause.DIFFERS, each.table, each.reason) for each in uncoded)
     status = replace(status, problems=problems)
-    return status if status.state in LIVE_STATES else _without_alerts(status)
+    return (
+        status if status.state in LIVE_STATES or status.run.is_watched else _without_alerts(status)
+    )
 
 
 def _problems(value: Any) -> Iterator[Problem]:

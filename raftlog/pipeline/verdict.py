@@ -142,7 +142,7 @@ def _with_flow(
     job: JobStatus, own: JobEvidence, waits: Sequence[Wait], evidence: Evidence
 ) -> JobStatus:
     """Add the problems of records that wait, and the health of a job that has no problem."""
-    if job.state == "ended":
+    if job.state in ("ended", "paused"):
         return replace(job, health="idle")
     held, still = late_waits(waits, job.run.interval_s)
     if job.run.waits is None:
@@ -229,7 +229,8 @@ def _slot_problems(job: JobStatus) -> Iterator[Problem]:
     size_bytes = job.retained_wal_bytes
     has_started = size_bytes is not None or job.links or job.state != "dead"
     figures = {} if size_bytes is None else {"wal_bytes": size_bytes}
-    if job.kind == "capture" and has_started and job.state not in LIVE_STATES:
+    is_watched = job.state in LIVE_STATES or (job.state == "paused" and job.run.is_watched)
+    if job.kind == "capture" and has_started and not is_watched:
         yield Problem(Cause.SLOT_UNREAD, figures=figures, since_ms=job.reported_ms)
     elif size_bytes is not None and size_bytes >= RETAINED_WAL_BYTES_MAX:
         yield Problem(Cause.SLOT_LARGE, figures=figures)

@@ -35,7 +35,7 @@ SUBJECTS: Final = {
     "ClusterAdmin": "cluster",
     "QuorumAdmin": "quorum",
     "Connected": "connections",
-    "Admin": "health",
+    "Admin": "health and jobs",
 }
 
 

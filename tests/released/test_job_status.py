@@ -8,7 +8,8 @@ from pathlib import Path
 from raftlog.pipeline.bad_records import BadTable, Mark
 from raftlog.pipeline.dismissals import _marks_in
 from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import JobStatus, Run, Wait
+from raftlog.pipeline.reports import JobStatus, Request, Run, Wait
+from raftlog.pipeline.requests import request_in
 from raftlog.pipeline.status import KEY, decode
 from raftlog.protocol.batches import Record
 
@@ -72,3 +73,14 @@ def test_the_problems_and_the_run_are_read():
 def test_a_dismissal_is_read():
     key, value = (SAMPLES.parent / "dismissal-1/record.tsv").read_bytes().split()
     assert _marks_in(Record(0, 1, key, value)) == [MARK]
+
+
+def test_a_request_is_read():
+    key, value = (SAMPLES.parent / "job-request-1/record.tsv").read_bytes().split()
+    assert request_in(Record(0, 1, key, value)) == Request(
+        serial=1700000000000,
+        action="resume",
+        turn="0123456789abcdef",
+        accepted_ids=("a1",),
+        repairs=True,
+    )

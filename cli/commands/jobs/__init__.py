@@ -2,6 +2,7 @@
 
 command.py      the subcommands that list, describe, run and check jobs, and `jobs snapshot`
 bad_records.py  `jobs dismiss-bad-records`
+control.py      `jobs pause`, `resume` and `restart`
 display.py      prints jobs and their findings
 remove.py       `jobs remove`
 verify.py       `jobs verify`

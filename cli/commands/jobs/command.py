@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import threading
@@ -177,7 +178,7 @@ def run(
 
 def _run_own_job(session: CommandSession, given: Given) -> None:
     from raftlog.jobs.runtime.processes import own_job
-    from raftlog.jobs.runtime.runner import run_job
+    from raftlog.jobs.runtime.runner import Abandoned, run_job
 
     from .tasks import task_of
 
@@ -192,16 +193,20 @@ def _run_own_job(session: CommandSession, given: Given) -> None:
     for number in STOP_SIGNALS:
         signal.signal(number, lambda received, _frame: signals.append(received))
     check_interrupted()
-    run_job(
-        job,
-        task,
-        is_stopped=lambda: bool(signals),
-        log=log,
-        crash=start.crash,
-        probation_s=start.probation_s,
-        home=session if start.has_home else None,
-        is_orphan=start.is_orphan,
-    )
+    try:
+        run_job(
+            job,
+            task,
+            is_stopped=lambda: bool(signals),
+            log=log,
+            crash=start.crash,
+            probation_s=start.probation_s,
+            home=session if start.has_home else None,
+            is_orphan=start.is_orphan,
+        )
+    except Abandoned as error:
+        log(f"{error}; ending its process")
+        os._exit(EXIT_OK)  # A normal exit would wait for the threads of the work.
 
 
 def _default_cluster(session: CommandSession) -> Given:

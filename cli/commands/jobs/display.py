@@ -35,7 +35,9 @@ def remarks_on(job: JobStatus) -> Iterator[str]:
     """Yield what the table has no column for."""
     if job.health == "idle":
         behind = f", and is {counted(job.lag_records, 'record')} behind" if job.lag_records else ""
-        yield f"it ended {time_span(time.time() - job.reported_ms / 1000)} ago{behind}"
+        age_s = time.time() - (job.run.paused_ms or job.reported_ms) / 1000
+        event = "was paused" if job.state == "paused" else "ended"
+        yield f"it {event} {time_span(age_s)} ago{behind}"
     if job.run.cluster is not None:
         yield f"its own cluster is {job.run.cluster}"
     if job.retained_wal_bytes is not None:

@@ -120,8 +120,8 @@ class _Builder:
         box.lag = job.lag_records
         box.problems = self._survey.problems[job.name]
         box.health = job.health
-        if job.state == "ended":
-            box.age_s = self._age_s(job.reported_ms)
+        if job.state in ("ended", "paused"):
+            box.age_s = self._age_s(job.run.paused_ms or job.reported_ms)
         if job.run.cluster is not None:
             self._connect_to_cluster(box, job.run.cluster, job.run.topics)
             return

@@ -33,6 +33,7 @@ OF_LATE_JOBS: Final = (
     Cause.CHANGES_NEAR,
     Cause.SLOT_UNREAD,
 )
+OF_PAUSED_JOBS: Final = (*OF_LATE_JOBS, Cause.SLOT_LARGE, Cause.SOURCE_EXPIRES)
 
 
 def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
@@ -40,6 +41,10 @@ def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
     is_dead = job.state == "dead" and explains_state(problem)
     if problem.code is Cause.WRONG_CLOCK:  # The job may be well.
         return fixes
+    if job.state == "paused" and problem.code in OF_PAUSED_JOBS:
+        fixes.insert(0, Fix(_jobs("resume", job.name), "ends its pause"))
+        if job.run.turn is not None:  # Its runner is up.
+            return fixes
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
         if job.run.file and problem.code is not Cause.CANNOT_START:
             fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))

@@ -22,6 +22,7 @@ from .erasure import erasure_findings
 from .job_fixes import fixes_of, gap_fix
 
 START_AGAIN: Final = "Start its command again: it continues where it was."
+UNWATCHED: Final = "It is paused, and its runner is down or can't measure the slot."
 # What follows the name of a job: by the code of its problem, or else by its state.
 HEADLINES: Final[Mapping[str, str]] = {
     Cause.CANNOT_START: "can't start",
@@ -101,7 +102,7 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
                 f"{name} does not read its replication slot",
                 retained,
                 entry.meaning,
-                START_AGAIN,
+                UNWATCHED if job.state == "paused" else START_AGAIN,
             )
         case Cause.SLOT_LARGE:
             return f"the slot of {name} retains {size} of WAL", entry.meaning
@@ -149,7 +150,9 @@ def job_notes(facts: Facts) -> Iterator[str]:
     """Yield what a job without a problem can have to say, and what waits for an idle one."""
     for job in facts.jobs or ():
         yield from (printable(f"job {job.name}: {note}") for note in notes_of(job))
-        if job.health == "idle" and job.lag_records:
+        if job.state == "paused":
+            yield f"job {job.name} was paused at {iso_time(job.run.paused_ms or job.reported_ms)}"
+        elif job.health == "idle" and job.lag_records:
             behind = counted(job.lag_records, "record")
             yield f"job {job.name} ended at {iso_time(job.reported_ms)}, and is {behind} behind"
 

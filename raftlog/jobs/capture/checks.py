@@ -30,6 +30,12 @@ from .state import State, state_partition
 from .topics import ensure_definitions_topic, ensure_event_topic, ensure_state_topic, read_state
 
 
+def retained_wal_bytes(options: CaptureOptions) -> int | None:
+    """Return the size of the slot of a capture that does not run. Raises ClientError."""
+    with database_errors(), closing(Database(options)) as database:
+        return database.retained_wal_bytes()
+
+
 def check_capture(session: Session, options: CaptureOptions) -> list[str]:
     """Return the problems, for `raftlog jobs check`. Raises ClientError."""
     with database_errors(), Brokers(session) as brokers, closing(Database(options)) as database:

@@ -16,7 +16,7 @@ from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
 from raftlog.pipeline.positions import Continue, is_near
 from raftlog.pipeline.problems import Cause, Problem
 
-from .source import name_open_transaction
+from .source import SourceTopic, name_open_transaction
 from .topics import MirroredPartition, MirroredTopic, wall_ms
 
 HELD_BACK_S: Final = 10.0
@@ -61,23 +61,10 @@ def summarize(
     ]
     is_whole = not (losses or errors)  # The lag of a stopped or refused topic is unknown.
     if is_whole and set(ages_s) == {0}:  # This margin counts down if the mirror ends now.
-        margins_s = [
-            limit_ms / 1000
-            for each in active
-            for limit_ms in (*each.source.retention, each.source.cut_period_ms)
-            if limit_ms
-        ]
+        margins_s = [limit_ms / 1000 for limit_ms in limits_ms_of(each.source for each in active)]
     warnings = [*warnings, *(each for topic in topics for each in _warnings(topic, now_ms))]
-    retentions_ms = sorted(
-        (
-            (each.source.name, kept_ms)
-            for each in active
-            if (kept_ms := each.source.retention.records_ms)
-        ),
-        key=lambda pair: pair[1],
-    )
     return WorkReport(
-        retentions_ms=tuple(retentions_ms[:NAMED_MAX]),
+        retentions_ms=shortest_retentions(each.source for each in active),
         copied_count=copied_count,
         lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,
         lag_s=max(filter(None, ages_s), default=0) if is_whole and None not in ages_s else None,
@@ -89,6 +76,16 @@ def summarize(
         ),
         notes=tuple(each for each in warnings if isinstance(each, str)),
     )
+
+
+def limits_ms_of(topics: Iterable[SourceTopic]) -> list[int]:
+    """Return the times after which these topics delete something."""
+    return [ms for each in topics for ms in (*each.retention, each.cut_period_ms) if ms]
+
+
+def shortest_retentions(topics: Iterable[SourceTopic]) -> tuple[tuple[str, int], ...]:
+    pairs = ((each.name, kept_ms) for each in topics if (kept_ms := each.retention.records_ms))
+    return tuple(sorted(pairs, key=lambda pair: pair[1])[:NAMED_MAX])
 
 
 def _failure(

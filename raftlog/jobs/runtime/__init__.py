@@ -10,6 +10,9 @@ sections.py    parses each section by itself if the file is not valid TOML
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file
 runner.py      runs one job in its process: retries its work, and reports
+observed.py    what the reports of one turn are made from
+inbox.py       follows the requests to pause, resume and restart
+paused.py      reports a paused job, and measures its source
 plain.py       reports a plain command as a job
 absences.py    reports the jobs that can't start to the cluster of their runner
 relay.py       reports there the jobs that have another cluster, or can't reach theirs

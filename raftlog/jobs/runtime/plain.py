@@ -27,8 +27,9 @@ from raftlog.system.terminal import is_reader_gone
 from .background import quiet_brokers, wait_for_last_report
 from .failures import failure_of
 from .job_file import Job
+from .observed import Observed
 from .removal import is_running
-from .runner import POLL_S, Observed, Reporter
+from .runner import POLL_S, Reporter
 from .work import Fenced, OnReport, PossibleLoss, Task, WorkReport
 
 NAME_CHARS_MAX: Final = 190  # This leaves room for the suffix.

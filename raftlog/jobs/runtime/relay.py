@@ -29,6 +29,7 @@ from raftlog.pipeline.status import REPORT_INTERVAL_S, StatusWriter, stored_stat
 from raftlog.system.clocks import monotonic_s
 
 from .background import quiet_brokers, wait_for_last_report
+from .observed import gist_of
 from .work import Task
 
 LOOK_S: Final = 1.0
@@ -67,14 +68,16 @@ class Relay:
 
     def _run(self) -> None:
         due_s = -math.inf
-        state = ""
+        written = None
         is_last = False
         with self._brokers:
             while not is_last:
                 is_last = self._is_closed.wait(LOOK_S)
-                sight = self._look()
-                if sight and (is_last or sight.status.state != state or time.monotonic() >= due_s):
-                    state = sight.status.state
+                if (sight := self._look()) is None:
+                    continue
+                gist = gist_of(sight.status)
+                if is_last or gist != written or time.monotonic() >= due_s:
+                    written = gist
                     due_s = time.monotonic() + REPORT_INTERVAL_S
                     with suppress(ClientError, RaftlogError):
                         self._report(sight)

@@ -107,4 +107,5 @@ def is_running(brokers: Brokers, name: str) -> bool:
         group = describe_group(brokers, job_topic(name))
         if group is not None and group.members:
             return True
-    return read_status(brokers, name).state in LIVE_STATES
+    status = read_status(brokers, name)
+    return status.state in LIVE_STATES or (status.state == "paused" and status.run.is_watched)

@@ -2,6 +2,7 @@
 
 The work has its own thread, so that the reports continue if it hangs. An instance whose work has
 ended, or has stopped at a possible loss, stays the active one. So no standby begins it again.
+A paused instance also stays the active one. A restart ends the process, and its parent starts it.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from raftlog.client.brokers import Brokers
@@ -22,7 +24,7 @@ from raftlog.errors import RaftlogError
 from raftlog.pipeline.bad_records import bad_tables_in
 from raftlog.pipeline.dismissals import Dismissals
 from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import WORKING_STATES, JobState, JobStatus, Run, with_problems
+from raftlog.pipeline.reports import JobState, JobStatus, Request, Run, with_problems
 from raftlog.pipeline.status import (
     REPORT_INTERVAL_S,
     StatusWriter,
@@ -30,13 +32,15 @@ from raftlog.pipeline.status import (
 from raftlog.pipeline.waits import WaitWatch
 
 from .failures import failure_of, user_of
-from .health import Health
+from .inbox import Inbox
 from .job_file import Job
+from .observed import Observed, gist_of
+from .paused import Paused
 from .redaction import Redaction, without_strings
 from .relay import Relay, Sight
 from .retries import Retries
 from .standby import SESSION_S, Election
-from .work import PossibleLoss, Stopped, Task, WorkReport
+from .work import Decisions, PossibleLoss, Stopped, Task, Work
 
 POLL_S: Final = 0.2
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
@@ -51,6 +55,10 @@ PROBLEMS_CHARS_MAX: Final = 60_000
 ORPHANED: Final = Problem(Cause.DEAD, detail="`raftlog jobs run` was killed")
 
 
+class Abandoned(ClientError):
+    """The work hangs, so only a new process can follow a request. This is not a crash."""
+
+
 def run_job(
     job: Job,
     task: Task,
@@ -62,42 +70,31 @@ def run_job(
     home: Session | None = None,
     is_orphan: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Run a job until `is_stopped` returns True.
+    """Run a job until `is_stopped` returns True, or a restart is requested.
 
     `crash` says how its last process has ended. It counts as failing for at least `probation_s`.
     `home` is the cluster of its runner, and `is_orphan` tells whether that runner was killed.
 
     Raises ClientError if the work does not stop when it must. The process must then end.
     """
-    probation_end_s = time.monotonic() + probation_s
+    if home is not None and _is_same_login(home, task.session):
+        home = None
     with ExitStack() as stack:
         brokers = stack.enter_context(Brokers(task.session))
         election = stack.enter_context(closing(Election(brokers, job.name, log)))
-        instance = _Instance(Reporter(job, brokers, election, log, task), brokers, election)
-        if home is not None and not _is_same_login(home, task.session):
+        inbox = stack.enter_context(closing(Inbox(job, task, home)))
+        instance = _Instance(job, task, brokers, election, inbox, log)
+        instance.crash = crash
+        instance.probation_end_s = time.monotonic() + probation_s
+        if home is not None:
             address = Redaction(job)(task.session.bootstrap_servers)
             stack.enter_context(closing(Relay(home, task, address, instance.look)))
 
         while not is_stopped():
             election.poll(POLL_S)
-            if not election.is_active:
-                continue
-            worker = _Worker(task, log, crash)
-            worker.probation_end_s = probation_end_s
-            reporter = Reporter(job, brokers, election, log, task)
-            instance.active = (worker, reporter)
-            while election.is_active and not is_stopped():
-                election.poll(POLL_S)
-                reporter.tick(worker)
-            if is_orphan() and not worker.has_finished:
-                worker.cause_of_death = ORPHANED
-            worker.stop()
-            if election.is_active:
-                reporter.write(worker)
-            else:
-                instance.active = None
-            crash = None
-        instance.note_end(ORPHANED if is_orphan() else None)
+            if not instance.step():
+                return
+        instance.end(is_orphan=is_orphan())
 
 
 def _is_same_login(one: Session, other: Session) -> bool:
@@ -105,72 +102,134 @@ def _is_same_login(one: Session, other: Session) -> bool:
 
 
 class _Instance:
-    """Tells the relay how this instance is doing, also before it could join its group."""
+    """Takes turns at waiting, working and pausing, as the election and the requests say."""
 
-    def __init__(self, reporter: Reporter, brokers: Brokers, election: Election) -> None:
-        self.active: tuple[Observed, Reporter] | None = None
-        self._reporter = reporter
+    def __init__(
+        self,
+        job: Job,
+        task: Task,
+        brokers: Brokers,
+        election: Election,
+        inbox: Inbox,
+        log: Callable[[str], None],
+    ) -> None:
+        self.crash: str | None = None
+        self.probation_end_s = 0.0
+        self._task = task
         self._brokers = brokers
         self._election = election
-        self._waiting = Observed()
+        self._inbox = inbox
+        self._log = log
+        self._new_reporter = partial(Reporter, job, brokers, election, log, task, inbox)
+        self._reporter = self._new_reporter()
+        self._turn = Observed()
+        self._is_active = False
 
-    def note_end(self, cause_of_death: Problem | None) -> None:
-        self._waiting.cause_of_death = cause_of_death
-        with self._waiting.lock:
-            self._waiting.health.note_end()
+    def step(self) -> bool:
+        """Begin the next turn if that is due, and report. Return False for a restart."""
+        if self._is_active != self._election.is_active:
+            self._turn.stop()
+            self._turn = Observed()
+            self._reporter = self._new_reporter()
+            self._is_active = self._election.is_active
+
+        is_current = self._inbox.is_current  # First, because another thread may read a pause.
+        request = self._inbox.newest
+        if request is not None and self._ends_turn(request):
+            is_for_turn = request.turn == self._turn.id
+            self._stop_on(request)
+            if is_for_turn and request.action == "restart":
+                return False
+            self._turn = self._turn_after(request, is_for_turn=is_for_turn)
+        elif self._is_active and not isinstance(self._turn, _Worker | Paused):
+            if is_current:
+                self._turn = self._worker(Decisions())
+            elif error := self._inbox.own.error:
+                failure = failure_of(error)
+                detail = f"can't read whether it is paused: {failure.detail}"
+                self._turn.note_failure(replace(failure, detail=detail))
+        if self._is_active:
+            self._reporter.tick(self._turn)
+        return True
+
+    def _ends_turn(self, request: Request) -> bool:
+        is_paused = isinstance(self._turn, Paused)
+        if request.action == "pause":
+            return not is_paused
+        return is_paused or request.turn == self._turn.id
+
+    def _stop_on(self, request: Request) -> None:
+        turn = self._turn
+        if not isinstance(turn, _Worker):
+            turn.stop()
+            return
+        self._log(f"{request.action} was requested")
+        if not self._reporter.is_failing:
+            self._reporter.write(turn)  # Answer first, because the stop may take long.
+        try:
+            turn.stop()
+        except ClientError as error:
+            raise Abandoned(str(error)) from None
+        if request.action == "pause" and not self._reporter.is_failing:
+            self._reporter.write(turn)  # The pause keeps the last positions and bad records.
+
+    def _turn_after(self, request: Request, *, is_for_turn: bool) -> Observed:
+        self.crash = None
+        turn = self._turn
+        if request.action == "pause":
+            last = self._reporter.status(turn) if isinstance(turn, _Worker) else None
+            return Paused(self._task, last)
+        if not (self._is_active and is_for_turn):
+            return Observed()
+        # Work may show a second question before it has stored the answer to the first.
+        ids = turn.decisions.accepted_ids.union(request.accepted_ids)
+        return self._worker(Decisions(ids, request.repairs))
+
+    def _worker(self, decisions: Decisions) -> _Worker:
+        worker = _Worker(self._task, self._log, self.crash, decisions)
+        worker.probation_end_s = self.probation_end_s
+        self.crash = None
+        return worker
+
+    def end(self, *, is_orphan: bool) -> None:
+        turn = self._turn
+        has_finished = turn.has_finished if isinstance(turn, _Worker) else isinstance(turn, Paused)
+        if is_orphan and not has_finished:
+            turn.cause_of_death = ORPHANED
+        turn.id = None
+        turn.stop()
+        if self._is_active:
+            self._reporter.write(turn)
 
     def look(self) -> Sight | None:
-        cluster_id = self._brokers.cluster_id
-        if (active := self.active) is not None:
-            worker, reporter = active
-            if not self._election.is_active or not (worker.has_begun or reporter.has_written):
+        """Tell the relay how this instance is doing, also before it could join its group."""
+        turn = self._turn
+        is_active = self._is_active
+        if is_active:
+            if not self._election.is_active or not (turn.has_begun or self._reporter.has_written):
                 return None
-            status = reporter.status(worker)
-            return Sight(status, cluster_id, is_active=True, is_cut_off=reporter.is_failing)
-        if (error := self._election.error) is None:
+        elif (error := self._election.error) is None:
             return None
-        with self._waiting.lock:
-            self._waiting.health.note_failure(failure_of(error), now_s=time.monotonic())
-        status = self._reporter.status(self._waiting)
-        return Sight(status, cluster_id, is_active=False, is_cut_off=True)
-
-
-class Observed:
-    """The health of the work, which one thread notes and another one reports."""
-
-    def __init__(self) -> None:
-        self.lock = threading.Lock()  # For `health`.
-        self.health = Health(now_s=time.monotonic())
-        # False until the work has reported or failed. There is nothing to say before that.
-        self.has_begun = False
-        self.cause_of_death: Problem | None = None  # Why it ends, unless that is on purpose.
-        # Progress does not clear the crash of the last process before the end of the probation.
-        self.crash: Problem | None = None
-        self.probation_end_s = 0.0
-
-    def look(self) -> tuple[JobState, str | None, WorkReport]:
-        """Return the state, the last error, and the report with the failure behind that state."""
-        now_s = time.monotonic()
-        with self.lock:
-            state, error = self.health.state(now_s=now_s)
-            report = self.health.report(now_s=now_s)
-        if (cause := self.cause_of_death) and state != "stopped":
-            return "dead", cause.detail, replace(report, failure=cause)
-        if self.crash and state in WORKING_STATES and now_s < self.probation_end_s:
-            return "retrying", self.crash.detail, replace(report, failure=self.crash)
-        return state, error, report if state == "retrying" else replace(report, failure=None)
-
-    def note(self, report: WorkReport) -> None:
-        with self.lock:
-            self.health.note_report(report, now_s=time.monotonic())
-        self.has_begun = True
+        elif not isinstance(turn, Paused):
+            turn.note_failure(failure_of(error))
+        status = self._reporter.status(turn)
+        status = replace(status, run=replace(status.run, checkpoint=self._inbox.home.checkpoint))
+        is_cut_off = not is_active or self._reporter.is_failing
+        return Sight(status, self._brokers.cluster_id, is_active, is_cut_off)
 
 
 class _Worker(Observed):
     """The thread that does the work, and starts it again after each failure."""
 
-    def __init__(self, task: Task, log: Callable[[str], None], crash: str | None) -> None:
+    def __init__(
+        self,
+        task: Task,
+        log: Callable[[str], None],
+        crash: str | None,
+        decisions: Decisions | None = None,
+    ) -> None:
         super().__init__()
+        self.decisions = decisions or Decisions()
         if crash is not None:
             self.has_begun = True
             self.crash = Problem(Cause.CRASHED, detail=crash)
@@ -200,15 +259,18 @@ class _Worker(Observed):
         self.has_begun = True
 
     def _note_failure(self, error: ClientError) -> None:
-        with self.lock:
-            self.health.note_failure(failure_of(error), now_s=time.monotonic())
-        self.has_begun = True
+        self.note_failure(failure_of(error))
+
+    def _open(self) -> AbstractContextManager[Work]:
+        if self._task.open_with is None or self.decisions == Decisions():
+            return self._task.open()
+        return self._task.open_with(self.decisions)
 
     def _attempt(self) -> bool:
         """Do the work once. It retries transient errors itself, so all others count as lasting."""
         started_s = time.monotonic()
         try:
-            with self._task.open() as work:
+            with self._open() as work:
                 work(self._must_stop.is_set, self.note)
         except PossibleLoss as error:
             with self.lock:
@@ -237,7 +299,9 @@ class Reporter:
         election: Election | None,
         log: Callable[[str], None],
         task: Task,
+        inbox: Inbox | None = None,
     ) -> None:
+        self._inbox = inbox
         self._task = task
         self._job = job
         self._election = election
@@ -270,21 +334,25 @@ class Reporter:
     def _write_if_due(self, worker: Observed) -> None:
         waited_s = time.monotonic() - self._written_s
         has_news = worker.has_begun and (
-            self._written is None or _gist(self.status(worker)) != _gist(self._written)
+            self._written is None or gist_of(self.status(worker)) != gist_of(self._written)
         )
         if waited_s >= (CHANGE_INTERVAL_S if has_news else REPORT_INTERVAL_S):
             self.write(worker)
 
     def write(self, worker: Observed) -> None:
         status = self.status(worker)
-        if status.run.bad_tables and not self.is_failing:
+        if status.run.bad_tables and not (self.is_failing or isinstance(worker, Paused)):
             self._read_dismissals(status)
             status = self.status(worker)
         self._written = status
         if self._election is not None:
             self._log_change(status)
         try:
-            self._store(status)
+            if isinstance(worker, Paused):
+                worker.recall(self._brokers, status.name)
+                self._writer.write(self.status(worker), keeps_links=True)
+            else:
+                self._store(status)
             self.is_failing = False
         except (ClientError, RaftlogError) as error:
             if not self.is_failing:
@@ -363,7 +431,20 @@ class Reporter:
                 dismissals_end=dismissals_end,
             ),
         )
-        return with_problems(status, self._public_problems([*failures, *problems], now_ms))
+        status = with_problems(status, self._public_problems([*failures, *problems], now_ms))
+        return self._with_answer(worker.completed(status), worker)
+
+    def _with_answer(self, status: JobStatus, turn: Observed) -> JobStatus:
+        if self._inbox is None or self._inbox.is_deaf:
+            return status
+        request = self._inbox.newest
+        run = replace(
+            status.run,
+            turn=turn.id,
+            heard_serial=request.serial if request else 0,
+            checkpoint=self._inbox.own.checkpoint,
+        )
+        return replace(status, run=run)
 
     def _public_problems(self, problems: Sequence[Problem], now_ms: int) -> Iterator[Problem]:
         """Yield the problems without secrets, each with the time of its first report."""
@@ -389,12 +470,3 @@ class Reporter:
 
 def _tables_of(status: JobStatus) -> list[str]:
     return list(dict.fromkeys(each.table for each in status.differences))
-
-
-def _gist(status: JobStatus) -> tuple[JobState, bool, set[tuple[Cause, str]]]:
-    """Return what is worth an early report: the state, whether the lag is known, the problems."""
-    return (
-        status.state,
-        status.lag_s is None,
-        {(each.code, each.subject) for each in status.problems},
-    )

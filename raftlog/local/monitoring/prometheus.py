@@ -116,7 +116,7 @@ can't read the status of jobs."}
 Run raftlog doctor."}
       - alert: JobFails
         expr: max by (name) (raftlog_job_state{state!="running",state!="ended",\
-state!="stopped"}) > 0
+state!="stopped",state!="paused"}) > 0
         for: 5m
         annotations: {summary: "The job {{ $labels.name }} is dead, stuck or retrying, or has \
 a table that differs. Run raftlog doctor."}

@@ -15,12 +15,15 @@ from confluent_kafka import Consumer, Producer
 from playwright.sync_api import Page, expect, sync_playwright
 from raftlog_cli.commands.console import listening
 
+from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.page import path_part
 from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
 from raftlog.testing import Cluster
 from tests.browser import CHROMIUM, QUIET, needs_chromium
+from tests.jobs.test_job_runner import in_state
+from tests.jobs.test_requests import Copy
 
 TIMEOUT_MS: Final = 60_000
 MARKUP: Final = "<img src=x onerror=document.title='broken'>"
@@ -193,3 +196,23 @@ def test_transactions_fit_a_phone(cluster: Cluster, page: Page) -> None:
     )
     assert too_wide == []
     producer.abort_transaction()
+
+
+def test_a_stopped_job_is_found_and_continued(cluster: Cluster, page: Page) -> None:
+    expect.set_options(timeout=TIMEOUT_MS)
+    copy = Copy("lake", "monday")
+    session = Session(cluster.bootstrap_servers, timeout_s=30)
+    with Brokers(session) as brokers, copy.running(session):
+        in_state(brokers, "lake", "stopped")
+        page.goto("/jobs")
+        page.get_by_role("link", name="job lake").click()
+        page.get_by_role("link", name="Accept the loss").click()
+        expect(page.locator("#job form")).to_contain_text("monday is lost")
+        assert copy.losses == ["monday"]
+        for button, state in (
+            ("Accept and continue", "running"),
+            ("Pause", "paused"),
+            ("Resume", "running"),
+        ):
+            page.get_by_role("button", name=button).click()
+            expect(page.get_by_role("status")).to_have_text(f"job lake is {state}")

@@ -74,6 +74,17 @@ def codes(job: JobStatus) -> list[Cause]:
 # --- the verdict ---
 
 
+@pytest.mark.parametrize(("left_s", "causes"), [(86_400, []), (600, [Cause.RETENTION_NEAR])])
+def test_a_pause_is_no_problem_until_retention_is_near(left_s: int, causes: list[Cause]) -> None:
+    run = Run(paused_ms=NOW_MS - 3600_000, cluster="centre")
+    value = encode(
+        report(kind="mirror", state="paused", links=(), retention_left_s=left_s, run=run)
+    )
+    assert json.loads(value)["state"] == "ended"  # Earlier releases skip an unknown state.
+    job = judged(decode("edge", Record(0, NOW_MS, KEY, value)))
+    assert (job.state, codes(job)) == ("paused", causes)
+
+
 @pytest.mark.parametrize(
     ("run", "backlog", "health", "causes"),
     [

@@ -1,0 +1,95 @@
+"""`raftlog jobs pause`, `resume` and `restart`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from raftlog.client.brokers import Brokers
+from raftlog.pipeline.owners import Pipeline
+from raftlog.pipeline.questions import details_of
+from raftlog.pipeline.reports import JobStatus, with_variable_names
+from raftlog.text.display import printable
+
+from ...command import CommandSession, command
+from ...exits import EXIT_FAILED, EXIT_OK
+from ...options import YesOption
+from ...terminal.output import confirm, print_json, print_text, print_warning
+from .command import app
+from .display import job_document, print_findings
+
+NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of the job.")]
+
+
+@command(app, "pause", "jobs pause lake")
+def pause(session: CommandSession, name: NameArgument) -> int:
+    """Pause a job until it is resumed.
+
+    The pause outlasts restarts, and holds for standbys. The job keeps its position.
+    """
+    from raftlog.pipeline.control import JobControl
+
+    with Brokers(session) as brokers:
+        return _show(session, brokers, JobControl(brokers, name).pause())
+
+
+@command(app, "resume", "jobs resume lake")
+def resume(
+    session: CommandSession,
+    name: NameArgument,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Accept the loss that the job shows now.")
+    ] = False,
+    accept_change: Annotated[
+        bool, typer.Option("--accept-change", help="Accept the change that the job shows now.")
+    ] = False,
+    repair: Annotated[
+        bool, typer.Option("--repair", help="Let a sink try its bad records again, once.")
+    ] = False,
+    yes: YesOption = False,
+) -> int:
+    """Continue a job that is paused or has stopped.
+
+    It prints a loss or a change before it accepts that, and never accepts a later one. The exit
+    status is 1 if the job stops again or fails.
+    """
+    from raftlog.pipeline.control import JobControl, ids_to_accept
+
+    with Brokers(session) as brokers:
+        control = JobControl(brokers, name)
+        if ids := ids_to_accept(control.job, loss=accept_loss, change=accept_change):
+            say = print_warning if session.as_json else print_text
+            for detail in details_of(control.job.problems, ids):
+                say(f"to accept: {printable(with_variable_names(control.job, detail))}")
+            confirm(f"Accept this, and continue job {name}?", yes=yes)
+            control = JobControl(brokers, name)  # The user may have thought for long.
+        return _show(session, brokers, control.resume(ids, repair=repair), repair=repair)
+
+
+@command(app, "restart", "jobs restart lake")
+def restart(session: CommandSession, name: NameArgument) -> int:
+    """Start a job in a new process, also if it hangs, has stopped or has ended.
+
+    It continues at its position, and accepts no loss. The exit status is 1 if it stops or fails.
+    """
+    from raftlog.pipeline.control import JobControl
+
+    with Brokers(session) as brokers:
+        return _show(session, brokers, JobControl(brokers, name).restart())
+
+
+def _show(
+    session: CommandSession, brokers: Brokers, job: JobStatus, *, repair: bool = False
+) -> int:
+    from raftlog.doctor.job_description import problems_of
+    from raftlog.pipeline.control import has_failed, outcome_of
+
+    problems = problems_of(Pipeline(brokers), job)
+    if session.as_json:
+        repaired = {"repaired_count": job.run.repaired_count} if repair else {}
+        print_json(job_document(job, problems) | repaired)
+    else:
+        print_text(outcome_of(job, repair=repair))
+        print_findings(problems)
+    return EXIT_FAILED if has_failed(job) else EXIT_OK
