@@ -196,7 +196,7 @@ def mirror(
     )
 
 
-def _measure(source: Session, options: MirrorOptions, complete_ms: int | None) -> WorkReport:
+def _measure(source: Session, options: MirrorOptions, complete_ms: int) -> WorkReport:
     from raftlog.jobs.mirror.paused import measure_source
 
     return measure_source(source, options, complete_ms)

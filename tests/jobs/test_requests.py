@@ -13,7 +13,7 @@ import pytest
 
 from raftlog import Admin
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument, NotFound
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import MirrorOptions
 from raftlog.jobs.mirror.paused import measure_source
@@ -64,6 +64,11 @@ class Copy:
         self.process_count = 0
         self.wal_bytes = 0
         self.hangs = False
+        self.measured_ms: set[int] = set()
+
+    def measure(self, complete_ms: int) -> WorkReport:
+        self.measured_ms.add(complete_ms)
+        return WorkReport(retained_wal_bytes=self.wal_bytes)
 
     def work(self, decided: Decisions, is_stopped: Callable[[], bool], report: OnReport) -> None:
         self.attempts.append(decided)
@@ -84,7 +89,7 @@ class Copy:
             open=lambda: nullcontext(partial(self.work, Decisions())),
             open_with=lambda decided: nullcontext(partial(self.work, decided)),
             check=list,
-            measure=lambda _complete_ms: WorkReport(retained_wal_bytes=self.wal_bytes),
+            measure=self.measure,
         )
 
         def run(is_stopped: Callable[[], bool], log: Callable[[str], None]) -> None:
@@ -174,9 +179,12 @@ def test_an_offline_edge_pauses_its_mirror_and_tells_the_centre_later(
     brokers: Brokers, admin: Admin
 ) -> None:
     copy = Copy("edge", kind="mirror")
+    run = Run(file="/jobs.toml", cluster="centre", complete_ms=7)
+    StatusWriter(brokers).write(replace(ENDED, name="edge", kind="mirror", run=run))
     with copy.running(Session(f"127.0.0.1:{free_ports(1)[0]}", timeout_s=0.1), brokers.session):
         in_state(brokers, "edge", "retrying")
         assert admin.pause_job("edge").state == "paused"
+        eventually(lambda: 7 in copy.measured_ms)
     with (
         Cluster(1) as centre,
         Brokers(Session(centre.bootstrap_servers, timeout_s=30)) as there,
@@ -242,3 +250,19 @@ def test_the_source_of_a_paused_mirror_is_measured(brokers: Brokers, admin: Admi
     found = measure_source(brokers.session, MirrorOptions(patterns=("readings",)), an_hour_ago_ms)
     assert 3000 < found.retention_left_s <= 3600
     assert [each.code for each in found.problems] == [Cause.SOURCE_EXPIRES]
+
+
+def test_a_reader_may_not_ask_and_a_job_need_not_read() -> None:
+    settings = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+    }
+    with Cluster(1, settings=settings) as cluster, Admin(cluster.bootstrap_servers) as admin:
+        for right in ("read", "write"):
+            admin.create_topic(f"_jobs.{right}")
+            admin.create_acls("ANONYMOUS", operations=right, topics=f"_jobs.{right}")
+        with pytest.raises(NotAuthorized, match="lacks Write"):
+            admin.pause_job("read")
+        copy = Copy("write")
+        with copy.running(Session(cluster.bootstrap_servers, timeout_s=30)):
+            eventually(lambda: "running" in copy.log)

@@ -19,10 +19,8 @@ from .reporting import limits_ms_of, shortest_retentions
 from .source import SourceTopic, describe_topics
 
 
-def measure_source(session: Session, options: MirrorOptions, complete_ms: int | None) -> WorkReport:
+def measure_source(session: Session, options: MirrorOptions, complete_ms: int) -> WorkReport:
     """The mirror has copied all that the source had at `complete_ms`. Raises ClientError."""
-    if complete_ms is None:
-        raise ClientError("the mirror has not reported its lag")
     with Brokers(session) as brokers:
         topics = []
         for found in describe_topics(brokers, options.matches).values():

@@ -18,7 +18,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
-from raftlog.pipeline.reports import Checkpoint, Request
+from raftlog.pipeline.reports import Checkpoint, JobStatus, Request
 from raftlog.pipeline.requests import Requests, newest_of
 from raftlog.pipeline.status import job_topic, stored_status
 from raftlog.protocol.acls import Operation
@@ -52,6 +52,8 @@ class Inbox:
     def __init__(self, job: Job, task: Task, home: Session | None) -> None:
         self.own = Feed()
         self.home = Feed()
+        # The copy of its report at home. It is all that a job knows if it starts without a link.
+        self.home_report: JobStatus | None = None
         self._job = job
         self._task = task
         self._is_closed = threading.Event()
@@ -130,4 +132,6 @@ class Inbox:
         is_same_file = last.run.file == self._job.file
         if last.run.cluster is None:
             return is_same_file and last.host == socket.gethostname()
-        return is_same_file or last.run.work_id == self._task.work_id
+        is_own = is_same_file or last.run.work_id == self._task.work_id
+        self.home_report = last if is_own else None
+        return is_own

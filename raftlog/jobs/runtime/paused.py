@@ -24,7 +24,7 @@ MEASURED_S_MAX: Final = 120.0  # A source that has not answered for this long is
 
 
 class Paused(Observed):
-    """`last` is the last report of this process, if it has worked."""
+    """`last` is the last report that is known without asking the job's cluster."""
 
     def __init__(self, task: Task, last: JobStatus | None) -> None:
         super().__init__()
@@ -32,7 +32,7 @@ class Paused(Observed):
         self._task = task
         self._last = last
         self._last_s = time.monotonic()
-        self._paused_ms = int(time.time() * 1000)
+        self._paused_ms = (last.run.paused_ms if last else None) or int(time.time() * 1000)
         self._is_recalled = False
         self._measured: WorkReport | None = None
         self._measured_s = time.monotonic()
@@ -62,11 +62,15 @@ class Paused(Observed):
 
     def _measure(self) -> None:
         while self._task.measure is not None and not self._must_stop.is_set():
-            complete_ms = self._last.run.complete_ms if self._last else None
             with suppress(ClientError, RaftlogError, OSError):
-                self._measured = self._task.measure(complete_ms)
+                self._measured = self._task.measure(self._complete_ms())
                 self._measured_s = time.monotonic()
             self._must_stop.wait(MEASURE_INTERVAL_S)
+
+    def _complete_ms(self) -> int:
+        """Return since when records may wait. Without a known lag, only the pause counts."""
+        last = self._last
+        return (last.run.complete_ms if last else None) or self._paused_ms
 
     def completed(self, status: JobStatus) -> JobStatus:
         status = replace(status, state="paused", run=replace(status.run, paused_ms=self._paused_ms))
@@ -81,10 +85,13 @@ class Paused(Observed):
         status = replace(status, run=replace(status.run, is_watched=is_watched))
         if (found := self._measured) is None:
             return status
+        left_s = _counted_down(found.retention_left_s, age_s)
+        if status.run.complete_ms is None and left_s and status.retention_left_s is not None:
+            left_s = min(left_s, status.retention_left_s)  # It may have lagged before the pause.
         status = replace(
             status,
             retained_wal_bytes=found.retained_wal_bytes,
-            retention_left_s=_counted_down(found.retention_left_s, age_s),
+            retention_left_s=left_s,
             run=replace(status.run, retentions_ms=found.retentions_ms),
         )
         return with_problems(status, found.problems)

@@ -94,6 +94,8 @@ class Relay:
         last = stored_status(brokers, status.name)
         if last is not None and not _may_replace(last, sight, is_at_home=is_at_home):
             return
+        if last is not None and status.run.complete_ms is None:
+            status = replace(status, run=replace(status.run, complete_ms=last.run.complete_ms))
         if is_at_home:
             self._writer.write(status)
         elif sight.cluster_id is None and last is not None and last.links:

@@ -177,7 +177,11 @@ class _Instance:
         self.crash = None
         turn = self._turn
         if request.action == "pause":
-            last = self._reporter.status(turn) if isinstance(turn, _Worker) else None
+            last = (
+                self._reporter.status(turn)
+                if isinstance(turn, _Worker)
+                else self._inbox.home_report
+            )
             return Paused(self._task, last)
         if not (self._is_active and is_for_turn):
             return Observed()

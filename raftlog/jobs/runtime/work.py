@@ -143,7 +143,7 @@ class Task:
     query: str | None = None
     interval_s: float = 0  # For how long it may hold records back before it commits them.
     # Measures a source outside the cluster during a pause. It takes the `complete_ms` of `Run`.
-    measure: Callable[[int | None], WorkReport] | None = None
+    measure: Callable[[int], WorkReport] | None = None
     # False for a capture. It has delivered all changes, and the sinks after it must still run.
     fails_if_different: bool = True
     # Like `open`, for an attempt after a decision. Work that needs no decisions lacks it.
