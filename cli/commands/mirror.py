@@ -21,7 +21,14 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
-from raftlog.jobs.runtime.work import MissingSource, OnReport, OtherSource, Task, work_id_of
+from raftlog.jobs.runtime.work import (
+    MissingSource,
+    OnReport,
+    OtherSource,
+    Task,
+    WorkReport,
+    work_id_of,
+)
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -193,7 +200,14 @@ def mirror(
         targets=tuple(map(options.target_name, topics)),
         shares_target=into is not None,
         source=OtherSource(source_session, options.matches),
+        measure=partial(_measure, source_session, options),
     )
+
+
+def _measure(source: Session, options: MirrorOptions, complete_ms: int) -> WorkReport:
+    from raftlog.jobs.mirror.paused import measure_source
+
+    return measure_source(source, options, complete_ms)
 
 
 def _work_id(source: str, options: MirrorOptions) -> str:

@@ -3,6 +3,7 @@
 command.py      the subcommands that list, describe, run and check jobs, and `jobs snapshot`
 bad_records.py  `jobs dismiss-bad-records`
 check.py        checks one job for `jobs check`
+control.py      `jobs pause`, `resume` and `restart`
 display.py      prints jobs and their findings
 reload.py       `jobs reload`
 remove.py       `jobs remove`
