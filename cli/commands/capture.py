@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Annotated, Final, cast, get_args
 
@@ -20,7 +21,7 @@ from raftlog.jobs.capture.options import (
     qualified,
 )
 from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import OnReport, Task, work_id_of
+from raftlog.jobs.runtime.work import Decisions, OnReport, Task, Work, work_id_of
 from raftlog.records.captured.values import Format
 from raftlog.text.display import counted
 from raftlog.text.passwords import without_login
@@ -146,11 +147,16 @@ def capture(
             raise InvalidArgument(f"{table} is both named and excluded")
     if print_set_up:
         return partial(_print_set_up, session, options)
-    work = partial(_copy, session, options)
+
+    def open_with(decisions: Decisions) -> nullcontext[Work]:
+        decided = replace(options, decisions=decisions)
+        return nullcontext(partial(_copy, session, decided))
+
     check = partial(_check, session, options)
     return Task(
         session,
-        open=lambda: nullcontext(work),
+        open=lambda: open_with(Decisions()),
+        open_with=open_with,
         check=check,
         name=options.name,
         work_id=work_id_of(without_login(url), options.name),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -21,7 +22,7 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
-from raftlog.jobs.runtime.work import OnReport, OtherSource, Task, work_id_of
+from raftlog.jobs.runtime.work import Decisions, OnReport, OtherSource, Task, Work, work_id_of
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
@@ -181,11 +182,16 @@ def mirror(
     source_session = _session_of(source, source_config, "--from", session)
     if is_promotion:
         return partial(_promote, session, source_session, target_session, options)
-    work = partial(_copy, session, source_session, target_session, options)
+
+    def open_with(decisions: Decisions) -> nullcontext[Work]:
+        decided = replace(options, decisions=decisions)
+        return nullcontext(partial(_copy, session, source_session, target_session, decided))
+
     check = partial(_check, source_session, target_session, options)
     return Task(
         target_session,
-        open=lambda: nullcontext(work),
+        open=lambda: open_with(Decisions()),
+        open_with=open_with,
         check=check,
         origin=source_session.bootstrap_servers,
         default_name=f"mirror-{options.target_name(min(topics))}".rstrip("*.-_"),

@@ -128,7 +128,10 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         "broker's clock is wrong.",
     ),
     Cause.POSSIBLE_LOSS: _problem(
-        Form.STATE, "Continuing could lose or repeat records, so it waits for your decision."
+        Form.STATE,
+        "Continuing could lose or repeat records, so it waits for your decision.",
+        "loss",
+        "change",
     ),
     Cause.STUCK: _problem(Form.STATE, "It lags and makes no progress."),
     Cause.ERROR: _warning(Form.FAILURE, "Its work has failed."),
@@ -139,7 +142,7 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         Form.FAILURE, "A server does not answer. Start it, or repair the link to it."
     ),
     Cause.LOGIN_REFUSED: _warning(
-        Form.FAILURE, "A password or a certificate was refused. Correct it, and restart the job."
+        Form.FAILURE, "A password or a certificate was refused. Correct it."
     ),
     Cause.RIGHT_MISSING: _warning(
         Form.FAILURE, "Its user lacks a right. Grant it.", "resource", "topic", "schema", "table"

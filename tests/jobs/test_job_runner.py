@@ -14,7 +14,7 @@ from raftlog.client.errors import ClientError
 from raftlog.jobs.runtime import health, runner
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.rights import reporting_problems
-from raftlog.jobs.runtime.work import OnReport, PossibleLoss, Task, Work, WorkReport
+from raftlog.jobs.runtime.work import Obstacle, OnReport, PossibleLoss, Task, Work, WorkReport
 from raftlog.pipeline.reports import JobStatus
 from raftlog.pipeline.status import read_status
 from raftlog.testing import Cluster
@@ -73,6 +73,14 @@ def test_failures_are_retried_and_reported_without_secrets(brokers: Brokers) -> 
         errors.clear()
         assert in_state(brokers, "failing", "running").lag_records == 0
     assert read_status(brokers, "failing").state == "ended"
+
+
+def test_work_that_can_lose_nothing_is_retried(brokers: Brokers) -> None:
+    def blocked(is_stopped: Callable[[], bool], report: OnReport) -> None:
+        raise Obstacle("too little memory")
+
+    with instance(brokers, "blocked", blocked):
+        assert in_state(brokers, "blocked", "retrying").last_error == "too little memory"
 
 
 def test_a_standby_waits_at_a_loss_and_takes_over_at_the_end(brokers: Brokers) -> None:

@@ -132,6 +132,7 @@ def test_a_sink_stops_at_a_loss_and_is_removed(cluster: Cluster, tmp_path: Path)
         eventually(lambda: status_of("lossy").get("state") == "stopped")
         assert not status_of("lossy-table")
         assert "offsets 1 to 1 were deleted" in run_here("jobs")[0]
+        assert "$ raftlog jobs resume lossy --accept-loss" in run_here("doctor", status=1)[0]
         assert "still runs" in run_here("jobs", "remove", "lossy", status=1)[1]
     assert status_of("lossy")["state"] == "stopped"
     run_here("jobs", "remove", "lossy")

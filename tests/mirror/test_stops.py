@@ -12,6 +12,7 @@ from raftlog.jobs.mirror import mirror as mirror_module
 from raftlog.jobs.mirror import same_offsets
 from raftlog.jobs.mirror.same_offsets import SameOffsets
 from raftlog.testing import Cluster
+from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
 
 pytestmark = pytest.mark.long
@@ -66,6 +67,28 @@ def test_new_offsets_repeat_rather_than_skip(pair, topic, tmp_path, monkeypatch,
     new = [f"new{number}" for number in range(new_count)]
     assert values(pair.target, topic) == ["old1", "lost0", "lost1", "old1", *new]
     assert values(pair.target, topic, 1) == ["intact0"]
+
+
+def test_one_request_accepts_one_restore_of_all_partitions(pair, topic, tmp_path) -> None:
+    with Cluster(1, PATIENT) as source:
+        servers = source.bootstrap_servers
+        job = Attempts(pair.target, mirror=topic, into=topic, to=pair.target, **{"from": servers})
+
+        def fill(value: str) -> None:
+            for partition in (0, 1):
+                send(servers, topic, 1, value=value, partition=partition)
+
+        create(servers, topic, 2)
+        copy_directory(source, tmp_path)
+        fill("a")
+        shown = [job.run()]
+        for value in "bc":
+            put_back(source, tmp_path)
+            fill(value)
+            shown.append(job.run(*shown))
+            assert "repeat records" in shown[-1].losses[0]
+            assert not job.run(*shown).losses
+    assert values(pair.target, topic, 0) == values(pair.target, topic, 1) == ["a0", "b0", "c0"]
 
 
 @pytest.mark.parametrize("is_merged", [False, True], ids=["same offsets", "new offsets"])

@@ -19,6 +19,7 @@ from raftlog.jobs.capture import events
 from raftlog.jobs.capture.stream import Stream
 from raftlog.jobs.capture.writer import Writer
 from raftlog.testing import Cluster
+from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
 
 from .captures import Pipeline
@@ -133,6 +134,25 @@ def test_deleted_topics(pipeline: Pipeline, topics: list[str], reason: str) -> N
 
 
 @pytest.mark.long
+def test_a_request_accepts_only_the_loss_that_was_shown(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS, "CREATE TABLE other (id int PRIMARY KEY)")
+    job = Attempts(pipeline.servers, capture=database.url, tables="o*")
+    shown = [job.run()]
+    for _ in range(2):
+        database.run("DROP PUBLICATION raftlog_copy", UPDATE)
+        shown.append(job.run(*shown))
+        assert "`raftlog jobs resume copy --accept-loss`" in shown[-1].losses[0]
+        database.run(UPDATE)
+        assert not job.run(*shown).losses
+        assert pipeline.is_equal("orders")
+    job.keys["tables"] = "orders"
+    omitting = job.run(*shown)
+    assert "also follows public.other" in omitting.losses[0]
+    assert not job.run(omitting).losses
+    pipeline.command("topics", "delete", "_capture.copy", "--yes")  # The next case has this name.
+
+
 def test_a_new_owner_of_the_publication_hides_no_later_change(pipeline: Pipeline) -> None:
     database = pipeline.database
     alter = f"ALTER PUBLICATION raftlog_{database.name}"

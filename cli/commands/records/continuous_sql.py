@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Final
 from zoneinfo import available_timezones
 
@@ -59,6 +60,7 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
     return Task(
         session,
         open=lambda: _opened(session, options, form),
+        open_with=lambda decisions: _opened(session, replace(options, decisions=decisions), form),
         check=lambda: _check(session, options),
         query=options.text,
         default_name=options.target,

@@ -6,8 +6,8 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
-from dataclasses import astuple
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import astuple, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -18,7 +18,7 @@ from raftlog.admin.connected import connect
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import Destination, OnReport, Task, Work, work_id_of
+from raftlog.jobs.runtime.work import Decisions, Destination, OnReport, Task, Work, work_id_of
 from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.jobs.sink.destinations import Tables, job_name_of, matching, published
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
@@ -191,9 +191,16 @@ def sink(
         )
 
     opened = _opened if pattern is None else _opened_pattern
+
+    def open_with(decisions: Decisions) -> AbstractContextManager[Work]:
+        return opened(
+            session, destination, lambda topic: replace(options_of(topic), decisions=decisions)
+        )
+
     return Task(
         session,
         open=lambda: opened(session, destination, options_of),
+        open_with=open_with,
         check=lambda: _check(session, destination, options_of),
         name=name,
         default_name=_table_name_of(destination),
@@ -266,6 +273,7 @@ def _opened_pattern(
             until_end=options.until_end,
             on_end=partial(_print_end, repairs=options.repairs),
             warn=_warn,
+            repairs=options.decisions.repairs,
         )
         is_complete = copier.run(is_stopped, report)
         return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
@@ -288,7 +296,7 @@ def _new_sink(
     def print_commit(commit: Committed) -> None:
         places = (store.place, copier.output.errors.place)
         with _PRINTING:
-            _print_commit(commit, *places, upserts=options.upserts, json_fields=json_fields)
+            _print_commit(commit, *places, options=options, json_fields=json_fields)
 
     copier = Sink(client, topic, store, options, report=print_commit, warn=_warn)
     return copier
@@ -324,9 +332,10 @@ def _print_commit(
     place: str,
     errors_place: str,
     *,
-    upserts: bool,
+    options: Options,
     json_fields: Mapping[str, str] | None,
 ) -> None:
+    upserts = options.upserts
     if json_fields is not None:
         print_json(
             {
@@ -358,10 +367,10 @@ def _print_commit(
     if commit.has_many_errors:
         share = f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad"
         missing = "" if upserts else f", and are missing in {place}"
-        print_error(
-            f"warning: {share}{missing}; "
-            "if a type is wrong, add them with --types COLUMN=TYPE --repair"
-        )
+        way = "--types COLUMN=TYPE --repair"
+        if options.decisions.job:
+            way = f"`types` in the job's file, `raftlog jobs reload` and {options.way_to('repair')}"
+        print_error(f"warning: {share}{missing}; if a type is wrong, add them with {way}")
 
 
 def _print_reasons(reasons: Sequence[Reason]) -> None:

@@ -13,6 +13,7 @@ from raftlog.ids import SQL_ERRORS_SUFFIX
 from raftlog.pipeline.gaps import gaps_topic
 from raftlog.pipeline.links import Link
 from raftlog.pipeline.problems import Cause, Problem, explains_state
+from raftlog.pipeline.questions import ids_in
 from raftlog.pipeline.reports import LIVE_STATES, JobStatus
 from raftlog.records.captured.erasure import has_retention
 from raftlog.text.shell import shell_command, with_options
@@ -52,8 +53,10 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
     match problem.code:
         case Cause.WRONG_CLOCK:
             yield Fix("raftlog jobs", "after correcting the clock: shows its state")
+        case Cause.POSSIBLE_LOSS if job.run.file:
+            yield from _stop_fixes(job, problem)
         case Cause.POSSIBLE_LOSS:
-            # The cluster does not know the job's options, so there is no command to copy.
+            # The cluster does not know a plain command's options, so there is no command to copy.
             when = "has the steps; to accept a loss, run the job's command once with --accept-loss"
             yield Fix("raftlog docs run-jobs", when)
         case Cause.BAD_RECORDS:
@@ -85,6 +88,33 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
         case _ if job.run.file:
             when = f"on {job.host}: tests its keys, addresses and rights"
             yield Fix(_jobs("check", job.run.file), when)
+            if job.kind == "sql" and problem.code is Cause.ERROR:
+                yield _reload_fix(job)
+
+
+def _stop_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    # A problem without a subject may only sum up the others.
+    shown = [problem] if problem.subject else job.problems
+    options = []
+    if ids_in(shown, "loss"):
+        options.append("--accept-loss")
+    if ids_in(shown, "change"):
+        options.append("--accept-change")
+    if options:
+        yield Fix(_request(job, "resume", *options), "accepts what it shows now, and nothing later")
+    yield Fix(_request(job, "restart"), "if you have removed the cause: checks again")
+    if not options:
+        yield _reload_fix(job)
+
+
+def _reload_fix(job: JobStatus) -> Fix:
+    assert job.run.file is not None
+    return Fix(_jobs("reload", job.run.file), f"on {job.host}, if you have changed its file")
+
+
+def _request(job: JobStatus, verb: str, *options: str) -> str:
+    cluster = ("-b", job.run.cluster) if job.run.cluster else ()
+    return shell_command("raftlog", "jobs", verb, *with_options([job.name], *options, *cluster))
 
 
 def _bad_record_fixes(job: JobStatus, table: str) -> Iterator[Fix]:
@@ -106,7 +136,10 @@ def _bad_record_fixes(job: JobStatus, table: str) -> Iterator[Fix]:
 
 
 def _repair_fixes(job: JobStatus, table: str) -> Iterator[Fix]:
-    """Yield the command for a local table. Other places may need a secret, which no report has."""
+    """A plain command gets one only for a local table. Other places may need a secret."""
+    if job.run.file and job.state in LIVE_STATES:
+        yield Fix(_request(job, "resume", "--repair"), "when the cause is fixed: retries them")
+        return
     mode = next((each.repair_mode for each in job.run.bad_tables if each.subject == table), None)
     to = job.destination
     if mode is None or to is None or job.target:

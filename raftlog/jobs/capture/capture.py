@@ -83,9 +83,7 @@ class Capture:
                 encodings = stack.enter_context(closing(self._encodings()))
                 attempt = Attempt(options, brokers, database, encodings, self._starter, progress)
                 stack.enter_context(closing(attempt)).run()
-        except Loss as loss:
-            if not options.accepts_loss:
-                raise
+        except Loss as loss:  # `announcing_loss` has replaced those that are not accepted.
             self._say(f"accepting a loss: {loss.problem}")
             self._starter.accepted.append(loss)
             pause(LOSS_PAUSE_S, progress.is_stopped)

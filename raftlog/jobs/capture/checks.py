@@ -24,6 +24,7 @@ from .catalog import table_names
 from .connections import USE_NO_POOLER, database_errors
 from .continuity import check_slot, unknown_slot
 from .database import Database, Server, Survey
+from .losses import Loss
 from .options import CaptureOptions, matches, truncation_topic
 from .requirements import VERSION_MIN, Requirements, server_problems
 from .state import State, state_partition
@@ -40,10 +41,13 @@ def check_capture(session: Session, options: CaptureOptions) -> list[str]:
         problems += _writer_problems(options, brokers)
         # The slot's LSN is not compared, because a running capture moves it.
         slot = database.slot()
-        if slot is None or slot.is_lost:
-            check_slot(options.slot, slot, state.position)
-        elif state.identity is None:
-            raise unknown_slot(options.slot, options.name)
+        try:
+            if slot is None or slot.is_lost:
+                check_slot(options.slot, slot, state.position)
+            elif state.identity is None:
+                raise unknown_slot(options.slot, slot, options.name)
+        except Loss as loss:
+            raise loss.stop(options) from None
         return problems
 
 

@@ -6,10 +6,9 @@ PostgreSQL does not check that. It begins wherever its slot is, and skips the re
 from __future__ import annotations
 
 from raftlog.ids import CAPTURE_TOPIC_PREFIX
-from raftlog.jobs.runtime.work import PossibleLoss
 
 from .database import History, Publication, Slot
-from .losses import Loss
+from .losses import InvalidSlot, Loss
 from .pgoutput import lsn_text
 from .state import Identity, Position
 
@@ -21,34 +20,42 @@ def check_history(identity: Identity, position: Position, history: History) -> N
     if history.system_id != identity.system_id:
         raise Loss(
             f"this is not the server that was captured from {identity.address}: it is another one, "
-            "or it was upgraded or created again. For a second server, use another --prefix"
+            "or it was upgraded or created again. For a second server, use another --prefix",
+            facts=("server", history.system_id),
         )
     known_count = len(identity.timelines)
     if history.timelines[:known_count] != identity.timelines:
-        raise Loss("the database is not on the timeline that was captured, nor on a later one")
+        raise Loss(
+            "the database is not on the timeline that was captured, nor on a later one",
+            facts=("timeline", history.timelines),
+        )
     newly_ended = history.timelines[known_count:]
     end_lsn = newly_ended[0][1] if newly_ended else history.end_lsn
     if position.lsn > end_lsn:
         raise Loss(
             f"the database has failed over or was restored, and has lost the WAL from "
-            f"{lsn_text(end_lsn)} to {lsn_text(position.lsn)}, which was captured"
+            f"{lsn_text(end_lsn)} to {lsn_text(position.lsn)}, which was captured",
+            facts=("WAL", position.lsn, history.timelines),
         )
 
 
 def check_slot(name: str, slot: Slot | None, position: Position) -> None:
-    """Raise PossibleLoss unless the slot has all changes after the position."""
+    """Raise Loss unless the slot has all changes after the position."""
+    no_slot = ("slot", position.lsn)  # Dropping an invalidated slot is no further loss.
     if slot is not None and slot.is_lost:
-        raise PossibleLoss(
+        raise InvalidSlot(
             f"PostgreSQL has invalidated the slot {name}, probably because it retained more than "
             "max_slot_wal_keep_size, so changes are lost. To copy all tables again, run "
-            f"SELECT pg_drop_replication_slot('{name}'); and start the capture with --accept-loss"
+            f"SELECT pg_drop_replication_slot('{name}');",
+            facts=no_slot,
         )
     if not position.lsn:
         return
     if slot is None:
         raise Loss(
             f"the database has no slot {name}, so the changes since {lsn_text(position.lsn)} are "
-            "lost: it was dropped, or a failover or a restore has not kept it"
+            "lost: it was dropped, or a failover or a restore has not kept it",
+            facts=no_slot,
         )
     if slot.confirmed_lsn > position.lsn:
         raise Loss(
@@ -58,12 +65,13 @@ def check_slot(name: str, slot: Slot | None, position: Position) -> None:
         )
 
 
-def unknown_slot(name: str, capture: str) -> Loss:
+def unknown_slot(name: str, slot: Slot, capture: str) -> Loss:
     return Loss(
         f"the database has the slot {name}, but this cluster has no capture {capture}: it has "
         "lost its data, or the slot belongs to another cluster. If the capture moves from there, "
         f"delete the empty topic {CAPTURE_TOPIC_PREFIX}{capture} here, and mirror and promote it. "
-        "For a second capture, use another --name"
+        "For a second capture, use another --name",
+        facts=("unknown slot", slot.confirmed_lsn),
     )
 
 

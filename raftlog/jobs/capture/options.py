@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Final
 
+from raftlog.jobs.runtime.consent import Consent
 from raftlog.records.captured.values import Format
 
 SCHEMA_DEFAULT: Final = "public"
@@ -18,7 +19,7 @@ NOT_IN_TOPICS: Final = re.compile(r"[^A-Za-z0-9._-]")
 
 
 @dataclass(frozen=True, kw_only=True)
-class CaptureOptions:
+class CaptureOptions(Consent):
     """What one capture copies.
 
     `tables` and `excluded_tables` are patterns for SCHEMA.TABLE, and `excluded` are patterns for
@@ -36,7 +37,6 @@ class CaptureOptions:
     partition_count: int | None = None
     topic_configs: Mapping[str, str] = field(default_factory=dict)
     until_end: bool = False
-    accepts_loss: bool = False
     follows_migrations: bool = False  # Only a capture from before that feature needs this.
     erases: bool | None = None  # See erasure.py. None keeps the last choice, which begins as False.
 

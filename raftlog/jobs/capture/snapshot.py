@@ -15,7 +15,7 @@ from psycopg import errors, sql
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Unreachable
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.captured.values import Values, parse_copy_line
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
@@ -210,9 +210,10 @@ class Step:
                 self._while_waiting()
         except (errors.CharacterNotInRepertoire, errors.UntranslatableCharacter) as error:
             # Each attempt would fail here, and may write all the earlier rows again.
-            raise PossibleLoss(
+            raise Obstacle(
                 f"PostgreSQL can't send a row of {table.name} as UTF-8: {reason_of(error)}. "
-                "Correct that value, and start the capture again"
+                "Correct that value"
+                + ("" if self._options.decisions.job else ", and start the capture again")
             ) from None
 
     def _while_waiting(self) -> None:

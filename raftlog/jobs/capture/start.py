@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import Fenced, PossibleLoss
 from raftlog.records.captured.definition_reader import DefinitionReader
 
@@ -28,7 +29,7 @@ from .continuity import check_history, check_publication, check_slot, unknown_sl
 from .database import Database, Server
 from .erasure import has_erased, note_upgrade
 from .index_keys import unknown_table
-from .losses import Loss
+from .losses import InvalidSlot, Loss, TablesOmitted
 from .options import CaptureOptions, distinct_topic, usual_topic
 from .progress import Progress
 from .state import VERSION, Identity, State, TableState
@@ -65,17 +66,34 @@ class Starter:
 
     @contextmanager
     def announcing_loss(self) -> Iterator[None]:
-        """Write a loss that stops an attempt into the definitions, if the cluster allows that."""
+        """Let a `Loss` pass only if it is accepted. Announce all that stops the capture."""
         try:
             yield
-        except PossibleLoss as loss:
-            is_accepted = isinstance(loss, Loss) and self._options.accepts_loss
-            if self._writer is not None and not is_accepted:
-                with suppress(ClientError):
-                    self._writer.announce_stop(str(loss))
+        except Loss as loss:
+            assert self._writer is not None
+            doubt = loss.doubt(self._writer.state)
+            # A start that copies all tables again also covers the losses of single topics.
+            is_covered = loss.tables is not None and self._copies_all_again
+            if not isinstance(loss, InvalidSlot) and (is_covered or self._options.accepts(doubt)):
+                raise
+            stop = self._options.asking(doubt, loss.stop(self._options))
+            self._announce(stop)
+            raise stop from None
+        except PossibleLoss as error:
+            self._announce(error)
             raise
         finally:
             self._writer = None
+
+    @property
+    def _copies_all_again(self) -> bool:
+        return any(loss.tables is None for loss in self.accepted)
+
+    def _announce(self, stop: PossibleLoss) -> None:
+        """Write a stop into the definitions, if the cluster allows that."""
+        if self._writer is not None:
+            with suppress(ClientError):
+                self._writer.announce_stop(str(stop))
 
     def start(
         self,
@@ -124,12 +142,13 @@ class Starter:
             for name, table in state.tables.items()
             if table.is_followed and name in survey.all_names and not options.wants(name)
         ]
-        if omitted and not options.accepts_loss:
-            raise InvalidArgument(
+        if omitted:
+            stop = TablesOmitted(
                 f"the capture {options.name} also follows {', '.join(omitted)}. Name all its "
-                "tables, use another --name for a second capture, or give --accept-loss to stop "
-                "following the others"
+                "tables, use another --name for a second capture, "
+                f"or use {options.way_to('accept-loss')} to stop following the others"
             )
+            options.require(Doubt(event_of(state.identity, sorted(omitted))), stop)
         for name in omitted:
             self._progress.say(
                 f"{name} is not named or is excluded, so its topic gets no more changes"
@@ -171,8 +190,8 @@ class Starter:
                 f"process {slot.active_pid} of the database reads the slot {name}, but not for "
                 "this cluster; use another --name"
             )
-        if slot is not None and not any(loss.tables is None for loss in self.accepted):
-            raise unknown_slot(name, self._options.name)
+        if slot is not None and not self._copies_all_again:
+            raise unknown_slot(name, slot, self._options.name)
 
     def _check_topics(self, state: State, brokers: Brokers, database: Database) -> None:
         """Raise Loss unless each topic ends where the state says, and each new one is empty."""

@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.ids import CAPTURE_TOPIC_PREFIX, Offset, TopicName, TopicPartition
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.captured.definitions import (
     ColumnDefinition,
     Cut,
@@ -325,7 +325,7 @@ def request_partition(name: str) -> TopicPartition:
 
 
 def decode_state(topic: TopicName, values: Mapping[bytes, bytes]) -> State:
-    """Return the state that these records hold. Raises PossibleLoss if they can't be read."""
+    """Return the state that these records hold. Raises Obstacle if they can't be read."""
     state = State()
     key = b"identity"
     if not values:
@@ -333,13 +333,13 @@ def decode_state(topic: TopicName, values: Mapping[bytes, bytes]) -> State:
     try:
         version = msgspec.json.decode(values[key], type=_Version).version
         if version != VERSION:
-            raise PossibleLoss(f"{topic} has version {version}, and needs a newer raftlog")
+            raise Obstacle(f"{topic} has version {version}, and needs a newer raftlog")
         for key, value in values.items():
             _decode_into(state, key.decode(errors="replace"), value)
     except (msgspec.DecodeError, KeyError, RecursionError, UnicodeError):
-        raise PossibleLoss(
+        raise Obstacle(
             f"the record with the key {key.decode(errors='replace')} in {topic} is missing, or was "
-            "not written by a capture; delete that topic, and start the capture with --accept-loss"
+            "not written by a capture; delete that topic, and then continue with --accept-loss"
         ) from None
     return state
 

@@ -21,6 +21,7 @@ from typing import Final
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.positions import Loss, Tail
 from raftlog.records.fetching.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
@@ -159,6 +160,8 @@ class Copier:
         if (partition := self._drop(key)) is None:
             return
         if isinstance(error, Stop):
+            if error.reason is Reason.DIVERGED:
+                error.found = partition.divergence(partition.unconfirmed)
             partition.topic.stop_at(error)
         partition.fail(error, where)
 
@@ -262,7 +265,7 @@ class Copier:
             problem = f"has other records than the target at offset {last.offset}"
             raise diverged(partition.key, problem)
         if is_complete:
-            partition.unconfirmed = None
+            partition.note_compared()
 
     def _check_tombstones(self, partition: MirroredPartition) -> None:
         """Raise Stop if compaction may have removed the tombstone of a copied record."""
@@ -278,8 +281,13 @@ class Copier:
             f"{partition.key}: {lag} more than the source's delete.retention.ms, and compaction "
             "has removed records meanwhile. Keys that were deleted could stay on the target"
         )
-        if not self._options.accepts_loss:
-            raise Stop(Reason.TOMBSTONES, partition.key.partition, problem)
+        position = (partition.key, partition.offset, partition.last_timestamp_ms)
+        doubt = Doubt(event_of("tombstones", topic.source.origin, position))
+        stop = Stop(Reason.TOMBSTONES, partition.key.partition, problem, doubt)
+        if (accepted := topic.accepted) and accepted.reason is Reason.TOMBSTONES:
+            stop = accepted  # It is about all partitions, until they have caught up.
+        if not self._options.accepts(stop.doubt(topic.source.name)):
+            raise stop
         self._note_gap(partition.key.topic, verdict.problem)
 
     # --- writing ---

@@ -1,16 +1,22 @@
 """The reasons for which a mirror stops a topic, each with the way to continue.
 
 The target stores a stop as the text `1 REASON PARTITION PROBLEM`, where 1 is the version.
+A mirror appends ` (loss ID)`, which earlier releases read as a part of the problem.
 """
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
+from typing import Final
 
 from raftlog.ids import TopicName, TopicPartition
+from raftlog.jobs.runtime.consent import ID, Consent, Doubt, event_of
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.owners import STORED_STOP
 from raftlog.text.shell import shell_command, with_options
+
+WITH_ID: Final = re.compile(rf"(.*) \(loss {ID.pattern}\)", re.DOTALL)
 
 
 class Reason(StrEnum):
@@ -24,13 +30,21 @@ class Reason(StrEnum):
 class Stop(PossibleLoss):
     """Why a topic is not copied any further. `partition` is the one that has shown it."""
 
-    def __init__(self, reason: Reason, partition: int, problem: str) -> None:
+    def __init__(
+        self, reason: Reason, partition: int, problem: str, found: Doubt | None = None
+    ) -> None:
         super().__init__(problem)
         self.reason = reason
         self.partition = partition
+        self.found = found  # How the mirror that has found the loss has identified it.
+
+    def doubt(self, source: TopicName) -> Doubt:
+        doubt = self.found or Doubt(event_of(source, self.encode()))
+        return doubt._replace(may_grow=self.reason is Reason.DELETED)
 
     def encode(self) -> str:
-        return f"1 {self.reason} {self.partition} {self}"
+        suffix = f" (loss {self.found.id})" if self.found else ""
+        return f"1 {self.reason} {self.partition} {self}{suffix}"
 
     @classmethod
     def parse(cls, text: str | None) -> Stop | None:
@@ -38,7 +52,9 @@ class Stop(PossibleLoss):
         if not text:
             return None
         if found := STORED_STOP.fullmatch(text):
-            return cls(Reason(found[1]), int(found[2]), found[3])
+            parts = WITH_ID.fullmatch(found[3])
+            doubt = Doubt(parts[2], int(parts[3])) if parts else None
+            return cls(Reason(found[1]), int(found[2]), parts[1] if parts else found[3], doubt)
         return cls(Reason.UNKNOWN, 0, f"the target has a stop of an unknown kind: {text}")
 
     def can_be_accepted(self, *, keeps_offsets: bool) -> bool:
@@ -47,22 +63,26 @@ class Stop(PossibleLoss):
             return not keeps_offsets
         return self.reason is not Reason.UNKNOWN
 
-    def explain(self, *, source: TopicName, target: TopicName, keeps_offsets: bool) -> str:
+    def explain(
+        self, consent: Consent, *, source: TopicName, target: TopicName, keeps_offsets: bool
+    ) -> str:
         """Return the problem and the advice. With new offsets, other sites may share `target`."""
         if self.reason is Reason.UNKNOWN:
             return f"{source}: {self}. Use the release of raftlog that has stored it"
         if not self.can_be_accepted(keeps_offsets=keeps_offsets):
             return f"{self}. {target} can't continue at the same offsets. {new_copy(target)}"
         if self.reason is Reason.DELETED:
-            return f"{self}. To continue without them, {accepting(source)}"
+            return f"{self}. To continue without them, {accepting(consent, source)}"
         if self.reason is Reason.TOMBSTONES:
             other_way = f". {new_copy(target)}" if keeps_offsets else ""
-            return f"{self}. To keep such keys, {accepting(source)}{other_way}"
-        return f"{self}. To continue, and repeat records, {accepting(source)}"
+            return f"{self}. To keep such keys, {accepting(consent, source)}{other_way}"
+        return f"{self}. To continue, and repeat records, {accepting(consent, source)}"
 
 
-def accepting(name: TopicName) -> str:
-    """Return the advice that accepts the loss of one topic of the source, and of no other."""
+def accepting(consent: Consent, name: TopicName) -> str:
+    """Return the advice that accepts the loss of a topic, and none that was not shown."""
+    if consent.decisions.job:
+        return f"run {consent.way_to('accept-loss')}"
     return f"run the mirror once for only {name}, with its options plus --accept-loss --until-end"
 
 

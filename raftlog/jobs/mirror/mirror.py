@@ -30,9 +30,10 @@ from raftlog.client.errors import ClientError, Transient
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.consent import Doubt, event_of, summary_of
 from raftlog.jobs.runtime.failures import explained, user_of
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import Fenced, OnReport, PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import Fenced, Obstacle, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline import positions as rule
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.links import Link
@@ -106,6 +107,7 @@ class Mirror:
         self._old_copies = OldCopies(target, options, copy, say)
         self._replaced: set[TopicName] = set()  # Their old copies are being set aside.
         self._gaps: set[tuple[TopicName, str]] = set()
+        self._uncompared: dict[TopicName, dict[int, Doubt]] = {}  # See `MirroredTopic`.
         self._is_done = False
         self._observed_s = 0.0
         self._survey_numbers = itertools.count()
@@ -138,6 +140,8 @@ class Mirror:
                 target_configs=partial(expiry_configs, brokers.session),
             )
             self._survey()
+            if self._options.decisions.job and self._refusals:
+                report(self._report())  # It has the id of each loss, which one error can't have.
             self._check_start()
             with self._running(self._keep_surveying), self._running(self._copier.run):
                 return self._watch(is_stopped, report)
@@ -231,6 +235,7 @@ class Mirror:
             self.topics.values(),
             errors,
             warnings,
+            self._options,
             copied_count=self._copier.copied_count,
             keeps_offsets=self._target.keeps_offsets,
         )
@@ -392,6 +397,8 @@ class Mirror:
         refusals: dict[TopicName, ClientError] = {}
         for name, source in found.items():
             target = targets[name] if name in targets else self._source_error(name, source)
+            if isinstance(target, Obstacle) and self._options.decisions.job:
+                target = ClientError(str(target))  # Each survey tries it again.
             if isinstance(target, Promoted) and name in self.topics:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
@@ -449,11 +456,13 @@ class Mirror:
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic. It is reset after a new topic id or a cleared stop."""
         topic = self.topics.get(source.name)
-        if target.stop and self._accepts(target.stop):
-            self._note_gap(source.name, str(target.stop))
-        if target.stop and target.stop.reason is Reason.DIVERGED and self._accepts(target.stop):
-            self._go_back(source, target.stop)
+        accepted = target.stop if target.stop and self._accepts(source, target.stop) else None
+        if accepted:
+            self._note_gap(source.name, str(accepted))
+        if accepted and accepted.reason is Reason.DIVERGED:
+            self._go_back(source, accepted)
             target = target._replace(caught_up_ms=None, stop=None)
+            accepted = None
             topic = None
         if topic is not None and _is_cleared(topic, target):
             topic = None
@@ -465,16 +474,17 @@ class Mirror:
             renamed = "" if name == source.name else f" into {name}"
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
+        topic.uncompared = self._uncompared.get(source.name, {})
         topic.follows_retention = target.follows_retention
         # Keep the warning of `_store_stops` while the target refuses the stop.
         if topic.state is not State.STORING or target.stop is not None:
             topic.warning = target.warning
 
         # Obey the stored stop, unless this mirror has found one that must replace it.
-        topic.is_accepting = target.stop is not None and self._accepts(target.stop)
-        if topic.is_accepting:
+        topic.accepted = accepted
+        if accepted:
             self._say_once(f"accepting the stop of {source.name}: {target.stop}")
-        if target.stop is not None and not topic.is_accepting and topic.state is not State.STOPPING:
+        if target.stop is not None and not accepted and topic.state is not State.STOPPING:
             topic.stop = target.stop
             topic.state = State.STOPPED
 
@@ -485,9 +495,9 @@ class Mirror:
         topic.add_partitions()
         return topic
 
-    def _accepts(self, stop: Stop) -> bool:
-        keeps_offsets = self._target.keeps_offsets
-        return self._options.accepts_loss and stop.can_be_accepted(keeps_offsets=keeps_offsets)
+    def _accepts(self, source: SourceTopic, stop: Stop) -> bool:
+        is_possible = stop.can_be_accepted(keeps_offsets=self._target.keeps_offsets)
+        return is_possible and self._options.accepts(stop.doubt(source.name))
 
     def _go_back(self, source: SourceTopic, stop: Stop) -> None:
         """Copy a log again, because it is unknown where the target begins to differ from it."""
@@ -497,6 +507,8 @@ class Mirror:
             keys = [TopicPartition(source.name, stop.partition)]
         with asking("target"):
             self._target.go_back(source.name, [key.partition for key in keys])
+        everywhere = dict.fromkeys(range(source.partition_count), stop.doubt(source.name))
+        self._uncompared.setdefault(source.name, everywhere).pop(stop.partition, None)
         names = ", ".join(map(str, keys))
         self._say(f"{stop}; copying {names} again from the start, which repeats records")
 
@@ -586,7 +598,7 @@ class Mirror:
         deletes_ms = topic.source.retention.deletes_ms
         is_old = deletes_ms is not None and age_ms > STORED_AGE_SHARE * deletes_ms
         # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
-        has_passed = topic.is_accepting and complete_ms > 0
+        has_passed = topic.accepted is not None and complete_ms > 0
         is_clearing = self._options.accepts_loss and self._options.until_end and age_ms > 0
         if is_new or is_old or has_passed or is_clearing:
             self._target.note_caught_up(topic.source.name, topic.caught_up_ms)
@@ -653,20 +665,17 @@ class Mirror:
         source = rule.Source(partition.key, range(bounds.start, bounds.end))
         verdict = rule.check(rule.Position(position.offset), source)
         if isinstance(verdict, rule.Loss) and verdict.may_be_stale:
-            self._note_short_source(partition, bounds)
+            self._note_short_source(partition, position, bounds)
             return
         if isinstance(verdict, rule.Loss) and not is_first and not topic.source.is_purged:
-            offsets = offsets_text(position.offset, bounds.start)
-            problem = f"{partition.key}: the source has deleted the offsets {offsets}"
+            problem = _deletion_text(partition.key, range(position.offset, bounds.start))
             is_early = partition.is_first_copy and partition.complete_ms is None
             if is_early and bounds.start <= (partition.goal_offset or 0):
                 self._begin_later(partition, position, bounds.start, problem)
-            elif self._options.accepts_loss:
+            elif self._pass_deletion(partition, position, bounds):
                 self._note_gap(topic.source.name, problem)
                 self._say(f"{problem}; continuing at offset {bounds.start}, after a loss")
             else:
-                problem += " before they were copied"
-                topic.stop_at(Stop(Reason.DELETED, partition.key.partition, problem))
                 return
 
         if topic.stored_ms is None and last is not None and not partition.has_records:
@@ -674,7 +683,10 @@ class Mirror:
             topic.caught_up_ms = min(topic.caught_up_ms, max(last.timestamp_ms, 1))
 
         is_comparable = last is not None and last.offset >= bounds.start
-        partition.unconfirmed = last if is_comparable else None
+        if is_comparable:
+            partition.unconfirmed = last
+        else:
+            partition.note_compared()
         partition.is_last_seen = False
         partition.has_records = last is not None
         partition.note_last_timestamp(-1 if last is None else last.timestamp_ms)
@@ -685,6 +697,41 @@ class Mirror:
         partition.is_target_short = False
         partition.offset = position.offset
         self._copier.start(partition)
+
+    def _pass_deletion(
+        self, partition: MirroredPartition, position: Position, bounds: Bounds
+    ) -> bool:
+        """Return True if deleted offsets are given up, or else stop the topic. Raises ClientError.
+
+        Retention usually hits many partitions, so the stop is about all of them.
+        """
+        topic = partition.topic
+        given_up = topic.given_up.get(partition.key.partition, range(0))
+        if position.offset in given_up and bounds.start <= given_up.stop:
+            return True
+        if not topic.is_active:
+            return False
+        keys = topic.source.partitions
+        with asking("target"):
+            positions = {**self._target.positions(keys), partition.key: position}
+        with asking("source"):
+            kept = {**bounds_in(self._source, keys), partition.key: bounds}
+        deleted = {
+            key: range(at.offset, found.start)
+            for key in keys
+            if isinstance(at := positions[key], Position) and isinstance(found := kept[key], Bounds)
+            if at.offset < found.start
+        }
+        first = min(deleted)
+        event = event_of("deleted", topic.source.origin, first, positions[first])
+        doubt = Doubt(event, sum(map(len, deleted.values())))
+        problems = [f"{_deletion_text(*each)} before they were copied" for each in deleted.items()]
+        stop = Stop(Reason.DELETED, first.partition, summary_of(problems), doubt)
+        if not self._accepts(topic.source, stop):
+            topic.stop_at(stop)
+            return False
+        topic.given_up = {key.partition: offsets for key, offsets in deleted.items()}
+        return True
 
     def _begin_later(
         self, partition: MirroredPartition, position: Position, start: Offset, problem: str
@@ -707,7 +754,9 @@ class Mirror:
             self._note_gap(topic.source.name, problem)
             self._say(f"{problem}; the target keeps the earlier records, and lacks these")
 
-    def _note_short_source(self, partition: MirroredPartition, bounds: Bounds) -> None:
+    def _note_short_source(
+        self, partition: MirroredPartition, position: Position, bounds: Bounds
+    ) -> None:
         """Stop a topic whose source has ended before the target for DOUBT_S.
 
         A leader that is being replaced may not know the real end.
@@ -717,7 +766,9 @@ class Mirror:
         if time.monotonic() - partition.short_s < DOUBT_S:
             partition.fail(ClientError(f"it {problem}"), "source")
         else:
-            partition.topic.stop_at(diverged(partition.key, problem))
+            stop = diverged(partition.key, problem)
+            stop.found = partition.divergence(position.last)
+            partition.topic.stop_at(stop)
 
 
 def copy_within(
@@ -732,6 +783,10 @@ def _offsets_at(
 ) -> dict[TopicPartition, OffsetAt]:
     found = list_offsets(brokers, dict.fromkeys(partitions, time_ms), retry_s=0)
     return {key: at for key, at in found.items() if isinstance(at, OffsetAt)}
+
+
+def _deletion_text(key: TopicPartition, offsets: range) -> str:
+    return f"{key}: the source has deleted the offsets {offsets_text(offsets.start, offsets.stop)}"
 
 
 def _has_begun(topic: MirroredTopic) -> bool:

@@ -25,7 +25,8 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.runtime.work import Fenced, PossibleLoss
+from raftlog.jobs.runtime.consent import Doubt, event_of
+from raftlog.jobs.runtime.work import Fenced, Obstacle, PossibleLoss
 from raftlog.jobs.runtime.writer import BATCH_BYTES_MAX
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.links import Link
@@ -147,7 +148,7 @@ class NewOffsets:
         writer = self._writer(topic.name)
         claim = _claim_of(target, self._stored.claim(writer.copy))
         stop = claim and Stop.parse(self._stored.stop_of(claim))
-        if claim is None or stop is None or self._options.accepts_loss:
+        if claim is None or stop is None or self._options.accepts(stop.doubt(topic.name)):
             return None
         writer.close()
         writer.claim = None
@@ -157,7 +158,7 @@ class NewOffsets:
         # Unlike a mirror topic, this copy does not show where it is from.
         is_matched = name != topic.name and self._options.matches(name)
         if is_matched and cluster_id_of(self._brokers) == topic.cluster_id:
-            return PossibleLoss(f"the copy {name} would be copied again; give it to --exclude")
+            return Obstacle(f"the copy {name} would be copied again; give it to --exclude")
         configs = self._configs.begin(name, self._wanted_configs(topic))
         if error := create_topic(self._brokers, name, topic.partition_count, configs, like=topic):
             return error
@@ -191,7 +192,7 @@ class NewOffsets:
             raise ClientError(NO_TOPIC_IDS)
         refuse_itself(self._brokers, topic, target)
         if values.get(MIRROR_SOURCE_CONFIG):
-            raise PossibleLoss(
+            raise Obstacle(
                 f"{name} is a mirror topic, which takes no other records until it is promoted"
             )
 
@@ -221,13 +222,14 @@ class NewOffsets:
                 f"{topic.name} was deleted and created again on the source, so its last records "
                 f"may be missing in {name}"
             )
-            self._accept(Link(topic.name, name), problem, "To add the records of the new topic")
+            self._accept(topic, target, problem, "To add the records of the new topic")
 
-    def _accept(self, link: Link, problem: str, purpose: str) -> None:
-        """Store a loss that the user accepts. Raises PossibleLoss without --accept-loss."""
-        if not self._options.accepts_loss:
-            raise PossibleLoss(f"{problem}. {purpose}, {accepting(link.source)}")
-        note_gap(self._brokers, link, problem, warn=self._say)
+    def _accept(self, topic: SourceTopic, target: Fields, problem: str, purpose: str) -> None:
+        """Store a loss that the user accepts, or raise PossibleLoss."""
+        doubt = Doubt(event_of(topic.origin, target.topic_id.hex, problem))
+        advice = accepting(self._options, topic.name)
+        self._options.require(doubt, PossibleLoss(f"{problem}. {purpose}, {advice}"))
+        note_gap(self._brokers, Link(topic.name, target.name), problem, warn=self._say)
 
     def _moved_copy(
         self, topic: SourceTopic, target: Fields, moves: Sequence[Move]
@@ -255,7 +257,8 @@ class NewOffsets:
             self._say(f"{target.name} has moved here; no position names {topic.name}, so it is new")
             return None
         self._accept(
-            Link(topic.name, target.name),
+            topic,
+            target,
             f"{target.name} has moved here, but {problem}",
             "To copy all that the source has, which repeats records unless this source is new",
         )

@@ -10,12 +10,13 @@ from typing import Final
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import BROKERS_TOPICS, MIRROR_CONFIGS, MIRROR_GAPS_TOPIC, TopicName
+from raftlog.jobs.runtime.consent import Consent
 
 INTERVAL_S_DEFAULT: Final = 5.0
 
 
 @dataclass(frozen=True, kw_only=True)
-class MirrorOptions:
+class MirrorOptions(Consent):
     """The options of one mirror. `raftlog mirror --help` describes them.
 
     `names` has the target's name for some topics of the source. It overrides `prefix`.
@@ -37,7 +38,6 @@ class MirrorOptions:
     bytes_per_s_max: int | None = None
     interval_s: float = INTERVAL_S_DEFAULT
     until_end: bool = False
-    accepts_loss: bool = False
 
     def __post_init__(self) -> None:
         if not self.patterns or not all(self.patterns):

@@ -24,7 +24,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
@@ -99,7 +99,7 @@ class StoredPositions:
         self._last: Consumed | None = None  # The last record that was read.
 
     def claim(self, copy: str) -> Claim | None:
-        """Return the claim of a copy, or None. Raises PossibleLoss if it can't be read."""
+        """Return the claim of a copy, or None. Raises Obstacle if it can't be read."""
 
         def parse(ids: TopicIds, fields: Any) -> Claim:
             time_ms = None if fields["caught_up_ms"] is None else int(fields["caught_up_ms"])
@@ -119,7 +119,7 @@ class StoredPositions:
         return claim.stop or ("" if self.restore == claim.restore else self.restore)
 
     def position(self, copy: str, partition: int, ids: TopicIds) -> Position:
-        """Return the stored position, or offset 0. Raises PossibleLoss if it can't be read."""
+        """Return the stored position, or offset 0. Raises Obstacle if it can't be read."""
 
         def parse(stored_ids: TopicIds, fields: Any) -> Position | None:
             if stored_ids != ids:
@@ -140,7 +140,7 @@ class StoredPositions:
             problem = f"has version {fields['version']}, so it needs a newer release of raftlog"
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             problem = "was not written by a mirror"
-        raise PossibleLoss(f"the record with the key {key} in {self.topic} {problem}")
+        raise Obstacle(f"the record with the key {key} in {self.topic} {problem}")
 
     def find_topic(self, brokers: Brokers) -> None:
         """Create the topic at first, and later check that it is the same. Raises ClientError."""

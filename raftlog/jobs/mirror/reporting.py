@@ -11,6 +11,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.config.topic import keeps_every_key
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.consent import Consent
 from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
 from raftlog.pipeline.positions import Continue, is_near
@@ -31,6 +32,7 @@ def summarize(
     topics: Iterable[MirroredTopic],
     errors: Mapping[TopicName, ClientError],
     warnings: Sequence[str | Problem],
+    consent: Consent,
     *,
     copied_count: int,
     keeps_offsets: bool,
@@ -40,14 +42,17 @@ def summarize(
     `errors` belong to no partition. That of the whole mirror has the key "".
     """
     topics = list(topics)
-    losses = {name: str(each) for name, each in errors.items() if isinstance(each, PossibleLoss)}
-    losses |= {
-        each.source.name: each.stop.explain(
-            source=each.source.name, target=each.target_name, keeps_offsets=keeps_offsets
+    losses = {name: each for name, each in errors.items() if isinstance(each, PossibleLoss)}
+    for topic in topics:
+        if (stop := topic.stop) is None:
+            continue
+        name = topic.source.name
+        text = stop.explain(
+            consent, source=name, target=topic.target_name, keeps_offsets=keeps_offsets
         )
-        for each in topics
-        if each.stop is not None
-    }
+        losses[name] = PossibleLoss(text)
+        if stop.can_be_accepted(keeps_offsets=keeps_offsets):
+            losses[name] = consent.asking(stop.doubt(name), losses[name])
     active = [topic for topic in topics if topic.is_active]
     partitions = [partition for topic in active for partition in topic.partitions]
 
@@ -84,7 +89,7 @@ def summarize(
         retention_left_s=min(margins_s, default=None),
         failure=_failure(errors.values(), partitions),
         problems=(
-            *(Problem(Cause.POSSIBLE_LOSS, name, text) for name, text in losses.items()),
+            *(loss.as_problem(name) for name, loss in losses.items()),
             *(each for each in warnings if isinstance(each, Problem)),
         ),
         notes=tuple(each for each in warnings if isinstance(each, str)),

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.ids import TopicName
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.registry.contexts import (
     DEFAULT_CONTEXT,
     PREFIX,
@@ -106,12 +106,12 @@ def check_ids(
     present: Iterable[StoredSchema],
     is_same: Callable[[StoredSchema, StoredSchema], bool],
 ) -> None:
-    """Raise PossibleLoss if an id means another schema on the target."""
+    """Raise Obstacle if an id means another schema on the target."""
     by_id = {(context_of(each.subject), each.id): each for each in present}
     for schema in wanted:
         other = by_id.get((context_of(schema.subject), schema.id))
         if other is not None and not is_same(schema, other):
-            raise PossibleLoss(
+            raise Obstacle(
                 f"the schema id {schema.id} of {schema.subject} means another schema on the "
                 f"target, in {other.subject}, so consumers would misread records. {ADVICE}"
             )
@@ -120,7 +120,7 @@ def check_ids(
 def differences(
     wanted: Sequence[StoredSchema], present: Iterable[StoredSchema]
 ) -> tuple[list[StoredSchema], list[StoredSchema]]:
-    """Return the versions to import, and then those to delete softly. Raises PossibleLoss.
+    """Return the versions to import, and then those to delete softly. Raises Obstacle.
 
     Nothing is overwritten, because older records may name it. A version whose number is taken gets
     the next free one. That happens after the source has deleted a subject permanently.
@@ -138,7 +138,7 @@ def differences(
         number = schema.version
         if number in versions and versions[number].id != schema.id:
             if (schema.subject, number) in referenced:
-                raise PossibleLoss(
+                raise Obstacle(
                     f"version {number} of {schema.subject} is another schema on the target, and "
                     f"schemas of the source refer to it. {ADVICE}"
                 )

@@ -14,7 +14,7 @@ from raftlog.admin.queries.topics import (
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.ids import MIRROR_CONFIGS, TopicName
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.pipeline.gaps import clear_gap
 from raftlog.pipeline.links import Link
 
@@ -41,10 +41,10 @@ def existing_topics(brokers: Brokers, names: Collection[TopicName]) -> dict[Topi
 
 
 def refuse_itself(brokers: Brokers, topic: SourceTopic, target: Fields) -> None:
-    """Raise PossibleLoss if the target's topic is the source. Other advice would delete it."""
+    """Raise Obstacle if the target's topic is the source. Other advice would delete it."""
     # Neither id is enough: a restored topic keeps its id, and containers often share a cluster id.
     if target.topic_id == topic.topic_id and cluster_id_of(brokers) == topic.cluster_id:
-        raise PossibleLoss(
+        raise Obstacle(
             f"{topic.name} can't be copied into itself: --from and --to are the same cluster"
         )
 

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import ClientError, Transient
 from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.retries import Retries
 from raftlog.pipeline.positions import Backlog, Continue, Loss, Position, Source, Timer, check
@@ -63,7 +64,12 @@ class MirroredTopic:
     partitions: list[MirroredPartition] = field(default_factory=list)
     state: State = State.COPYING
     stop: Stop | None = None
-    is_accepting: bool = False  # The target has a stop, and this mirror copies past its loss.
+    accepted: Stop | None = None  # The target has this stop, and this mirror copies past its loss.
+    # By partition, the deleted offsets that the user has given up.
+    given_up: Mapping[int, range] = field(default_factory=dict)
+    # One restore makes many partitions diverge, but a stop shows only the first. Its acceptance
+    # holds for each of the others until that one has been compared with the target.
+    uncompared: dict[int, Doubt] = field(default_factory=dict)
     warning: str | None = None
     follows_retention: bool = False  # The target has the retention of the source.
 
@@ -124,6 +130,16 @@ class MirroredPartition:
         # A TRUNCATE that the mirror has not seen is later than the time when it had all records.
         cut = Timer(self.topic.source.cut_period_ms, caught_up_ms)
         return check(position, source._replace(timers=(cut,)), now_ms=now_ms)
+
+    def divergence(self, last: LastRecord | None) -> Doubt:
+        """Identify the loss if the source lacks the last copied record, which may be unknown."""
+        position = last or (self.offset, self.last_timestamp_ms)
+        own = Doubt(event_of("diverged", self.topic.source.origin, self.key, position))
+        return self.topic.uncompared.get(self.key.partition, own)
+
+    def note_compared(self) -> None:
+        self.unconfirmed = None
+        self.topic.uncompared.pop(self.key.partition, None)
 
     def fail(self, error: ClientError, cluster: str | None) -> None:
         """Give the partition back to the surveyor, which reads its position after a backoff.

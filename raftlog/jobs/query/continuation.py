@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.tables.scan import Topic
 from raftlog.text.shell import shell_command
@@ -9,6 +10,14 @@ from raftlog.text.shell import shell_command
 from .grid import Grid
 from .options import UTC, Options, group_of
 from .position import Layout, Position
+
+
+class QueryChanged(PossibleLoss):
+    """The query may replace the one that has committed `stored`, if the user accepts that."""
+
+    def __init__(self, problem: str, stored: Position) -> None:
+        super().__init__(problem)
+        self.stored = stored
 
 
 def position_to_continue(
@@ -35,6 +44,7 @@ def position_to_continue(
             raise PossibleLoss(
                 f"{target} has the rows of another query{problem}. Otherwise: {advice}"
             )
+        _require_change(options, stored, fingerprint, advice)
         # If all records are computed again, those that were set aside get another chance.
         is_redone = options.window_ms and not any(each.start for each in source.offsets.values())
         return _with_source(stored, source).with_facts(
@@ -43,18 +53,38 @@ def position_to_continue(
             redo_ms=0 if options.window_ms else None,
             run=f"{fingerprint[:8]}-{last_step}" if is_redone else stored.facts.run,
         )
-    if stored is None and not options.accepts_loss:
+    if stored is None:
         if not last_step:  # The name may be a slip, so do not advise to delete the topic.
             advice = "Choose another target"
         again = "" if options.window_ms else ", and skips the rows that it has"
-        raise PossibleLoss(
+        job = options.decisions.job
+        restart = f"run `raftlog jobs restart {job}`" if job else "restart the query"
+        stop = PossibleLoss(
             f"{target} has had records, but the group {group_of(target)} has no offsets of this "
             "query: they have expired or were reset, the source was deleted and created again, "
             f"or another program has written those records. {advice}. If this query has "
-            f"written them, --accept-loss reads the source again from its start{again}. If a "
-            "mirror is bringing the source back, restart the query after the promotion instead"
+            f"written them, {options.way_to('accept-loss')} reads the source again from its "
+            f"start{again}. If a mirror is bringing the source back, {restart} after the "
+            "promotion instead"
         )
+        event = event_of(str(source.id), target, last_step, fingerprint)
+        deleted_count = sum(each.start for each in source.offsets.values())
+        options.require(Doubt(event, deleted_count, may_grow=True), stop)
     return stored
+
+
+def _require_change(options: Options, stored: Position, fingerprint: str, advice: str) -> None:
+    facts = stored.facts
+    assert facts.layout is not None
+    problem = (
+        f"{options.target} has the rows of another query, or of other options such as --key, "
+        f"--types or --time-zone (it has {facts.layout.time_zone or UTC}). "
+        f"{options.way_to('accept-change')} changes it in place, and keeps its history. "
+        f"Otherwise: {advice}"
+    )
+    # Each run has another writer, so the same change is a new one after it was undone.
+    event = event_of(facts.fingerprint, facts.writer, fingerprint)
+    options.require(Doubt(event, question="change"), QueryChanged(problem, stored))
 
 
 def _with_source(stored: Position, source: Topic) -> Position:
@@ -86,7 +116,7 @@ def _obstacle_to_change(options: Options, old: Layout | None, source: str) -> st
     if old is None:
         return (
             ", whose --window an earlier release did not store. To change it in place, start it "
-            "once as it was, and then the new one with --accept-change"
+            f"once as it was, and then the new one with {options.way_to('accept-change')}"
         )
     new = layout_of(options, source)
     zone = old.time_zone or UTC
@@ -98,12 +128,6 @@ def _obstacle_to_change(options: Options, old: Layout | None, source: str) -> st
             f"--window {old.window_ms}ms --time-zone {zone}" if old.window_ms else "no --window"
         )
         return f", which has {windows}. That can't be changed in place"
-    if not options.accepts_change:
-        return (
-            f", or of other options such as --key, --types or --time-zone (it has {zone}). "
-            "--accept-change (in a job: `accept-change = true`) changes it in place, and keeps "
-            "its history"
-        )
     return None
 
 

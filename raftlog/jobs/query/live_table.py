@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 
 from raftlog.client.errors import NotAuthorized
 from raftlog.jobs.fields.watch import places_of
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition, places_text
 from raftlog.records.reading.reader import Events
@@ -132,7 +132,7 @@ class LiveTable:
         return {n: range(offsets.get(n, 0), kept.stop) for n, kept in self.topic.offsets.items()}
 
     def refresh(self, bytes_max: int) -> None:
-        """Read to the end of the topic. Raises PossibleLoss if the rows need more memory."""
+        """Read to the end of the topic. Raises Obstacle if the rows need more memory."""
         while True:
             try:
                 if self._read_to_end(bytes_max):
@@ -258,7 +258,7 @@ class LiveTable:
 
     def _check_size(self, bytes_max: int) -> None:
         if self.content.table.nbytes > bytes_max:
-            raise PossibleLoss(
+            raise Obstacle(
                 f"with the rows of {self.topic.name}, the tables need more than "
                 f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"
             )

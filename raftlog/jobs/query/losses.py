@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final
 
 from raftlog.ids import TopicPartition
-from raftlog.jobs.runtime.work import PossiblyStale, PossiblyTruncated, stop_at
+from raftlog.jobs.runtime.consent import Doubt, doubt_about, event_of, stop_at
+from raftlog.jobs.runtime.work import PossibleLoss, PossiblyStale, PossiblyTruncated
 from raftlog.pipeline.positions import Loss, Reason, Retention, Source, check, is_same_topic
 from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import tails_of
 from raftlog.tables.scan import Offsets, Scanner, Topic
 
-from .continuation import new_target_advice
+from .continuation import QueryChanged, new_target_advice
 from .options import Options
 from .output import Output
 from .position import Position
 
-ADVICE: Final = "Choose another target, or continue with --accept-loss"
+
+def advice_for(options: Options) -> str:
+    return f"Choose another target, or continue with {options.way_to('accept-loss')}"
 
 
 class Losses:
@@ -58,6 +60,22 @@ class Losses:
         position = position.with_facts(source_id=str(topic.id))
         return self._checked(position, self._ask_leaders(position, topic, topic.offsets))
 
+    def added_to(self, change: QueryChanged, topic: Topic, scanner: Scanner) -> PossibleLoss:
+        """Return a stop that also shows the losses behind a change, for a single request."""
+        options = self._options
+        position = change.stored
+        if options.accepts_loss or position.facts.source_id != str(topic.id):
+            return change
+        self._scanner = scanner
+        losses = _losses_in(position, self._ask_leaders(position, topic, topic.offsets))
+        if not losses:
+            return change
+        stop = stop_at(list(losses.values()), "To continue without them, add --accept-loss")
+        stop = options.asking(_doubt(position, losses), stop)
+        both = PossibleLoss(f"{change}. Records are lost, too: {stop}")
+        both.figures = {**change.figures, **stop.figures}
+        return both
+
     def before_step(self, position: Position, topic: Topic) -> Position:
         """Check the offsets. This needs no request."""
         if str(topic.id) != position.facts.source_id:
@@ -94,36 +112,67 @@ class Losses:
         ]
 
     def _checked(self, position: Position, sources: Iterable[Source]) -> Position:
-        now_ms = int(time.time() * 1000)
-        for source in sources:
-            number = source.key.partition
-            if isinstance(
-                loss := check(position.of_partition(number), source, now_ms=now_ms), Loss
-            ):
-                self._accept(loss, number, has_records=number in position.last_records)
-                position = position.moved(number, loss.resume_offset)
-                if loss.reason is Reason.MISSED_DELETES:
-                    position = position.with_facts(caught_up_ms=now_ms)
+        losses = _losses_in(position, sources)
+        if real := {n: loss for n, loss in losses.items() if not self._is_late_start(loss, n)}:
+            self._require_consent(position, real)
+        for number, loss in losses.items():
+            self._accept(loss, number, has_records=number in position.last_records)
+            position = position.moved(number, loss.resume_offset)
+            if loss.reason is Reason.MISSED_DELETES:
+                position = position.with_facts(caught_up_ms=int(time.time() * 1000))
         return position
 
-    def _accept(self, loss: Loss, number: int, *, has_records: bool) -> None:
-        # A query that had begun a little later would not have got these records either.
+    def _is_late_start(self, loss: Loss, number: int) -> bool:
+        """True if a query that had begun a little later would not have got these records either."""
         is_first_copy = loss.resume_offset <= self.first_ends.get(number, 0)
-        is_late_start = loss.reason is Reason.DELETED and is_first_copy
-        is_accepted = self._options.accepts_loss and not (loss.may_be_stale and self._has_begun)
-        if loss.reason is Reason.RECREATED:
-            target = self._options.target
-            raise stop_at(loss, new_target_advice(target) if target else "Start the query again")
-        if self._output is None or not (is_accepted or is_late_start):
-            raise stop_at(loss, ADVICE)
+        return loss.reason is Reason.DELETED and is_first_copy
+
+    def _require_consent(self, position: Position, losses: Mapping[int, Loss]) -> None:
+        options = self._options
+        found = list(losses.values())
+        for loss in found:
+            if loss.reason is Reason.RECREATED:
+                target = options.target
+                advice = new_target_advice(target) if target else "Start the query again"
+                raise stop_at([loss], advice)
+        advice = advice_for(options)
+        if self._output is None:
+            raise stop_at(found, advice)
+        doubt = _doubt(position, losses)
+        options.require(doubt, stop_at(found, advice))
+        if self._has_begun and (stale := [loss for loss in found if loss.may_be_stale]):
+            raise options.asking(doubt, stop_at(stale, advice))
+
+    def _accept(self, loss: Loss, number: int, *, has_records: bool) -> None:
+        assert self._output is not None
         self._warn(f"{loss.problem}; continuing after this loss")
         if loss.reason not in (Reason.DELETED, Reason.MISSED_DELETES):
             self._output.take_back(loss.problem)
-        elif has_records or not is_late_start:
+        elif has_records or not self._is_late_start(loss, number):
             self._output.note_gap(loss.problem)
         # The new records before the position are never read, and may belong to new windows.
         if loss.reason is Reason.REPLACED and self._options.window_ms:
             self._output.note_gap(loss.problem)
+
+
+def _losses_in(position: Position, sources: Iterable[Source]) -> dict[int, Loss]:
+    now_ms = int(time.time() * 1000)
+    losses = {}
+    for source in sources:
+        number = source.key.partition
+        if isinstance(loss := check(position.of_partition(number), source, now_ms=now_ms), Loss):
+            losses[number] = loss
+    return losses
+
+
+def _doubt(position: Position, losses: Mapping[int, Loss]) -> Doubt:
+    facts = position.facts
+    if all(loss.reason is Reason.MISSED_DELETES for loss in losses.values()):
+        # The next attempt may notice this in another partition, or at another offset.
+        return Doubt(event_of(facts.source_id, facts.caught_up_ms))
+    return doubt_about(
+        losses, position.offsets, facts.source_id, position.epochs, position.last_records
+    )
 
 
 def _source(topic: Topic, number: int) -> Source:

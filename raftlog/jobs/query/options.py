@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.ids import SQL_ERRORS_SUFFIX, SQL_GROUP_PREFIX
+from raftlog.jobs.runtime.consent import Consent
 from raftlog.tables import SAMPLE_DEFAULT
 
 WINDOW_START: Final = "window_start"  # Each row of a window gets this column.
@@ -17,7 +18,7 @@ BEYOND_MEMORY: Final = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
+class Options(Consent):
     text: str  # The query.
     target: str | None = None  # Without one, nothing is stored.
     since_ms: int | None = None  # Only without a target: where to start reading.
@@ -31,8 +32,19 @@ class Options:
     sample: int = SAMPLE_DEFAULT
     memory_bytes: int = MEMORY_BYTES_DEFAULT  # For the records of a window, and again for DuckDB.
     until_end: bool = False
-    accepts_loss: bool = False
-    accepts_change: bool = False  # The target may have the rows of an earlier form of the query.
+
+    @property
+    def after_edit(self) -> str:
+        """The end of a sentence that advises to change the query or its options."""
+        if self.decisions.job:
+            return f", and run `raftlog jobs reload` and then {self.way_to('accept-change')}"
+        return ", and add --accept-change" if self.target else ""
+
+    def with_new(self, option: str) -> str:
+        """Return the advice to give another option, which changes the query."""
+        if self.target and not self.decisions.job:
+            return f"{option} --accept-change"
+        return option + self.after_edit
 
 
 def group_of(target: str) -> str:

@@ -15,7 +15,7 @@ import msgspec
 
 from raftlog.admin.queries.groups import Commit
 from raftlog.ids import NO_LEADER_EPOCH, SQL_MARK, TopicPartition
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.pipeline import positions
 from raftlog.tables.last_records import LastRecord
 
@@ -112,7 +112,7 @@ def of_other_sources(commits: Mapping[TopicPartition, Commit], source: str) -> l
 
 
 def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Position | None:
-    """Return None unless a query has made all commits of this topic. Raises PossibleLoss.
+    """Return None unless a query has made all commits of this topic. Raises Obstacle.
 
     If this topic has no commits, those of another one count: a query of it has the same target.
     """
@@ -131,9 +131,7 @@ def position_in(commits: Mapping[TopicPartition, Commit], source: str) -> Positi
     try:
         facts = msgspec.json.decode(text, type=Facts)
     except msgspec.DecodeError:
-        raise PossibleLoss(
-            "a newer release of raftlog has committed this query's offsets"
-        ) from None
+        raise Obstacle("a newer release of raftlog has committed this query's offsets") from None
     lasts = {
         number: LastRecord(*map(int, found.groups()))
         for number, commit in own.items()

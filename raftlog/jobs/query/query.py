@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.retries import pause
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.schemas.declared_types import Place
 from raftlog.tables import sql_text
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
@@ -578,7 +578,7 @@ class Query:
             return Result(self._rows_of(_without(records, failures)), failures)
         except RECORD_ERRORS as error:
             self._warn(_reason_of(error))  # It may quote a value, which the status must not.
-            raise PossibleLoss(
+            raise Obstacle(
                 "the query fails, and no single record is the cause; its log has DuckDB's error"
             ) from None
 
@@ -608,7 +608,7 @@ class Query:
             raise
         except duckdb.OutOfMemoryException:
             advice = BEYOND_MEMORY if self.tables else "raise --memory, or choose a shorter window"
-            raise PossibleLoss(f"the query needs more memory; {advice}") from None
+            raise Obstacle(f"the query needs more memory; {advice}") from None
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self._selected.names).select(self.schema.names).cast(self.schema)

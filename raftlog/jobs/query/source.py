@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.fields.watch import places_of
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.schemas.codec import Part
 from raftlog.records.schemas.conversion import subject_of
@@ -154,8 +155,7 @@ class Source:
         return origin._replace(codec=registry.codec, versions=versions)
 
     def _advice(self, declaration: str) -> str:
-        option = self._query.wanted.option(declaration)
-        return f"{option} --accept-change" if self._options.target else option
+        return self._options.with_new(self._query.wanted.option(declaration))
 
     def _decoder(self, part: Part, types: SourceTypes) -> Decoder:
         form = types.forms[part]
@@ -260,10 +260,13 @@ class Source:
         names = ", ".join(map(text_of_place, gone))
         problem = f"the query uses {names}, which the new records of {self._topic.name} lack"
         # A query of an earlier release may have been written after the loss.
-        if types.gone is not None and self._options.target and not self._options.accepts_change:
-            raise PossibleLoss(
-                f"{problem}. If it has another name now, write coalesce(NEW, OLD) in the query, "
-                "and add --accept-change. That option alone continues with nulls"
+        if types.gone is not None and self._options.target:
+            alone = "The last command" if self._options.decisions.job else "That option"
+            stop = PossibleLoss(
+                f"{problem}. If it has another name now, write coalesce(NEW, OLD) in the query"
+                f"{self._options.after_edit}. {alone} alone continues with nulls"
             )
+            event = event_of(str(self._topic.id), self._query.fingerprint, names)
+            self._options.require(Doubt(event, question="change"), stop)
         self._warn(f"{problem}; it is null in them")
         raise Widened(types._replace(gone=accepted.union(gone)))

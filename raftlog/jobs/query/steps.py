@@ -36,6 +36,7 @@ from raftlog.tables.scan import Chunk, Offsets, Scanner, Topic, count_of
 from raftlog.tables.versions import VersionsWarning
 from raftlog.text.display import counted
 
+from .continuation import QueryChanged
 from .grid import Grid
 from .lookups import Lookups
 from .losses import Losses
@@ -206,7 +207,10 @@ class ContinuousQuery:
         signals = self._signals
         topic = client.find(query.topic)
         self._scanner = stack.enter_context(closing(Scanner(client.session(), topic, signals)))
-        stored = self._output.start(topic, query.fingerprint)
+        try:
+            stored = self._output.start(topic, query.fingerprint)
+        except QueryChanged as change:
+            raise self._losses.added_to(change, topic, self._scanner) from None
         self._output.has_own_times = query.has_own_times
         # A changed query chooses its types like a new one, and `prepare` returns its offsets.
         position = stored if stored and stored.facts.types else self._first_position(topic)

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.captured.definitions import Definition
 from raftlog.records.schemas.declared_types import Place
 from raftlog.tables.changes.arrow_rows import convert_rows, table_of
@@ -221,7 +221,7 @@ class ChangedRows(TableRows):
 
     def _check(self, change: Change) -> None:
         if problem := obstacle(change, partition_count=len(self._topic.offsets)):
-            raise PossibleLoss(
+            raise Obstacle(
                 f"{self._topic.name}-{change.partition} at offset {change.offset}: {problem}"
             )
         if change.error is not None:  # As in the ordinary query, it becomes a row of nulls.

@@ -13,9 +13,10 @@ from typing import Final
 import pyarrow as pa
 
 from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
-from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
+from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Transient, Unreachable
 from raftlog.codes import Code
 from raftlog.ids import STEP_HEADER
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
 from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.pipeline.gaps import clear_gap, note_gap
@@ -163,7 +164,7 @@ class Target(Output):
         if size_ms := self._options.window_ms:
             self._grid = Grid.of(size_ms, self._options.time_zone)
             self._index = WindowIndex(self._client, self._scanner, self._grid)
-        self._windows = WindowRows(self._events.warn)
+        self._windows = WindowRows(self._events.warn, self._options.after_edit)
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.problems = self._set_aside.problems
@@ -176,6 +177,8 @@ class Target(Output):
         self._ahead = RowsAhead()
         self._held: Position | None = None  # It is committed while rows are ahead.
         self._stored_step = continued.facts.step if continued else 0
+        stored = continued and (continued.offsets, continued.last_records)
+        self._mismatch = event_of(str(self._topic.id), tail.step, self._stored_step, stored)
         size_ms = self._options.window_ms
         if continued is None and tail.step is None:
             clear_gap(self._client.brokers, self._link)
@@ -191,7 +194,9 @@ class Target(Output):
         elif (tail.step or 0) < self._step and tail.is_intact:
             self._accept(
                 f"{self._name} has lost its newest rows, as in an unclean election or a power cut",
-                "Choose another target, or continue without them with --accept-loss",
+                "Choose another target, or continue without them with "
+                + self._options.way_to("accept-loss"),
+                Doubt(self._mismatch),
             )
             # The next start must not find this loss again. But step 0 would mean that the query
             # has never written a row.
@@ -221,7 +226,9 @@ class Target(Output):
                 f"{self._source} has lost it, the query gives other rows now, "
                 "or --memory is too small",
                 f"If a job writes {self._source}, let it catch up first. Otherwise choose another "
-                "target, or give --accept-loss, which keeps these rows, and may repeat only them",
+                f"target, or use {self._options.way_to('accept-loss')}, which keeps these rows, "
+                "and may repeat only them",
+                Doubt(self._mismatch, count),
                 PossiblyTruncated if may_wait else PossibleLoss,
             )
 
@@ -238,9 +245,10 @@ class Target(Output):
     def note_gap(self, problem: str) -> None:
         note_gap(self._client.brokers, self._link, problem, warn=self._events.warn)
 
-    def _accept(self, problem: str, advice: str, error: type[PossibleLoss] = PossibleLoss) -> None:
-        if not self._options.accepts_loss:
-            raise error(f"{problem}. {advice}")
+    def _accept(
+        self, problem: str, advice: str, doubt: Doubt, error: type[PossibleLoss] = PossibleLoss
+    ) -> None:
+        self._options.require(doubt, error(f"{problem}. {advice}"))
         self._say(f"{problem}; continuing after this loss")
         self.note_gap(problem)
 
@@ -323,7 +331,7 @@ class Target(Output):
             self._set_aside.refresh()
             bad = self._set_aside.unwritten(bad)
         if bad and not self._set_aside.exists:
-            size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
+            size_limit = target_topic.limit_for_errors(int(self._source_configs[SIZE_LIMIT]))
             # If these records expired, the job would be healthy with a result that lacks them.
             unlimited = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
             configs = {SIZE_LIMIT: str(size_limit), **unlimited}
@@ -335,11 +343,22 @@ class Target(Output):
         try:
             self._write(records, bad, self._to_commit(position))
         except Refused as error:
-            raise (PossibleLoss(str(error)) if error.code in ADVICE else error) from None
+            if error.code == Code.MESSAGE_TOO_LARGE and self._follow_size_limit():
+                raise Transient(f"raised {SIZE_LIMIT} to follow {self._source}") from None
+            raise
         self._has_claimed = True
         if bad:
             self._set_aside.note_commit(bad)
         self.problems = self._set_aside.problems
+
+    def _follow_size_limit(self) -> bool:
+        """Let both topics take what the source takes now. Return True if a limit was raised."""
+        size_bytes = int(self._client.topic_configs(self._source)[SIZE_LIMIT])
+        is_raised = target_topic.raise_limit(self._client, self._name, size_bytes)
+        if self._set_aside.exists:
+            size_bytes = target_topic.limit_for_errors(size_bytes)
+            is_raised |= target_topic.raise_limit(self._client, self._set_aside.topic, size_bytes)
+        return is_raised
 
     def _write(self, rows: list[Record], bad: Sequence[BadRecord], position: Position) -> None:
         oldest_ms = min((row.timestamp_ms for row in rows if row.timestamp_ms > 0), default=0)

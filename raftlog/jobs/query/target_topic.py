@@ -25,6 +25,7 @@ from raftlog.tables.scan import Topic
 
 TIME_TYPE: Final = "message.timestamp.type"
 SIZE_LIMIT: Final = "max.message.bytes"
+SIZE_BYTES_USUAL: Final = 1_000_000  # The default of each Kafka release is a little more.
 RETENTION: Final = "retention.ms"
 # A sink that pauses for longer may miss tombstones. Kafka's default does not cover a weekend.
 TOMBSTONES_MS: Final = 7 * 24 * 3600 * 1000
@@ -43,6 +44,20 @@ def configs_for(
     else:  # Times from a field may be of any age, like those of a source that is only compacted.
         configs[RETENTION] = "-1"
     return configs
+
+
+def limit_for_errors(source_bytes: int) -> int:
+    """Return the size limit for bad records, which also carry their reason."""
+    return min(2 * source_bytes, 2**31 - 1)
+
+
+def raise_limit(client: TableClient, name: str, size_bytes: int) -> bool:
+    """Return True if a topic's size limit was raised. One that was lowered on purpose stays."""
+    if not SIZE_BYTES_USUAL <= int(client.topic_configs(name)[SIZE_LIMIT]) < size_bytes:
+        return False
+    topic = Resource(TOPIC, name)
+    errors = alter_configs(client.brokers, {topic: [Change(SIZE_LIMIT, SET, str(size_bytes))]})
+    return errors[topic] is None
 
 
 def allow_any_timestamp(client: TableClient, name: str) -> None:

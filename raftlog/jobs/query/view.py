@@ -8,19 +8,19 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import TopicPartition
-from raftlog.jobs.runtime.work import PossibleLoss, stop_at
+from raftlog.jobs.runtime.consent import doubt_about, stop_at
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.pipeline import positions
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import has_whole_snapshot
 from raftlog.text.display import counted, size_text
 
-from .live_table import LiveTable
 from .lookups import Lookups
-from .losses import ADVICE
+from .losses import advice_for
 from .options import BEYOND_MEMORY, Options
 from .output import ALL_TIME, Output, without_values
 from .position import Position
@@ -49,7 +49,7 @@ class View:
         self._stored = output.start(self._source.topic, query.fingerprint)
         if self._stored:
             self._committed = {query.topic: self._stored.offsets, **self._stored.others}
-        self._gaps = [gap for table in lookups.tables for gap in self._accepted_losses(table)]
+        self._gaps = self._accepted_losses()
 
     def step(self, *, idle_commit_s: float) -> None:
         """Read the tables to their ends, and commit the rows that have changed."""
@@ -67,23 +67,33 @@ class View:
             self._committed = offsets
             self._commit_s = time.monotonic()
 
-    def _accepted_losses(self, table: LiveTable) -> Iterator[str]:
+    def _accepted_losses(self) -> list[str]:
         """Raise PossibleLoss if records were deleted before they were read, unless it is accepted.
 
         Reading the table again repairs every other loss, and a whole snapshot repairs this one.
         """
-        offsets = self._committed.get(table.topic.name)
-        has_snapshot = table.definition and has_whole_snapshot(table.definition, table.topic)
-        if offsets is None or has_snapshot:
-            return
-        for number, kept in table.topic.offsets.items():
-            source = positions.Source(TopicPartition(table.topic.name, number), kept)
-            loss = positions.check(positions.Position(offsets.get(number, 0)), source)
-            if isinstance(loss, positions.Loss) and loss.reason is positions.Reason.DELETED:
-                if not self._options.accepts_loss:
-                    raise stop_at(loss, ADVICE)
-                self._events.warn(f"{loss.problem}; continuing after this loss")
-                yield loss.problem
+        tables = self._lookups.tables
+        offsets: dict[TopicPartition, int] = {}
+        losses: dict[TopicPartition, positions.Loss] = {}
+        for table in tables:
+            committed = self._committed.get(table.topic.name)
+            has_snapshot = table.definition and has_whole_snapshot(table.definition, table.topic)
+            if committed is None or has_snapshot:
+                continue
+            for number, kept in table.topic.offsets.items():
+                key = TopicPartition(table.topic.name, number)
+                offsets[key] = committed.get(number, 0)
+                loss = positions.check(
+                    positions.Position(offsets[key]), positions.Source(key, kept)
+                )
+                if isinstance(loss, positions.Loss) and loss.reason is positions.Reason.DELETED:
+                    losses[key] = loss
+        if losses:
+            doubt = doubt_about(losses, offsets, [str(table.topic.id) for table in tables])
+            self._options.require(doubt, stop_at(list(losses.values()), advice_for(self._options)))
+        for loss in losses.values():
+            self._events.warn(f"{loss.problem}; continuing after this loss")
+        return [loss.problem for loss in losses.values()]
 
     def bind(self) -> bool:
         """Return False while a table has no records that tell its columns."""
@@ -96,9 +106,9 @@ class View:
             ]
             if not empty and self._position:
                 reason = str(error).partition("\n")[0]
-                raise PossibleLoss(
+                raise Obstacle(
                     f"the columns of a table have changed, so the view keeps its last rows: "
-                    f"{reason} Adapt the query, and start it with --accept-change"
+                    f"{reason} Adapt the query{self._options.after_edit}"
                 ) from None
             if not empty:
                 raise
@@ -144,10 +154,10 @@ class View:
                 "its log has the details"
             )
             if self._options.until_end:
-                raise PossibleLoss(self.problem) from None
+                raise Obstacle(self.problem) from None
             return
         if rows.nbytes + KEY_BYTES * len(rows) > self._options.memory_bytes:
-            raise PossibleLoss(
+            raise Obstacle(
                 f"the result has {counted(len(rows), 'row')}, and needs more than "
                 f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"
             )

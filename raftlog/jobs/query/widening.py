@@ -14,7 +14,7 @@ import pyarrow as pa
 from msgspec import Raw
 from pyarrow import types
 
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.tables.declared import as_option
 from raftlog.tables.formats.evolution import Renaming
@@ -54,7 +54,7 @@ LARGE_NUMBER: Final = 2**63 + 1  # Only a decimal holds it, and such a decimal h
 
 
 class Widening:
-    """Each method may change `types`, and raises PossibleLoss if the query must stop."""
+    """Each method may change `types`, and raises Obstacle if the query must stop."""
 
     def __init__(self, known: SourceTypes, uses: Uses, declared: Places, options: Options) -> None:
         self.types = known
@@ -111,10 +111,9 @@ class Widening:
         if not is_gone or old in (self.types.gone or ()):
             return
         if self._uses.names(fields, old):
-            option = ", and add --accept-change" if self._options.target else ""
-            raise PossibleLoss(
+            raise Obstacle(
                 f"the schema has renamed {text_of_place(old)} to {renaming.new}. "
-                f"Write the new name in the query{option}"
+                f"Write the new name in the query{self._options.after_edit}"
             )
         if type_at(fields, new) == UNKNOWN:
             self._adopt(with_name_at(fields, old, renaming.new))
@@ -184,9 +183,9 @@ class Widening:
         elif is_decimal and is_number_in_json and self._options.window_ms:
             # It may have been counted while the field was a double.
             option = as_option(declaration_of(place, pa.float64()))
-            raise PossibleLoss(
+            raise Obstacle(
                 f"no type holds all numbers of {text_of_place(place)} exactly; "
-                f"choose one, as with {option}{' --accept-change' if self._options.target else ''}"
+                f"choose one, as with {self._options.with_new(option)}"
             )
 
     def _try_type(self, place: Place, kind: Type) -> bool:

@@ -21,7 +21,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.ids import WINDOW_HEADER
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.tables.sql import OFFLINE
 from raftlog.text.display import iso_time
@@ -48,7 +48,8 @@ class _Written:
 class WindowRows:
     """The rows that the target has for some windows. All methods raise ClientError."""
 
-    def __init__(self, warn: Callable[[str], None]) -> None:
+    def __init__(self, warn: Callable[[str], None], after_edit: str = "") -> None:
+        self._after_edit = after_edit
         self._warn = warn
         self._windows: dict[int, _Written] = {}
 
@@ -105,9 +106,9 @@ class WindowRows:
             ((key, _),) = Counter(encoded["key"].to_pylist()).most_common(1)
             if key != NULL_KEY:  # The error goes into the status, which must not quote a record.
                 self._warn(f"two rows have the same key {key.decode(errors='replace')!r:.200}")
-            raise PossibleLoss(
+            raise Obstacle(
                 f"two rows of {result} have the same key; "
-                "name the columns that tell its rows apart with --key, and add --accept-change"
+                f"name the columns that tell its rows apart with --key{self._after_edit}"
             )
         self._windows[start_ms] = _Written(encoded, rows, dict(firsts), old.partitions)
 

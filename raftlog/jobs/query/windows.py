@@ -15,7 +15,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Obstacle
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from raftlog.tables.scan import Offsets, Scanner, Topic
@@ -178,7 +178,7 @@ class Windows:
         window.parts.append(records)
         window.size_bytes += records.nbytes
         if window.size_bytes > self._bytes_max + WINDOW_BYTES_MIN:
-            raise PossibleLoss(
+            raise Obstacle(
                 f"the records of the window {iso_time(start_ms)} need more than "
                 f"{size_text(self._bytes_max)} of memory. Raise --memory to continue. Or compute "
                 "shorter windows, and add those up with an ordinary query and --latest"

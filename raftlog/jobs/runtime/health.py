@@ -10,11 +10,11 @@ import math
 from dataclasses import replace
 from typing import Final
 
-from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.problems import Problem
 from raftlog.pipeline.reports import STUCK_AFTER_S, JobState
 from raftlog.text.display import duration_text
 
-from .work import Link, WorkReport
+from .work import Link, PossibleLoss, WorkReport
 
 # The lag counts as unknown if the last report is older than this.
 FRESH_S: Final = 30.0
@@ -84,11 +84,11 @@ class Health:
         since_s = self._failing_since_s
         return 0 if since_s is None else max(now_s - max(since_s, self._progress_s), 0)
 
-    def note_loss(self, error: str) -> None:
+    def note_loss(self, error: PossibleLoss) -> None:
         # The error may only sum up the losses that the work has reported.
         problems = self._report.problems
-        if error not in self._report.losses:
-            problems = (Problem(Cause.POSSIBLE_LOSS, detail=error), *problems)
+        if str(error) not in self._report.losses:
+            problems = (error.as_problem(), *problems)
         self._report = WorkReport(
             problems=problems, uncounted_sources=self._report.uncounted_sources
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol, TypeAlias
@@ -14,12 +14,23 @@ from raftlog.client.session import Session
 from raftlog.pipeline.links import Destination as Destination
 from raftlog.pipeline.links import Difference as Difference
 from raftlog.pipeline.links import Link as Link
-from raftlog.pipeline.positions import Loss
 from raftlog.pipeline.problems import Cause, Form, Problem, details_in, differences_in
 
 
 class PossibleLoss(ClientError):
     """Continuing could lose or repeat records. The message has the reason, and what to do."""
+
+    figures: Mapping[str, str] = {}  # The ids that accept it, if any do. See consent.py.
+
+    def as_problem(self, subject: str = "") -> Problem:
+        return Problem(Cause.POSSIBLE_LOSS, subject, str(self), self.figures)
+
+
+class Obstacle(PossibleLoss):
+    """The work can't pass this point without a loss, but trying again is safe.
+
+    It ends a plain command. There is nothing to decide, so a runner retries it as a lasting error.
+    """
 
 
 class PossiblyStale(Transient):
@@ -36,12 +47,6 @@ class Fenced(ClientError):
 
 class Stopped(Exception):
     """The caller has asked the work to stop."""
-
-
-def stop_at(loss: Loss, advice: str) -> PossibleLoss:
-    """Return the error that stops a job. It is first retried if the broker may be stale."""
-    kind = PossiblyTruncated if loss.may_be_stale else PossibleLoss
-    return kind(f"{loss.problem}. {advice}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,6 +127,7 @@ class Decisions:
 
     accepted_ids: frozenset[str] = frozenset()  # The losses and changes that were shown.
     repairs: bool = False  # A sink tries its bad records again, once, and then continues.
+    job: str | None = None  # The name for advice. A plain command has none, and gets no requests.
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ import sys
 import time
 
 from raftlog.jobs.runtime import retries
-from raftlog.jobs.runtime.work import stop_at
+from raftlog.jobs.runtime.consent import Doubt, event_of, stop_at, summary_of
 from raftlog.pipeline.positions import Loss, Position, Reason
 from raftlog.tables.changes.parsing import warn_of_deleted_start
 from raftlog.tables.scan import Offsets
@@ -43,7 +43,7 @@ class LossGuard:
                 f"or this is not the cluster that {self._output.store.place} was filled from"
             )
             added = ", so all its records would be added to the rows that are there"
-            self.accept(Loss(Reason.RECREATED, problem if self._copy else problem + added, 0))
+            self.accept({0: Loss(Reason.RECREATED, problem if self._copy else problem + added, 0)})
             if not self._copy:
                 self._output.note_gap(problem)
         if state.bad_count > self._output.bad_count:
@@ -105,13 +105,14 @@ class LossGuard:
             loss.resume_offset <= cursor.first_ends.get(n, 0) for n, loss in losses.items()
         )
         holes = losses.keys() & cursor.last_records  # The table has earlier records of these.
+        if losses and not is_first_copy:
+            problem = summary_of([loss.problem for loss in losses.values()])
+            self._output.report_loss(problem, self._output.doubt_about(losses))
         for partition, loss in losses.items():
             if is_first_copy:
                 self._output.warn(f"{loss.problem}; the first copy continues after them")
                 if partition in holes and not self._copy:
                     self._output.note_gap(loss.problem)
-            else:
-                self._output.report_loss(loss.problem)
             cursor.seek(partition, loss.resume_offset)
         if holes and is_first_copy and self._copy:
             self._output.warn(
@@ -126,14 +127,17 @@ class LossGuard:
         """Return False after a recovery. The scan must then start again."""
         cursor = self._cursor
         if losses := cursor.replaced_before(cursor.positions_before_new_epochs(covered)):
-            self._recover(losses)
+            cursor.is_checked = False  # The same event may have hit the other partitions.
+            self._recover(cursor.replaced_before(cursor.positions_to_check()) | losses)
             return False
         if self._copy and has_holes and cursor.scanner.is_compacted(covered):
             self._copy.builder.has_met_compaction = True
             loss = next(iter(cursor.removed_unread(is_compacted=True).values()), None)
             if loss and self._accepted_ms != cursor.found_ms:
                 if not self._copy.rebuild_after(loss.problem, turn):
-                    self._output.report_loss(loss.problem)
+                    # The next attempt may notice this in another partition, or at another offset.
+                    doubt = Doubt(event_of(cursor.topic_id, cursor.complete_ms))
+                    self._output.report_loss(loss.problem, doubt)
                     cursor.complete_ms = self._accepted_ms = cursor.found_ms
                 return False
         return True
@@ -146,32 +150,38 @@ class LossGuard:
         return losses
 
     def _recover(self, losses: Losses) -> None:
-        for loss in self._confirmed(losses).values():
-            self.accept(loss)
+        self.accept(self._confirmed(losses))
         self.rewind(losses)
 
-    def accept(self, loss: Loss) -> None:
+    def accept(self, losses: Losses) -> None:
         """Warn that the tables have records which the topic lacks, or raise PossibleLoss."""
-        place = self._output.store.place
-        if self._output.options.accepts_loss and not self._may_pass(loss):
-            emptying = f"emptying {place}, and filling it again from the topic"
-            then = emptying if self._copy else "continuing with the records that exist"
-            self._output.warn(f"{loss.problem}; {then}")
-        elif self._copy:
+        if not losses:
+            return
+        output = self._output
+        found = list(losses.values())
+        doubt = output.doubt_about(losses)
+        if not output.options.accepts(doubt):
+            raise output.options.asking(doubt, stop_at(found, self._advice(found[0])))
+        if passing := [loss for loss in found if self._may_pass(loss)]:
+            raise stop_at(passing, self._advice(passing[0]))
+        emptying = f"emptying {output.store.place}, and filling it again from the topic"
+        then = emptying if self._copy else "continuing with the records that exist"
+        for loss in found:
+            output.warn(f"{loss.problem}; {then}")
+
+    def _advice(self, loss: Loss) -> str:
+        output = self._output
+        way = output.options.way_to("accept-loss")
+        if self._copy:
             advice = (
-                "Choose a new table, "
-                f"or give --accept-loss, which empties {place} and fills it again from the topic"
+                f"Choose a new table, or use {way}, "
+                f"which empties {output.store.place} and fills it again from the topic"
             )
-            raise stop_at(
-                loss, ". ".join(filter(None, [advice, self._copy.table.advice_for_emptying()]))
-            )
-        else:
-            moving = f", which moves the rows of lost records to {self._output.errors.place}"
-            raise stop_at(
-                loss,
-                "Choose a new table, or continue with the records that exist with --accept-loss"
-                + ("" if loss.reason is Reason.RECREATED else moving),
-            )
+            return ". ".join(filter(None, [advice, self._copy.table.advice_for_emptying()]))
+        advice = f"Choose a new table, or continue with the records that exist with {way}"
+        if loss.reason is Reason.RECREATED:
+            return advice
+        return f"{advice}, which moves the rows of lost records to {output.errors.place}"
 
     def _may_pass(self, loss: Loss) -> bool:
         """True while a former leader may be the cause. That ends before the retries do."""

@@ -8,6 +8,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from raftlog.jobs.runtime.consent import Consent
 from raftlog.tables.declared import Wanted
 from raftlog.tables.lake_partitions import PartitionField
 
@@ -19,21 +20,20 @@ MANY_SHARE: Final = 0.1
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
+class Options(Consent):
     """The options of one sink.
 
     With `accepts_loss`, the sink continues if records were deleted before it read them, or were
     replaced after it read them.
 
     With `repairs`, it reads to the end and then adds the bad records that fit the current columns.
-    That needs `until_end`.
+    That needs `until_end`. With `decisions.repairs`, it does the same once, and then continues.
     """
 
     until_end: bool = False
     interval_s: float = INTERVAL_S_DEFAULT
     group: str | None = None
     registry: str | None = None
-    accepts_loss: bool = False
     types: Wanted = field(default_factory=Wanted)
     partition_by: tuple[PartitionField, ...] = ()
     stops_at_bad: bool = False

@@ -15,7 +15,7 @@ rules keep it true:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sized
+from collections.abc import Callable, Iterator, Mapping, Sized
 from contextlib import contextmanager
 from functools import cache, partial
 from typing import Any, Final
@@ -23,8 +23,10 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from raftlog.jobs.runtime.consent import Doubt, doubt_about, event_of
 from raftlog.jobs.runtime.work import Link, PossibleLoss
 from raftlog.pipeline.gaps import clear_gap, note_gap
+from raftlog.pipeline.positions import Loss
 from raftlog.tables.changes.change import Refusal
 from raftlog.tables.changes.layout import ChangeLayout
 
@@ -83,7 +85,10 @@ class Output:
         self._clear()
 
     def _attached(self, store: Store) -> Store:
-        store.on_loss = self.report_loss
+        # A table that is being loaded has no position yet. The problem names its file or its row.
+        store.on_loss = lambda problem: self.report_loss(
+            problem, Doubt(event_of(self.cursor.topic_id, problem))
+        )
         store.on_recovery = self.warn
         store.find_moves = partial(self.cursor.client.moves_of, self.cursor.topic.name)
         return store
@@ -103,13 +108,19 @@ class Output:
         """The number of records that repairs have removed from the table of bad records."""
         return self.errors.state.repaired_count if self.errors.state else 0
 
-    def report_loss(self, problem: str) -> None:
+    def doubt_about(self, losses: Mapping[int, Loss], *facts: object) -> Doubt:
+        """Identify losses by the committed position, which is where the next attempt finds them."""
+        state = self.store.state or State(None, {}, Layout())
+        position = (self.cursor.topic_id, state.epochs, state.last_records)
+        return doubt_about(losses, state.offsets, position, *facts)
+
+    def report_loss(self, problem: str, doubt: Doubt | None = None) -> None:
         """Raise PossibleLoss, or only report a gap if the user has accepted the loss."""
-        if not self.options.accepts_loss:
-            raise PossibleLoss(
-                f"{problem}. Choose a new table, "
-                "or continue with the records that exist with --accept-loss"
-            )
+        stop = PossibleLoss(
+            f"{problem}. Choose a new table, "
+            f"or continue with the records that exist with {self.options.way_to('accept-loss')}"
+        )
+        self.options.require(doubt or self.doubt_about({}, problem), stop)
         self.warn(f"{problem}; continuing with the records that exist")
         self.note_gap(problem)
 

@@ -30,6 +30,7 @@ class Progress:
         self.on_report: OnReport = lambda _report: None
         self.copied_count = 0
         self.staged_count = 0
+        self.repaired_count: int | None = None  # Set at the end of a requested repair.
         self.failure: Problem | None = None  # The error that is being retried.
         self.is_idle = False  # True between a successful step and the next step.
         self.read_s: float | None = None  # All that the topic had then is buffered or committed.
@@ -77,6 +78,7 @@ class Progress:
             WorkReport(
                 copied_count=self.copied_count,
                 staged_count=self.staged_count,
+                repaired_count=self.repaired_count,
                 lag_records=lag_records,
                 lag_s=None if self.delivered_s is None else now_s - self.delivered_s,
                 is_idle=self.is_idle,

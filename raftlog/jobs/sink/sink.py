@@ -19,11 +19,11 @@ from dataclasses import replace
 from threading import Semaphore
 from typing import Final
 
-from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.errors import ClientError, Transient, Unreachable
 from raftlog.jobs.fields.watch import FieldWatch, places_of
 from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.runtime.retries import Retries
-from raftlog.jobs.runtime.work import OnReport, Stopped
+from raftlog.jobs.runtime.work import OnReport, PossiblyStale, Stopped
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.tables.client import TableClient
 from raftlog.tables.formats.places import Places
@@ -92,6 +92,7 @@ class Sink:
         self._guard = LossGuard(output, self._copy)
         self._retries = Retries(until_end=options.until_end)
         self._turn = Turn()
+        self.must_repair = options.decisions.repairs
         self._versions = VersionsWarning(
             "The sink appends them all. For only the latest rows, fill a new table with --upsert",
             warn,
@@ -201,6 +202,7 @@ class Sink:
             self._load()
         if output.store.state is None and not self._create():
             output.progress.delivered_s = started_s
+            self._repair_if_requested()
             return True
         self._intake.declare()
         self._guard.check_read()
@@ -216,12 +218,13 @@ class Sink:
                 and output.store.state.offsets == self._cursor.offsets
             ):
                 output.progress.delivered_s = started_s
-        is_due = self._turn.is_limited or time.monotonic() >= output.due_s
+        is_due = self.must_repair or self._turn.is_limited or time.monotonic() >= output.due_s
         is_delayed = is_due and self._lake and self._lake.delays_commit()
         if output.options.until_end or (is_due and not is_delayed):
             output.commit()
             output.refresh()
             output.lag_group.publish(self._cursor.topic, output.store.state)
+            self._repair_if_requested()
         if output.options.repairs and output.errors.state is not None:
             self._builder.repair()
         self._review()
@@ -235,6 +238,29 @@ class Sink:
             may_wait=not self._turn.is_limited,
         )
         return True
+
+    def _repair_if_requested(self) -> None:
+        """Try the bad records again, once. Call it when all that was read is committed."""
+        if not self.must_repair:
+            return
+        output = self.output
+        if output.store.state is not None and output.errors.state is not None:
+            try:
+                self._builder.repair()
+            except Transient as error:
+                # Another table may refer to a row for ever. That must not hold up new records.
+                if not isinstance(error, Unreachable | PossiblyStale):
+                    output.warn(f"the repair has ended early: {error}")
+                    self._end_repair()
+                raise
+            finally:
+                output.is_repairing = False
+            self._review()
+        self._end_repair()
+
+    def _end_repair(self) -> None:
+        self.must_repair = False
+        self.output.progress.repaired_count = self.output.repaired.added
 
     def _used_places(self) -> Places:
         """Return the fields that have a column, unless a definition or a schema describes them."""
@@ -263,8 +289,7 @@ class Sink:
             self._guard.check_tables(state)
             refuse_other_partitions(output.store.place, state.layout, output.options.partition_by)
             missing = not_moved(output.store, self._cursor.topic.name)
-            for loss in missing.values():
-                self._guard.accept(loss)
+            self._guard.accept(missing)
             move_bad_records(output.errors)
             output.resume(state)
             self._intake.resume(state.layout)

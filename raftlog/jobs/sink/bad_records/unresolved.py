@@ -91,7 +91,11 @@ class UnresolvedRecords:
     """The unresolved records of one sink. The methods raise ClientError."""
 
     def __init__(
-        self, client: TableClient, parser: ChangeParser, errors: Callable[[], Store]
+        self,
+        client: TableClient,
+        parser: ChangeParser,
+        errors: Callable[[], Store],
+        repair_advice: str,
     ) -> None:
         # Why the table differs. It stays as it is during a search, which may resolve any record.
         self.reason: str | None = None
@@ -99,6 +103,7 @@ class UnresolvedRecords:
         self._client = client
         self._parser = parser
         self._errors = errors
+        self._repair_advice = repair_advice
         self._partitions: dict[int, _Partition] = {}
         # The topic id and the counts of the table of bad records that `_partitions` is for.
         self._known: tuple[str, int, int] | None = None
@@ -118,8 +123,8 @@ class UnresolvedRecords:
             f"it lacks {counted(len(events), 'row')} whose newest record is bad, or values of "
             f"theirs. {self._errors().place} has the records, such as one with the key "
             f"{key[:KEY_CHARS_MAX]} in partition {number}, offset {bad.offset}: {bad.reason}. "
-            "Correct the rows in the source, or the column in the copy and run the sink once with "
-            "--repair"
+            "Correct the rows in the source, or the column in the copy and retry them with "
+            f"{self._repair_advice}"
         )
 
     def row_ids(self) -> set[RowId]:

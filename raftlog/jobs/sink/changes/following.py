@@ -79,7 +79,10 @@ class Copy:
         self.builder = builder
         self.table = table = builder.table
         self.unresolved = UnresolvedRecords(
-            self._cursor.client, table.parser, lambda: output.errors
+            self._cursor.client,
+            table.parser,
+            lambda: output.errors,
+            output.options.way_to("repair"),
         )
         builder.bad_row_ids = self.unresolved.row_ids
 

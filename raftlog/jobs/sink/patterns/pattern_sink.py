@@ -66,6 +66,7 @@ class _Table:
         self.is_done = False  # It has reached the end, or has stopped for good.
         self.failure: ClientError | None = None
         self.copied_count = 0  # Without the records of the current `sink`.
+        self.repaired_count: int | None = None  # Set at the end of its requested repair.
         self.read_end: TopicEnd | None = None  # What the last turn has read up to.
         self.delivered_s: float | None = None
         self.ended_s = -math.inf  # When the last turn began that has reached the end.
@@ -75,6 +76,8 @@ class _Table:
 
     def note(self, report: WorkReport) -> None:
         self.report = report
+        if report.repaired_count is not None:
+            self.repaired_count = report.repaired_count
         for link in report.links:
             self.note_link(link, is_loaded=bool(link.offsets) or report.lag_records is not None)
         self.reported_s = time.monotonic()
@@ -115,7 +118,7 @@ class _Table:
         failure = self.failure
         reason = f"it gets no changes: {failure}"
         if isinstance(failure, PossibleLoss):
-            yield Problem(Cause.POSSIBLE_LOSS, self.topic, str(failure))
+            yield failure.as_problem(self.topic)
             yield Problem(Cause.DIFFERS, self.place, reason)
         elif failure is not None and self.error() is None:
             yield replace(failure_of(failure), subject=self.place, detail=reason)
@@ -136,6 +139,7 @@ class PatternSink:
         until_end: bool,
         on_end: Callable[[str, Sink], None],
         warn: Callable[[str], None],
+        repairs: bool = False,
     ) -> None:
         """`on_end` is called for each table that reaches its end. Threads call the functions."""
         self._pattern = pattern
@@ -144,6 +148,8 @@ class PatternSink:
         self._interval_s = interval_s
         self._pause_s = min(PAUSE_S, interval_s)
         self._until_end = until_end
+        self._must_repair = repairs  # True until the end of a requested repair.
+        self._repaired_count: int | None = None
         self._on_end = on_end
         self._warn = warn
         self._client = client
@@ -176,6 +182,7 @@ class PatternSink:
         with self._threads():
             while not is_stopped() and not self._has_ended:
                 self._give_turns()
+                self._note_repairs()
                 report(self._report())
                 self._collect_turns(time.monotonic() + self._pause_s)
                 if not self._until_end:
@@ -270,6 +277,15 @@ class PatternSink:
             if not table.is_done and table.due_s == 0:
                 self._give_turns()
 
+    def _note_repairs(self) -> None:
+        """End a requested repair. It does not wait for a table that fails, which is reported."""
+        tables = self._tables.values()
+        if self._must_repair and all(
+            table.repaired_count is not None or table.failure for table in tables
+        ):
+            self._must_repair = False
+            self._repaired_count = sum(table.repaired_count or 0 for table in tables)
+
     def _report(self) -> WorkReport:
         now_s = time.monotonic()
         tables = list(self._tables.values())
@@ -285,6 +301,7 @@ class PatternSink:
         return WorkReport(
             copied_count=self._forgotten_count + sum(copied_counts),
             staged_count=sum(table.report.staged_count for table in tables),
+            repaired_count=self._repaired_count,
             lag_records=sum(known_lags) if is_lag_known else None,
             lag_s=now_s - min(times_s) if times_s and len(times_s) == len(tables) else None,
             is_idle=self._error is None and not any(table.has_turn for table in working),
@@ -330,6 +347,7 @@ class PatternSink:
             store = self._stores.store_of(table.topic)
             table.place = store.place
             table.sink = self._new_sink(table.topic, store)
+            table.sink.must_repair &= table.repaired_count is None
             table.note_link(table.sink.output.progress.link, is_loaded=False)
         sink = table.sink
         copied_count = table.report.copied_count
