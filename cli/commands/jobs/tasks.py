@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from contextlib import chdir
+from contextlib import AbstractContextManager, chdir
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -16,7 +16,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
 from raftlog.jobs.runtime.job_file import Job, JobFile, Mistake, Value, read_file, with_variables
 from raftlog.jobs.runtime.redaction import Redaction
-from raftlog.jobs.runtime.work import Task
+from raftlog.jobs.runtime.work import Decisions, Task, Work
 from raftlog.text.names import quoted_with_hint
 
 from ...command import command
@@ -83,7 +83,17 @@ def task_of(job: Job, given: Given) -> Task:
             raise
         reason = getattr(error, "format_message", error.__str__)().rstrip(".")
         raise InvalidArgument(Redaction(job)(reason)) from None
-    return task
+    return _as_job(task, job.name)
+
+
+def _as_job(task: Task, name: str) -> Task:
+    """Tell the work its job's name, so that its stops ask for a request, not for an option."""
+
+    def open_with(decisions: Decisions) -> AbstractContextManager[Work]:
+        assert task.open_with is not None
+        return task.open_with(replace(decisions, job=name))
+
+    return replace(task, open=lambda: open_with(Decisions()), open_with=open_with)
 
 
 def _arguments_of(job: Job, parser: Any) -> list[str]:

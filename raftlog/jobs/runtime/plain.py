@@ -98,7 +98,7 @@ class _PlainReporter(Reporter):
         self._is_silent = is_mistyped or isinstance(error, Fenced)
         if isinstance(error, PossibleLoss):
             with self._observed.lock:
-                self._observed.health.note_loss(str(error))
+                self._observed.health.note_loss(error)
         else:
             self._observed.cause_of_death = failure_of(error)
         self._has_failed = True

@@ -32,7 +32,7 @@ def refuse_if_running(brokers: Brokers, name: str) -> None:
     if is_running(brokers, name):
         raise ClientError(
             f"job {name} still runs, and would come back; stop its command, or remove it from its "
-            "file and restart `raftlog jobs run` on each machine"
+            "file and run `raftlog jobs reload` on each machine"
         )
 
 

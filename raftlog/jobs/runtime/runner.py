@@ -36,7 +36,7 @@ from .redaction import Redaction, without_strings
 from .relay import Relay, Sight
 from .retries import Retries
 from .standby import SESSION_S, Election
-from .work import PossibleLoss, Stopped, Task, WorkReport
+from .work import Obstacle, PossibleLoss, Stopped, Task, WorkReport
 
 POLL_S: Final = 0.2
 HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
@@ -210,9 +210,11 @@ class _Worker(Observed):
         try:
             with self._task.open() as work:
                 work(self._must_stop.is_set, self.note)
+        except Obstacle as error:
+            raise ClientError(str(error)) from error
         except PossibleLoss as error:
             with self.lock:
-                self.health.note_loss(str(error))
+                self.health.note_loss(error)
         except (ClientError, RaftlogError, OSError) as error:
             raise ClientError(str(error)) from error
         except BaseException as error:  # A panic of a Rust library is not an Exception.
