@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -22,10 +23,12 @@ from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
 from raftlog.jobs.runtime.work import (
+    Decisions,
     MissingSource,
     OnReport,
     OtherSource,
     Task,
+    Work,
     WorkReport,
     work_id_of,
 )
@@ -188,11 +191,16 @@ def mirror(
     source_session = _session_of(source, source_config, "--from", session)
     if is_promotion:
         return partial(_promote, session, source_session, target_session, options)
-    work = partial(_copy, session, source_session, target_session, options)
+
+    def open_with(decisions: Decisions) -> nullcontext[Work]:
+        decided = replace(options, decisions=decisions)
+        return nullcontext(partial(_copy, session, source_session, target_session, decided))
+
     check = partial(_check, source_session, target_session, options)
     return Task(
         target_session,
-        open=lambda: nullcontext(work),
+        open=lambda: open_with(Decisions()),
+        open_with=open_with,
         check=check,
         origin=source_session.bootstrap_servers,
         default_name=f"mirror-{options.target_name(min(topics))}".rstrip("*.-_"),

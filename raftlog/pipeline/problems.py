@@ -129,7 +129,10 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         "broker's clock is wrong.",
     ),
     Cause.POSSIBLE_LOSS: _problem(
-        Form.STATE, "Continuing could lose or repeat records, so it waits for your decision."
+        Form.STATE,
+        "Continuing could lose or repeat records, so it waits for your decision.",
+        "loss",
+        "change",
     ),
     Cause.STUCK: _problem(Form.STATE, "It lags and makes no progress."),
     Cause.ERROR: _warning(Form.FAILURE, "Its work has failed."),
@@ -142,7 +145,7 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     Cause.LOGIN_REFUSED: _warning(
         Form.FAILURE,
         "A password or a certificate was refused. Correct it. The job reads its files again, "
-        "but a variable needs a restart of its runner.",
+        "but a variable in jobs.env needs `raftlog jobs reload`.",
     ),
     Cause.CLIENT_FILE: _warning(
         Form.FAILURE,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from contextlib import chdir
+from contextlib import AbstractContextManager, chdir
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -18,7 +18,7 @@ from raftlog.jobs.runtime.credentials import following_credentials
 from raftlog.jobs.runtime.failures import BAD_CLIENT_FILE
 from raftlog.jobs.runtime.job_file import Job, JobFile, Mistake, Value, read_file, with_variables
 from raftlog.jobs.runtime.redaction import Redaction
-from raftlog.jobs.runtime.work import Task, work_id_of
+from raftlog.jobs.runtime.work import Decisions, Task, Work, work_id_of
 from raftlog.text.names import quoted_with_hint
 
 from ...command import command
@@ -100,7 +100,17 @@ def task_of(job: Job, given: Given) -> Task:
             raise
         reason = getattr(error, "format_message", error.__str__)().rstrip(".")
         raise InvalidArgument(Redaction(job)(reason)) from None
-    return following_credentials(task)
+    return following_credentials(_as_job(task, job.name))
+
+
+def _as_job(task: Task, name: str) -> Task:
+    """Tell the work its job's name, so that its stops ask for a request, not for an option."""
+
+    def open_with(decisions: Decisions) -> AbstractContextManager[Work]:
+        assert task.open_with is not None
+        return task.open_with(replace(decisions, job=name))
+
+    return replace(task, open=lambda: open_with(Decisions()), open_with=open_with)
 
 
 def _arguments_of(job: Job, parser: Any) -> list[str]:
