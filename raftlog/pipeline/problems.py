@@ -64,6 +64,8 @@ class Cause(StrEnum):
     STANDS_STILL = "records-wait"
     OPEN_TRANSACTION = "open-transaction"
     FIELD_MISSING = "field-missing"
+    ROWS_DISCARDED = "rows-discarded"
+    TIME_IN_SECONDS = "timestamps-in-seconds"
     NOT_COPIED = "not-copied"
     RETENTION_NEAR = "retention-near"
     RETENTION_REACHED = "retention-reached"
@@ -216,6 +218,15 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         "partition",
         "offset",
         "new_fields",
+    ),
+    Cause.ROWS_DISCARDED: _warning(
+        Form.WARNING,
+        "A BEFORE trigger that returns NULL discards its row. The sink does not send it again.",
+    ),
+    Cause.TIME_IN_SECONDS: _warning(
+        Form.WARNING,
+        "A producer seems to send timestamps in seconds instead of milliseconds, so the present "
+        "windows lack its records.",
     ),
     Cause.NOT_COPIED: _warning(Form.ALERT, "A topic, a group or a schema is not copied."),
     Cause.RETENTION_NEAR: _warning(

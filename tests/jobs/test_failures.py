@@ -99,6 +99,19 @@ def test_an_append_only_table_gets_the_command_that_allows_changes() -> None:
     assert table == "/my lake; x"
 
 
+def test_a_violated_constraint_is_named_in_its_fix() -> None:
+    problem = failure_of(Exception("Failed checks:\n  - check constraint `small`\nPreview"))
+    assert first_fix(LAKE, problem)[-2:] == ["small", "/my lake; x"]
+
+
+def test_a_closed_database_is_opened_from_another_one() -> None:
+    error = Exception('FATAL: database "dw" is not currently accepting connections')
+    error.sqlstate = None
+    words = first_fix(replace(LAKE, destination=DATABASE), failure_of(error))
+    assert words[2] == 'ALTER DATABASE "dw" ALLOW_CONNECTIONS true'
+    assert words[-2:] == ["-d", "postgres"]
+
+
 def test_the_values_of_a_report_are_quoted_or_left_out() -> None:
     assert first_fix(LAKE, Problem(Cause.NOT_WRITABLE)) == ["chmod", "-R", "u+rwX", "/my lake; x"]
     job = replace(LAKE, destination=DATABASE)

@@ -304,6 +304,26 @@ def test_only_a_hidden_side_topic_causes_a_warning(source: Side, target: Side) -
     assert [text.split()[0] for text in reports[-1].warnings] == ["retry.billing"]
 
 
+def test_a_hidden_topic_is_a_problem_and_a_deleted_one_is_not(source: Side, target: Side) -> None:
+    for name in ("t.kept", "t.hidden", "t.deleted"):
+        source.admin.create_topic(name, partitions=1)
+    source.allow("mirror", "read describe-configs", topics=["t.kept", "t.deleted"])
+    mirror = Mirror(
+        source.session("mirror"),
+        target.root,
+        MirrorOptions(patterns=("t.*",), until_end=True),
+        say=print,
+    )
+    source.admin.delete_topic("t.deleted")
+    mirror._unseen = ["t.hidden", "t.deleted"]
+    mirror._ever_copied.update(mirror._unseen)
+    reports = []
+    mirror.run(lambda: False, reports.append)
+    (problem,) = reports[-1].problems
+    assert (problem.code, problem.figures["topic"]) == ("right-missing", "t.hidden")
+    assert "t.deleted is not copied: it was deleted" in reports[-1].notes
+
+
 def test_a_promotion_needs_no_right_for_other_groups(source: Side, target: Side) -> None:
     source.admin.create_topic("orders", partitions=1)
     target.admin.create_topic("local", partitions=1)

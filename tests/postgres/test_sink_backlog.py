@@ -136,6 +136,21 @@ def test_a_trigger_sees_a_parent_before_its_child(
     assert database.value("SELECT has_parent FROM orders WHERE id = 8")
 
 
+@pytest.mark.parametrize("options", ["", "--upsert"])
+def test_a_trigger_that_discards_all_rows_is_reported(
+    target: Target, database: Database, options: str
+) -> None:
+    database.run(
+        "CREATE TABLE orders (id int, n int)",
+        "CREATE FUNCTION pick() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN "
+        "IF NEW.id = 0 THEN RETURN NEW; END IF; RETURN NULL; END$$",
+        "CREATE TRIGGER pick BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION pick()",
+    )
+    records = [change("c", key, n=1, big="a") for key in range(30)]
+    assert "discards" not in target.sink(*records, options=options)
+    assert "discards" in target.sink(*records[1:], options=options)
+
+
 def odd_record(chance: random.Random, key: int) -> Record:
     wider = COLUMNS | {"more": "text"}
     return chance.choice(

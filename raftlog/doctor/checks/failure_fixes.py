@@ -41,6 +41,9 @@ ALLOW_CHANGES: Final = (
     "import deltalake, sys; "
     'deltalake.DeltaTable(sys.argv[1]).alter.set_table_properties({"delta.appendOnly": "false"})'
 )
+DROP_CONSTRAINT: Final = (
+    "import deltalake, sys; deltalake.DeltaTable(sys.argv[2]).alter.drop_constraint(sys.argv[1])"
+)
 TRIGGERS: Final = "SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal"
 
 
@@ -105,6 +108,10 @@ def _cluster_fixes(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[F
             if job.kind == "mirror":
                 when += "; give the mirror the same --topic-config"
             yield Fix(of_topic("alter", topics[0], "--config", limit), when)
+        case Cause.TIME_IN_SECONDS if _names([problem.subject]):
+            config = "message.timestamp.type=LogAppendTime"
+            when = "if you can't correct the producer: gives new records the time of their arrival"
+            yield Fix(of_topic("alter", problem.subject, "--config", config), when)
         case Cause.TOPIC_REFUSES if topics:
             yield Fix(of_topic("describe", topics[0]), "shows its configs")
         case Cause.UNAVAILABLE:
@@ -189,6 +196,10 @@ def _file_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
         case Cause.TABLE_CHANGED if lake and not has_pattern and "property" in problem.figures:
             allow = f"{shell_command('python', '-c', ALLOW_CHANGES)} {lake}"
             yield Fix(allow, f"{where}, as the job's user: allows updates and deletes again")
+        case Cause.TABLE_CHANGED if lake and not has_pattern:
+            for name in _names([_figure(problem, "constraint")]):
+                drop = f"{shell_command('python', '-c', DROP_CONSTRAINT, name)} {lake}"
+                yield Fix(drop, f"{where}, as the job's user, if such rows are allowed")
         case Cause.TABLE_LOCKED if lake:
             catalog = f"{lake}/catalog.db" if has_pattern else f"{lake}/../catalog.db"
             yield Fix(f"lsof {catalog}", f"{where}: shows who has it open; close all but the sinks")
@@ -226,6 +237,14 @@ def _database_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix(psql(SESSIONS), "shows the open transactions")
         case Cause.TABLE_CHANGED if "in_function" in problem.figures:
             yield Fix(psql(TRIGGERS), "shows the triggers: correct or drop the one that fails")
+        case Cause.ROWS_DISCARDED:
+            yield Fix(psql(TRIGGERS), "shows the triggers: make that one return NEW")
+            yield Fix("raftlog docs sink-reference", "says how to fill the table again")
+        case Cause.RIGHT_MISSING if closed := _names([_figure(problem, "closed_database")]):
+            allow = psql(f'ALTER DATABASE "{closed[0]}" ALLOW_CONNECTIONS true')
+            # The last -d counts. If the first is a URL, the server's address would go with it.
+            if not server.startswith("-d"):
+                yield Fix(f"{allow} -d postgres", "with the login of the owner or an administrator")
         case Cause.STUCK:
             when = "shows what it waits for; with SyncRep, start the standby that is named"
             yield Fix(psql(SINK_WAITS, "SHOW synchronous_standby_names"), when)

@@ -78,6 +78,8 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield from postpone(facts, [subject])
         case Cause.RETENTION_NEAR | Cause.RETENTION_REACHED | Cause.SOURCE_EXPIRES:
             yield from _retention_fixes(facts, job)
+        case Cause.ROWS_DISCARDED | Cause.TIME_IN_SECONDS:
+            pass  # `jobs check` would find nothing.
         case Cause.SLOT_LARGE:
             yield Fix("raftlog jobs", "shows its lag")
         case Cause.DEAD | Cause.SLOT_UNREAD | Cause.POSITION_LOST | Cause.DELETES_NEAR:

@@ -26,11 +26,12 @@ from typing import Final
 from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.admin.queries.rights import lacking_rights
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Transient
+from raftlog.client.errors import ClientError, Refused, Transient
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.ids import Offset, TopicName, TopicPartition
-from raftlog.jobs.runtime.failures import explained, user_of
+from raftlog.jobs.runtime.failures import explained, failure_of, user_of
 from raftlog.jobs.runtime.retries import Retries
 from raftlog.jobs.runtime.work import Fenced, OnReport, PossibleLoss, WorkReport
 from raftlog.pipeline import positions as rule
@@ -68,6 +69,8 @@ STORED_AGE_SHARE: Final = 0.1
 # Retention moves the target's starts rarely. With 1,000 partitions, reading them at each survey
 # cost more than 5% of the mirror's CPU time.
 SURVEYS_PER_STARTS: Final = 12
+# A source also hides a topic from a user who lacks the right to see it.
+UNSEEN: Final = "is deleted, misspelled, or hidden from this user"
 
 
 class Mirror:
@@ -97,7 +100,8 @@ class Mirror:
         self._refusals: Mapping[TopicName, ClientError] = {}  # Why a topic is not in `topics`.
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
-        self._missed: list[str] = []  # The ones that need a warning.
+        self._missed: list[str | Problem] = []  # What the report says about them.
+        self._ever_copied: set[TopicName] = set()
         self._left_out: list[TopicName] = []
         self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.
@@ -213,10 +217,8 @@ class Mirror:
             *self._held_back.warnings,
             *self._followers.warnings,
             *self._standstills.problems,
+            *self._missed,
         ]
-        # A source also hides a topic from a user who has lost the right to see it.
-        unseen = "is deleted, misspelled, or hidden from this user"
-        warnings += (not_copied(f"{name} is not copied: it {unseen}") for name in self._missed)
         warnings += (
             not_copied(
                 f"{name} is not copied, so sinks on the target can't follow the migrations of "
@@ -225,7 +227,7 @@ class Mirror:
             for name in self._left_out
         )
         if self._unseen and not (self.topics or self._refusals or self._promoted):
-            missing = ClientError(f"source: each topic to copy {unseen}")
+            missing = ClientError(f"source: each topic to copy {UNSEEN}")
             errors.setdefault("", explained(missing, Cause.TOPIC_MISSING, side="source"))
         report = summarize(
             self.topics.values(),
@@ -322,7 +324,7 @@ class Mirror:
         # Consumers need a schema before its first record arrives.
         self._followers.before_records(found.keys())
         self._follow_topics(found)
-        self._missed = self._find_missed()
+        self._missed = list(self._find_missed())
         self._left_out = self._definitions_left_out(names)
         if self._options.copies_groups:
             for text in positions_left_out(names, self._options):
@@ -416,6 +418,7 @@ class Mirror:
         self._replaced = found.keys() - {*topics, *refusals, *self._promoted}
         new = {name: each.target_name for name, each in topics.items() if name not in self.topics}
         self.topics = topics
+        self._ever_copied.update(topics)
         # Copies with new offsets have no promotion, which would say this.
         if new and not self._target.keeps_offsets and self._options.into is None:
             for text in other_settings(self._source, self._target_brokers, new):
@@ -439,12 +442,23 @@ class Mirror:
             if not any(matches(name, (pattern,)) for name in names)
         )
 
-    def _find_missed(self) -> list[str]:
-        """Return the unseen topics. A side topic may be absent, but must not be hidden."""
+    def _find_missed(self) -> Iterator[str | Problem]:
+        """Explain the unseen topics. A side topic may be absent, but must not be hidden."""
         sides = {name for name in self._unseen if is_side_topic(name, self.topics)}
+        vanished = self._ever_copied.intersection(self._unseen)
         with asking("source"):
-            hidden = lacking_rights(self._source, sides, [Operation.DESCRIBE])
-        return [name for name in self._unseen if name in hidden or name not in sides]
+            hidden = lacking_rights(self._source, sides | vanished, [Operation.DESCRIBE])
+        for name in self._unseen:
+            if name in vanished and name in hidden:
+                refusal = Refused(Code.TOPIC_AUTHORIZATION_FAILED, hidden[name])
+                failure = failure_of(self._source_error(name, refusal))
+                yield replace(failure, subject=self._options.target_name(name))
+            elif name in sides and name not in hidden:
+                continue
+            elif name in self._options.patterns:
+                yield not_copied(f"{name} is not copied: it {UNSEEN}")
+            else:  # The topics of a wildcard come and go, so this needs no action.
+                yield f"{name} is not copied: it was deleted"
 
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic. It is reset after a new topic id or a cleared stop."""

@@ -54,6 +54,7 @@ class Output:
 
     is_view = False  # A view sets it before `start`.
     problems: Sequence[Problem] = ()
+    time_problem: Problem | None = None  # Set if the last rows are in improbable windows.
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()
     retention = Retention()  # The source's retention at the last start.

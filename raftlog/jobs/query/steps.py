@@ -165,6 +165,8 @@ class ContinuousQuery:
             replace(each, source=source) if isinstance(each, BadRecords) else each
             for each in self._output.problems
         ]
+        if self._output.time_problem:
+            problems.append(self._output.time_problem)
         reasons = list(self._lookups.problems) if self._lookups else []
         if self._view and self._view.problem:
             reasons.append(self._view.problem)

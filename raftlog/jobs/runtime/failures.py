@@ -63,7 +63,8 @@ KAFKA_CODES: Final[Mapping[int, Cause]] = {
 LIBPQ_TEXTS: Final = {
     Cause.LOGIN_REFUSED: "authentication failed|no password supplied|pg_hba.conf|"
     "not permitted to log in|role .* does not exist|certificate",
-    Cause.RIGHT_MISSING: "permission denied (for|to)|must be superuser",
+    Cause.RIGHT_MISSING: "permission denied (for|to)|must be superuser|"
+    "is not currently accepting connections",
     Cause.LIMIT_REACHED: "too many (clients|connections)|slots are reserved|max_wal_senders",
     Cause.TABLE_CHANGED: "database .* does not exist",
 }
@@ -148,6 +149,8 @@ def _clue_in(error: BaseException) -> _Clue:
         figures: dict[str, int | str] = {"system": "postgres"}
         if "PL/pgSQL function" in str(error):
             figures["in_function"] = 1
+        if closed := re.search(r'database "([^"]+)" is not currently accepting', str(error)):
+            figures["closed_database"] = closed[1]
         return _Clue(_database_cause(error.sqlstate, str(error)), figures)
     if error.args and type(error.args[0]).__name__ == "KafkaError":
         return _kafka_clue(error.args[0].code())
@@ -156,6 +159,8 @@ def _clue_in(error: BaseException) -> _Clue:
         return _Clue(ERRNOS[error.errno], path)
     if "Delta table is append-only" in str(error):
         return _Clue(Cause.TABLE_CHANGED, {"property": "delta.appendOnly"})
+    if violated := re.search(r"Failed checks:\s+- check constraint `(\w+)`", str(error)):
+        return _Clue(Cause.TABLE_CHANGED, {"constraint": violated[1]})
     return _Clue(_cause_in(str(error), STORE_TEXTS), {})
 
 

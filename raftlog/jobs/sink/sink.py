@@ -354,6 +354,8 @@ class Sink:
 
     def _problems(self) -> Iterator[Problem]:
         yield from self._fields.problems
+        if self.output.store.problem:
+            yield self.output.store.problem
         if self._copy:
             for reason in self._copy.reasons():
                 yield Problem(Cause.DIFFERS, self.output.store.place, reason)

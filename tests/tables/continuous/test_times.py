@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pytest
 
+from raftlog import Record
 from raftlog.jobs.query.grid import DAY_MS, HOUR_MS, Grid
 from tests.in_process import run_here
 from tests.tables.continuous.runs import COUNT, TEN_MS, Pipeline, at
@@ -90,3 +91,10 @@ def test_a_start_says_what_retention_will_take(pipeline: Pipeline) -> None:
     for command in commands:
         run_here(*shlex.split(command), "-b", pipeline.servers)
     assert "retention" not in pipeline.run(COUNT, "--window", "30d")
+
+
+def test_timestamps_in_seconds_are_reported(pipeline: Pipeline) -> None:
+    pipeline.send(Record({"id": 1}, timestamp_ms=TEN_MS // 1000))
+    reports = []
+    pipeline.follow(COUNT, lambda: False, reports.append, window_ms=60_000, until_end=True)
+    assert [each.code for each in reports[-1].problems] == ["timestamps-in-seconds"]

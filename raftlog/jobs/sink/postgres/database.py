@@ -82,6 +82,11 @@ class Database(threading.local):
             cursor.execute(statement, parameters or None)
             return cursor.fetchall() if cursor.description else []
 
+    def change(self, statement: str, *parameters: Any) -> int:
+        """Run a statement as `run` does, and return the number of rows that it has changed."""
+        with self.transaction(), psycopg.RawCursor(self.connection) as cursor:
+            return cursor.execute(statement, parameters or None).rowcount
+
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()

@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.capture.connections import reason_of
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.tables.changes.change import NO_HORIZON, Change, Refusal, RowId
 from raftlog.tables.changes.layout import UNAVAILABLE
 from raftlog.tables.columns import KEY, PARTITION
@@ -44,6 +45,8 @@ from .writer import REFERENCES, StillReferenced, Writer
 
 # For fewer records, the fast path costs more than it saves.
 BACKLOG_RECORDS_MIN: Final = 500
+# A trigger may filter rows on purpose. If it discards so many in a row, that is reported.
+DISCARDED_ROWS_MIN: Final = 20
 
 
 class _Converted(NamedTuple):
@@ -64,6 +67,7 @@ class PostgresTable(ChangeTable):
     _types: Mapping[str, str] = {}
     # The delete that a foreign key has refused, by partition. The next scan ends before it.
     held: Mapping[int, StillReferenced] = {}
+    _discarded_count = 0  # The rows that were sent since the table has last taken one.
 
     @property
     def store(self) -> PostgresStore:
@@ -247,3 +251,23 @@ class PostgresTable(ChangeTable):
         if writer.has_unavailable:
             self._note_lacking_value()
         self._note_split_key(writer.split_key)
+        self._note_discarded(writer)
+
+    def _note_discarded(self, writer: Writer) -> None:
+        store = self.store
+        count = 0 if writer.has_stored else self._discarded_count + writer.sent_count
+        self._discarded_count = count
+        if count < DISCARDED_ROWS_MIN or self._may_route_rows():
+            store.problem = None
+            return
+        detail = f"a trigger of {store.place} discards all new rows"
+        store.problem = Problem(Cause.ROWS_DISCARDED, store.place, detail, {"system": "postgres"})
+        self._output.warn_once(detail)
+
+    def _may_route_rows(self) -> bool:
+        """True if other tables inherit from it. Its trigger then usually moves the rows there."""
+        query = (
+            "SELECT 1 FROM pg_class "
+            "WHERE oid = to_regclass($1) AND relhassubclass AND relkind = 'r'"
+        )
+        return bool(self.store.database.run(query, self.store.sql_name))

@@ -90,6 +90,8 @@ class Writer:
         self._is_parsing = False  # True while a statement reads the values from their text.
         self.refused: dict[tuple[int, int], Refusal] = {}
         self.has_unavailable = False
+        self.sent_count = 0
+        self.has_stored = False  # True once the table has taken a row. A trigger may discard all.
         self._is_ahead = False
         self.looks_for_split_keys = False
         self.split_key: str | None = None
@@ -252,6 +254,7 @@ class Writer:
         self._upsert([rows], len(rows), set())
 
     def _upsert(self, parts: Iterable[pa.Table], row_count: int, unavailable: set[str]) -> None:
+        self.sent_count += row_count
         is_staged = row_count >= STAGED_ROWS_MIN
         rows = self._staged(parts) if is_staged else self._as_parameters(pa.concat_tables(parts))
         self._is_parsing = not is_staged
@@ -308,11 +311,12 @@ class Writer:
         elif self._reinserts:
             self._reinsert(rows)
             action = "NOTHING"
-        self._run(
+        stored_count = self._database.change(
             f"INSERT INTO {self._table} AS t ({self._listed}) {rows.query} "
             f"ON CONFLICT ({KEY}, {PARTITION}) DO {action}",
             *rows.parameters,
         )
+        self.has_stored |= stored_count > 0 or self._reinserts
 
     def _reinsert(self, rows: _Rows) -> None:
         """Replace the rows that exist, and keep their values in the user's own columns."""
@@ -350,8 +354,12 @@ class Writer:
         for rows in parts:
             # Convert first, because no timeout ends a sink that freezes during COPY.
             data = as_csv(rows.columns)
-            with self._database.connection.cursor() as cursor, cursor.copy(statement) as copy:
-                copy.write(data)
+            with self._database.connection.cursor() as cursor:
+                with cursor.copy(statement) as copy:
+                    copy.write(data)
+                if table == self._table:
+                    self.sent_count += len(rows)
+                    self.has_stored |= cursor.rowcount > 0
 
 
 def _removals(changes: Sequence[Change]) -> dict[tuple[int, str | None], int]:

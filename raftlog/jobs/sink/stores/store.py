@@ -29,6 +29,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.pipeline.problems import Problem
 from raftlog.tables.changes.change import Refusal
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.lake_partitions import PartitionField
@@ -165,6 +166,7 @@ class Store(ABC):
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
         self.erasure_period_ms: int | None = None  # See changes/erasure.py.
+        self.problem: Problem | None = None  # What is wrong although the commits succeed.
         self._are_files_checked = False
         self._commits = 0
         self._other_topics: dict[Any, Any] = {}  # The offsets of the earlier topics of its name.
