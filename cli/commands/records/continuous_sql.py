@@ -63,6 +63,7 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
         query=options.text,
         default_name=options.target,
         work_id=work_id_of(options.target),
+        interval_s=options.interval_s,
     )
 
 

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import InvalidArgument
@@ -31,7 +30,7 @@ from ...exits import EXIT_INTERRUPTED
 from ...terminal.output import print_error, print_json, print_text
 from ...work import as_plain_command
 from .sql import REGISTRY_HELP
-from .table_options import TypesOption
+from .table_options import TypesOption, parse_interval
 
 if TYPE_CHECKING:
     from raftlog.jobs.sink.bad_records.rows import Reason
@@ -40,7 +39,6 @@ if TYPE_CHECKING:
     from raftlog.jobs.sink.stores.store import Store
     from raftlog.tables.client import TableClient
 
-INTERVAL_S_MAX: Final = 86_400
 _PRINTING: Final = threading.Lock()  # The sinks of a pattern run on several threads.
 TOPIC_HELP: Final = "The topic to copy, or a pattern such as 'shop.public.*'."
 DELTA_HELP: Final = "The directory or URL of a Delta table. With a pattern: that of all tables."
@@ -153,7 +151,7 @@ def sink(
     """
     if interval is None:
         interval = POSTGRES_INTERVAL_S_DEFAULT if postgres else INTERVAL_S_DEFAULT
-    interval_s = seconds_of(interval, "--interval", minimum=0.01, maximum=INTERVAL_S_MAX)
+    interval_s = parse_interval(interval)
     if partition_by and (upsert or postgres):
         raise InvalidArgument("--partition-by excludes --upsert and --postgres")
     if table is not None and postgres is None:

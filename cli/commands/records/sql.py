@@ -32,7 +32,7 @@ from ...terminal.output import print_error
 from ...terminal.signals import check_interrupted, raising_on_hangup
 from ...work import Action, as_plain_command
 from .continuous_sql import continuous_task, parse_key, parse_memory, parse_window, parse_zone
-from .table_options import TypesOption
+from .table_options import TypesOption, parse_interval
 from .table_output import FORMS, Warnings, print_batches, save_batches
 
 if TYPE_CHECKING:
@@ -60,6 +60,9 @@ KEY_HELP: Final = (
     "of a window apart. Can be repeated."
 )
 MEMORY_HELP: Final = "The limit for the records of one window. Default: 1GiB."
+INTERVAL_HELP: Final = (
+    "With --into: the time between commits. Fewer commits spare the disk. Default: about 0.4."
+)
 UNTIL_END_HELP: Final = "With --into or --follow: end after the records that exist now."
 LOSS_HELP: Final = "Continue although records or the query's offsets were lost."
 CHANGE_HELP: Final = (
@@ -160,6 +163,9 @@ def sql(
     memory: Annotated[
         str | None, typer.Option("--memory", metavar="SIZE", help=MEMORY_HELP)
     ] = None,
+    interval: Annotated[
+        float | None, typer.Option("--interval", metavar="SECONDS", help=INTERVAL_HELP)
+    ] = None,
     until_end: Annotated[bool, typer.Option("--until-end", help=UNTIL_END_HELP)] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help=LOSS_HELP)] = False,
     accept_change: Annotated[bool, typer.Option("--accept-change", help=CHANGE_HELP)] = False,
@@ -180,7 +186,9 @@ def sql(
     if not follow:
         refuse_given("needs --follow", {"--from": since})
     if into is None:
-        refuse_given("needs --into", {"--accept-change": accept_change})
+        refuse_given(
+            "needs --into", {"--accept-change": accept_change, "--interval": interval is not None}
+        )
     if into is None and not follow:
         refuse_given(
             "needs --into or --follow",
@@ -225,6 +233,7 @@ def sql(
         registry=registry,
         sample=sample,
         memory_bytes=parse_memory(memory),
+        interval_s=0 if interval is None else parse_interval(interval),
         until_end=until_end,
         accepts_loss=accept_loss,
         accepts_change=accept_change,

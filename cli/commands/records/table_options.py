@@ -1,11 +1,15 @@
-"""The option --types, and the options that describe the input of `raftlog produce --csv`."""
+"""The options --types and --interval, and those for the input of `raftlog produce --csv`."""
 
 from __future__ import annotations
 
 import csv
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
+
+from raftlog.admin.checked_calls import seconds_of
+
+INTERVAL_S_MAX: Final = 86_400
 
 TypesOption = Annotated[
     list[str] | None,
@@ -73,3 +77,8 @@ DecimalMarkOption = Annotated[
 
 def parse_columns(text: str | None) -> list[str] | None:
     return None if text is None else [name.strip() for name in next(csv.reader([text]))]
+
+
+def parse_interval(seconds: float) -> float:
+    """Check the time between the commits of a sink or a query."""
+    return seconds_of(seconds, "--interval", minimum=0.01, maximum=INTERVAL_S_MAX)

@@ -28,6 +28,7 @@ class Lookups:
             for name in query.tables
         ]
         self.problems: list[str] = []  # Why the result may be wrong at present.
+        self._client = client
         self._query = query
         self._options = options
         self._events = events
@@ -51,6 +52,14 @@ class Lookups:
             self._events.warn("; ".join(filter(None, problems)))
         self.problems = list(filter(None, problems))
         return is_changed
+
+    def count_unread(self) -> int:
+        """Return how many offsets the tables have gained since `refresh`. This reads no records."""
+        return sum(
+            max(kept.stop - table.position.offsets.get(number, 0), 0)
+            for table in self.tables
+            for number, kept in self._client.find(table.topic.name).offsets.items()
+        )
 
     def _read_tables(self) -> str | None:
         free_bytes = self._options.memory_bytes

@@ -30,6 +30,7 @@ class Options:
     registry: str | None = None
     sample: int = SAMPLE_DEFAULT
     memory_bytes: int = MEMORY_BYTES_DEFAULT  # For the records of a window, and again for DuckDB.
+    interval_s: float = 0  # The least time between two steps, once the query has caught up.
     until_end: bool = False
     accepts_loss: bool = False
     accepts_change: bool = False  # The target may have the rows of an earlier form of the query.

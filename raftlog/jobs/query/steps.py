@@ -55,6 +55,7 @@ STEP_ROWS_MAX: Final = 50_000  # Each row of the result is a few Python objects 
 STEP_S_MAX: Final = 2.0  # A step reads no further records after this long.
 PAUSE_S: Final = 0.4  # Between two steps of a query that has caught up.
 IDLE_COMMIT_S: Final = 60.0  # The offsets of a group without members expire without commits.
+LOOK_S: Final = 2.0  # How often a query measures its lag while it waits for its interval.
 REPORT_S: Final = 0.25
 WARNING_S: Final = 60.0  # Bad records are printed at most this often.
 
@@ -98,6 +99,7 @@ class ContinuousQuery:
         self._read_count = 0
         self._redone_count = 0  # The commits of windows that were computed again.
         self._lag: int | None = None
+        self._is_idle = False
         self._done_s: float | None = None  # All that the source had then is committed.
         self._retries = Retries(until_end=options.until_end)
         self._report_s = 0.0
@@ -174,6 +176,7 @@ class ContinuousQuery:
             copied_count=self._read_count,
             lag_records=None if self._retries.failure else self._lag,
             lag_s=None if self._done_s is None else time.monotonic() - self._done_s,
+            is_idle=self._is_idle,
             failure=self._retries.failure,
             problems=tuple(problems),
             links=self._links(target) if target else (),
@@ -326,7 +329,22 @@ class ContinuousQuery:
                 # The larger a window, the longer it takes. This leaves half of a core to others.
                 took_s = time.monotonic() - began_s
                 pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
+                self._wait_for_interval(began_s, lambda: count_of(self._unread(self._find())))
             self._signals.polling()
+
+    def _wait_for_interval(self, began_s: float, count_unread: Callable[[], int]) -> None:
+        """Leave new records in the source until the next step is due, and report them as lag."""
+        due_s = began_s + self._options.interval_s
+        self._is_idle = True
+        try:
+            while (now_s := time.monotonic()) < due_s:
+                self._lag = count_unread()
+                if not self._lag:
+                    self._done_s = now_s
+                self._output.refresh()
+                pause(min(LOOK_S, due_s - now_s), self._signals.polling)
+        finally:
+            self._is_idle = False
 
     def _commit_redone(self, next_ms: int | None) -> None:
         self._position = self._position.with_facts(redo_ms=next_ms)
@@ -349,6 +367,7 @@ class ContinuousQuery:
             if self._options.until_end:
                 return
             pause(PAUSE_S, self._signals.polling)
+            self._wait_for_interval(began_s, lookups.count_unread)
 
     def _check_fields_of_tables(self) -> None:
         for table in self._lookups.tables if self._lookups else ():
