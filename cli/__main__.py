@@ -19,6 +19,10 @@ class _WithoutPandas:
             raise ModuleNotFoundError("No module named 'pandas'", name=name)
 
 
+def hide_pandas() -> None:
+    sys.meta_path.insert(0, _WithoutPandas)
+
+
 def main() -> None:
     """Load and run the command line. Ctrl-C while it loads ends it without a traceback."""
     signal.signal(signal.SIGINT, lambda *_: os._exit(130))
@@ -26,7 +30,7 @@ def main() -> None:
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
     if not {"sql", "sink", "jobs"}.isdisjoint(sys.argv):
-        sys.meta_path.insert(0, _WithoutPandas)
+        hide_pandas()
     # Imports make little garbage, and collections would slow the start. main.py turns the collector
     # on again when the command is loaded.
     gc.disable()

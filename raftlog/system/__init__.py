@@ -13,6 +13,8 @@ Files:
 
 Processes:
   processes.py        starts, pauses and ends child processes
+  forks.py            starts children as forks of a prepared process
+  fork_server.py      that prepared process
   signals.py          stop signals and CPU timers
   background.py       moves a command into the background
   service_manager.py  tells systemd the state of this process

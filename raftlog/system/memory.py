@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import sys
+import threading
+import time
 from contextlib import suppress
 from typing import Final
 
 LARGE_BUFFER_BYTES: Final = 8 * 2**20
+TRIM_INTERVAL_S: Final = 15.0  # A busy process takes the pages again, so this must be rare.
 
 # From glibc's malloc.h.
 _M_TRIM_THRESHOLD: Final = -1
@@ -34,13 +37,35 @@ def release_large_buffers() -> None:
     _set_malloc_option(_M_TRIM_THRESHOLD, 2 * LARGE_BUFFER_BYTES)
 
 
+def trim_heap() -> None:
+    """Give the free pages of the heap back to the system, also those between used ones."""
+    _call_glibc("malloc_trim", 0)
+
+
+def keep_heap_trimmed() -> None:
+    """Give back the memory that bursts of work leave. Call this before any thread starts."""
+
+    def trim_for_ever() -> None:
+        while True:
+            time.sleep(TRIM_INTERVAL_S)
+            trim_heap()
+
+    if sys.platform == "linux":
+        share_heap()  # glibc does not trim the end of a thread's own heap.
+        threading.Thread(target=trim_for_ever, name="raftlog-trim", daemon=True).start()
+
+
 def _set_malloc_option(option: int, value: int) -> None:
+    _call_glibc("mallopt", option, value)
+
+
+def _call_glibc(name: str, *arguments: int) -> None:
     if sys.platform != "linux":
         return
-    with suppress(ImportError, OSError, AttributeError):  # musl has no mallopt.
+    with suppress(ImportError, OSError, AttributeError):  # musl lacks these functions.
         import ctypes
 
-        ctypes.CDLL(None).mallopt(option, value)
+        ctypes.CDLL(None)[name](*arguments)
 
 
 def address_space_bytes() -> int:

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from raftlog.system.signals import PARENT_VARIABLE
@@ -26,6 +26,7 @@ KILLED_STATUS: Final = 0xFFFFFFFF if sys.platform == "win32" else -9
 FORCED_STATUS: Final = 128 + 9  # `terminate` has killed the process. That happens only on Windows.
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
 _NICENESS: Final = 5
 
 
@@ -82,6 +83,22 @@ def start_child(
         # Linux sends the signal when the starting thread ends.
         options["preexec_fn"] = functools.partial(_prctl(), _PR_SET_PDEATHSIG, signal.SIGTERM)
     return start_apart(command, variables=variables, **options)
+
+
+def end_with_parent() -> None:
+    """Have SIGTERM sent to this process when its present parent ends. This needs Linux."""
+    _prctl()(_PR_SET_PDEATHSIG, signal.SIGTERM)
+
+
+@contextlib.contextmanager
+def adopting_orphans() -> Iterator[None]:
+    """Become the parent of each descendant whose parent ends meanwhile. This needs Linux."""
+    if _prctl()(_PR_SET_CHILD_SUBREAPER, 1) != 0:
+        raise OSError("the system does not support PR_SET_CHILD_SUBREAPER")
+    try:
+        yield
+    finally:
+        _prctl()(_PR_SET_CHILD_SUBREAPER, 0)
 
 
 @functools.cache

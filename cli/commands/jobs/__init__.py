@@ -3,6 +3,7 @@
 command.py      the subcommands that list, describe, run and check jobs, and `jobs snapshot`
 bad_records.py  `jobs dismiss-bad-records`
 display.py      prints jobs and their findings
+prepared.py     the process from which jobs are forked
 remove.py       `jobs remove`
 verify.py       `jobs verify`
 tasks.py        parses a job's keys as the options of its command

@@ -9,6 +9,7 @@ job_file.py    reads jobs.toml
 sections.py    parses each section by itself if the file is not valid TOML
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file
+launcher.py    starts such a process, if possible as a fork that shares its libraries
 runner.py      runs one job in its process: retries its work, and reports
 plain.py       reports a plain command as a job
 absences.py    reports the jobs that can't start to the cluster of their runner
