@@ -140,9 +140,11 @@ def run(
     second machine is a standby. `raftlog docs run-jobs` has an example.
     """
     from raftlog.jobs.runtime.absences import Home
+    from raftlog.jobs.runtime.launcher import Preparation
     from raftlog.jobs.runtime.processes import run_processes
     from raftlog.local.processes import raftlog_command
 
+    from . import prepared
     from .tasks import checked_file
 
     given = _default_cluster(session)
@@ -172,12 +174,14 @@ def run(
             home=Home(make_session(given), session.is_chosen),
             is_stopped=is_stopped,
             log=log,
+            preparation=Preparation(prepared.COMMAND, prepared.modules_of),
         )
 
 
 def _run_own_job(session: CommandSession, given: Given) -> None:
     from raftlog.jobs.runtime.processes import own_job
     from raftlog.jobs.runtime.runner import run_job
+    from raftlog.system.memory import keep_heap_trimmed
 
     from .tasks import task_of
 
@@ -186,6 +190,7 @@ def _run_own_job(session: CommandSession, given: Given) -> None:
             print_text(text)
 
     job, start = own_job()
+    keep_heap_trimmed()
     task = task_of(job, given)
     # A second signal must not interrupt the stop: Linux sends one for each thread of a dead parent.
     signals: list[int] = []

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -16,10 +15,11 @@ from typing import Final, NamedTuple
 from raftlog.client.errors import InvalidArgument
 from raftlog.local.kept_process import HEALTHY_AFTER_S, KeptProcess
 from raftlog.local.processes import stop_processes
-from raftlog.system.processes import Process, start_child
+from raftlog.system.processes import Process
 
 from .absences import Absences, Home
 from .job_file import Job, JobFile, Mistake
+from .launcher import Launcher, Preparation
 from .redaction import Redaction
 
 # A process gets its job in this variable, because other users can see a command line.
@@ -57,6 +57,7 @@ def run_processes(
     home: Home,
     is_stopped: Callable[[], bool],
     log: Callable[[str, str], None],
+    preparation: Preparation | None = None,
 ) -> None:
     """Keep a process running for each job that can start, until `is_stopped` returns True.
 
@@ -68,7 +69,10 @@ def run_processes(
     file = read(())
     logged: list[Mistake] = []
     read_s = time.monotonic()
-    with closing(Absences(home, path)) as absences:
+    with (
+        closing(Absences(home, path)) as absences,
+        closing(Launcher(preparation, is_stopped)) as launcher,
+    ):
         absences.note(file, {})
         if not file.jobs:
             file.refuse_mistakes()
@@ -79,7 +83,10 @@ def run_processes(
                 logged = file.mistakes
                 has_home = home.is_chosen or file.uses_home
                 for job in (each for each in file.jobs if each.name not in children):
-                    children[job.name] = _Child(job, command_of(job), path.parent, log, has_home)
+                    children[job.name] = _Child(
+                        job, command_of(job), path.parent, log, has_home, launcher
+                    )
+                launcher.expect(child.job for child in children.values())
                 for child in children.values():
                     child.tick()
                 absences.note(file, _recent_crashes(children))
@@ -128,11 +135,13 @@ class _Child:
         directory: Path,
         log: Callable[[str, str], None],
         has_home: bool,
+        launcher: Launcher,
     ) -> None:
         self.kept = KeptProcess(self._start)
-        self._job = job
+        self.job = job
         self._command = command
         self._directory = directory
+        self._launcher = launcher
         self._log = log
         self._redact = Redaction(job)
         self._next = Start(None, has_home=has_home, parent_id=os.getpid())
@@ -159,7 +168,7 @@ class _Child:
             crash=crash,
             probation_s=max(HEALTHY_AFTER_S, 2 * lived_s) if is_series else 0,
         )
-        self._log(self._job.name, f"{self._next.crash}; starting it again")
+        self._log(self.job.name, f"{self._next.crash}; starting it again")
 
     def recent_crash(self) -> str | None:
         """Return how the last process has ended, until the next one can say that itself."""
@@ -173,20 +182,11 @@ class _Child:
     def _start(self) -> Process:
         self._started_s = time.monotonic()
         self._last_line = ""
-        variables = {
-            JOB_VARIABLE: json.dumps([asdict(self._job), *self._next]),
-            "PYTHONUNBUFFERED": "1",
-            "PYTHONIOENCODING": "utf-8",
-        }
-        process = start_child(
-            self._command,
-            variables=variables,
-            cwd=self._directory,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+        variables = {JOB_VARIABLE: json.dumps([asdict(self.job), *self._next])}
+        process = self._launcher.start(
+            self._command, variables, self._directory, lambda text: self._log(self.job.name, text)
         )
-        self._log(self._job.name, f"started as process {process.pid}")
+        self._log(self.job.name, f"started as process {process.pid}")
         self._reader = threading.Thread(target=self._read, args=(process,), daemon=True)
         self._reader.start()
         return process
@@ -198,4 +198,4 @@ class _Child:
             for line in output:
                 text = line.decode(errors="replace").rstrip().removeprefix("raftlog: ")
                 self._last_line = self._redact(text)
-                self._log(self._job.name, self._last_line)
+                self._log(self.job.name, self._last_line)
