@@ -25,6 +25,7 @@ from raftlog.doctor.facts import Facts
 from raftlog.jobs.runtime import retries
 from raftlog.jobs.runtime.failures import explained, failure_of
 from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.launcher import Launcher
 from raftlog.jobs.runtime.processes import _Child
 from raftlog.network.security.sasl_client import LoginFailed
 from raftlog.pipeline.links import Destination, Link, label_of
@@ -201,7 +202,14 @@ def test_a_process_that_refuses_its_options_says_why(
     tmp_path: Path, status: int, reason: str
 ) -> None:
     command = [sys.executable, "-c", f"print('raftlog: no such file'); raise SystemExit({status})"]
-    child = _Child(Job("lake", "sink", {}), command, tmp_path, print, has_home=False)
+    child = _Child(
+        Job("lake", "sink", {}),
+        command,
+        tmp_path,
+        print,
+        has_home=False,
+        launcher=Launcher(None, lambda: False),
+    )
 
     def has_crashed() -> bool:
         child.tick()

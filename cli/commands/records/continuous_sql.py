@@ -72,6 +72,7 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
         default_name=options.target,
         targets=(options.target, errors_topic_of(options.target)) if options.target else (),
         work_id=work_id_of(options.target),
+        interval_s=options.interval_s,
     )
 
 

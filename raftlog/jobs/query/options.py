@@ -31,6 +31,7 @@ class Options(Consent):
     registry: str | None = None
     sample: int = SAMPLE_DEFAULT
     memory_bytes: int = MEMORY_BYTES_DEFAULT  # For the records of a window, and again for DuckDB.
+    interval_s: float = 0  # The least time between two steps, once the query has caught up.
     until_end: bool = False
 
     @property

@@ -10,6 +10,7 @@ job_file.py    reads jobs.toml
 sections.py    parses each section by itself if the file is not valid TOML
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file
+launcher.py    starts such a process, if possible as a fork that shares its libraries
 reloading.py   asks the runners of a file to read it again
 runner.py      runs one job in its process: retries its work, and reports
 observed.py    what the reports of one turn are made from

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -18,10 +17,11 @@ from raftlog.local.kept_process import HEALTHY_AFTER_S, KeptProcess
 from raftlog.local.mailbox import Mailbox
 from raftlog.local.processes import STOP_TIMEOUT_S, is_running, stop_processes, tell_running
 from raftlog.local.variables_file import VariablesFile, set_environment
-from raftlog.system.processes import Process, start_child, terminate
+from raftlog.system.processes import Process, terminate
 
 from .absences import Absences, Home
 from .job_file import VARIABLE, Job, JobFile
+from .launcher import Launcher, Preparation
 from .redaction import Redaction
 from .reloading import Reload
 
@@ -62,6 +62,7 @@ def run_processes(
     is_stopped: Callable[[], bool],
     log: Callable[[str, str], None],
     awaits_reload: bool = False,
+    preparation: Preparation | None = None,
 ) -> None:
     """Keep a process running for each job that can start, until `is_stopped` returns True.
 
@@ -73,11 +74,12 @@ def run_processes(
 
     def child_of(job: Job, file: JobFile) -> _Child:
         has_home = home.is_chosen or file.uses_home
-        return _Child(job, command_of(job), path.parent, log, has_home)
+        return _Child(job, command_of(job), path.parent, log, has_home, launcher)
 
     with (
         closing(Absences(home, path)) as absences,
-        closing(_Runner(path, read, child_of, absences, log)) as runner,
+        closing(Launcher(preparation, is_stopped)) as launcher,
+        closing(_Runner(path, read, child_of, launcher, absences, log)) as runner,
     ):
         if not awaits_reload:
             runner.start()
@@ -99,6 +101,7 @@ class _Runner:
         path: Path,
         read: Callable[[Collection[str]], JobFile],
         child_of: Callable[[Job, JobFile], _Child],
+        launcher: Launcher,
         absences: Absences,
         log: Callable[[str, str], None],
     ) -> None:
@@ -106,6 +109,7 @@ class _Runner:
         self._path = path
         self._read = read
         self._child_of = child_of
+        self._launcher = launcher
         self._absences = absences
         self._log = log
         self._inherited = dict(os.environ)
@@ -133,6 +137,7 @@ class _Runner:
         if self._file.mistakes and time.monotonic() - self._read_s >= READ_INTERVAL_S:
             self._follow(corrected(self._file, self._read(self._children)))
         self._watch_stops()
+        self._launcher.expect(child.job for child in self._children.values())
         for name, child in self._children.items():
             if not self._has_predecessor(name):
                 child.tick()
@@ -270,11 +275,13 @@ class _Child:
         directory: Path,
         log: Callable[[str, str], None],
         has_home: bool,
+        launcher: Launcher,
     ) -> None:
         self.kept = KeptProcess(self._start)
-        self._job = job
+        self.job = job
         self._command = command
         self._directory = directory
+        self._launcher = launcher
         self._log = log
         self._redact = Redaction(job)
         self._next = Start(None, has_home=has_home, parent_id=os.getpid())
@@ -305,7 +312,7 @@ class _Child:
             crash=crash,
             probation_s=max(HEALTHY_AFTER_S, 2 * lived_s) if is_series else 0,
         )
-        self._log(self._job.name, f"{self._next.crash}; starting it again")
+        self._log(self.job.name, f"{self._next.crash}; starting it again")
 
     def recent_crash(self) -> str | None:
         """Return how the last process has ended, until the next one can say that itself."""
@@ -319,20 +326,11 @@ class _Child:
     def _start(self) -> Process:
         self._started_s = time.monotonic()
         self._last_line = ""
-        variables = {
-            JOB_VARIABLE: json.dumps([asdict(self._job), *self._next]),
-            "PYTHONUNBUFFERED": "1",
-            "PYTHONIOENCODING": "utf-8",
-        }
-        process = start_child(
-            self._command,
-            variables=variables,
-            cwd=self._directory,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+        variables = {JOB_VARIABLE: json.dumps([asdict(self.job), *self._next])}
+        process = self._launcher.start(
+            self._command, variables, self._directory, lambda text: self._log(self.job.name, text)
         )
-        self._log(self._job.name, f"started as process {process.pid}")
+        self._log(self.job.name, f"started as process {process.pid}")
         self._reader = threading.Thread(target=self._read, args=(process,), daemon=True)
         self._reader.start()
         return process
@@ -344,4 +342,4 @@ class _Child:
             for line in output:
                 text = line.decode(errors="replace").rstrip().removeprefix("raftlog: ")
                 self._last_line = self._redact(text)
-                self._log(self._job.name, self._last_line)
+                self._log(self.job.name, self._last_line)
