@@ -130,7 +130,11 @@ class JobControl:
         known = max(self.job.run.heard_serial, stored.serial if stored else 0)
         if stored and stored.serial == known and stored.action == request.action == "pause":
             return stored
-        serial = max(known + 1, int(time.time() * 1000))
+        serial = known + 1
+        # Only a request about a pause gets the time. So a restart or an acceptance can't end a
+        # pause that its sender has not seen, as one in the job's other cluster.
+        if request.action == "pause" or self._is_paused:
+            serial = max(serial, int(time.time() * 1000))
         return replace(request, serial=serial, turn=self.job.run.turn or "")
 
     def _send(self, request: Request, effect: str) -> None:

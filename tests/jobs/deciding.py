@@ -24,6 +24,7 @@ class Attempts:
     """The job `copy`. The first key is its kind."""
 
     def __init__(self, servers: str, **keys: str | bool) -> None:
+        self.name = "copy"
         self.keys = keys
         self._given = Given(servers, timeout_s=30)
 
@@ -38,7 +39,7 @@ class Attempts:
             key: value if isinstance(value, bool) else [value] for key, value in self.keys.items()
         }
         values["until-end"] = until is None
-        task = task_of(Job("copy", next(iter(values)), values), self._given)
+        task = task_of(Job(self.name, next(iter(values)), values), self._given)
         assert task.open_with is not None
         health = Health(now_s=0)
         deadline_s = time.monotonic() + ATTEMPT_S_MAX

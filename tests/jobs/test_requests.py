@@ -151,6 +151,31 @@ def test_a_decision_applies_once_to_what_was_shown(brokers: Brokers, admin: Admi
     assert restored.attempts == [Decisions()]
 
 
+def test_a_variable_hides_no_part_of_an_id(
+    brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SITE", "0")
+    copy = Copy("site", "0123456789abcdef-0")
+    copy.job = replace(copy.job, values={"sink": ["readings-${SITE}"]})
+    with copy.running(brokers.session):
+        in_state(brokers, "site", "stopped")
+        assert admin.resume_job("site", accept_loss=True).state == "running"
+
+
+def test_a_restart_ends_no_pause_that_it_has_not_seen(brokers: Brokers, admin: Admin) -> None:
+    copy = Copy("race")
+    with copy.running(brokers.session):
+        in_state(brokers, "race", "running")
+        unaware = JobControl(brokers, "race", wait_s=0)
+        admin.pause_job("race")
+        with pytest.raises(ClientError, match="has not started again"):
+            unaware.restart()
+        requests = Requests(brokers, "race")
+        requests.catch_up()
+        assert requests.newest.action == "pause"
+    assert len(copy.attempts) == 1
+
+
 def test_a_hung_capture_is_paused_and_its_slot_is_measured(
     brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

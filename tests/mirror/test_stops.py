@@ -87,6 +87,7 @@ def test_one_request_accepts_one_restore_of_all_partitions(pair, topic, tmp_path
             fill(value)
             shown.append(job.run(*shown))
             assert "repeat records" in shown[-1].losses[0]
+            assert "each other partition" in shown[-1].losses[0]
             assert not job.run(*shown).losses
     assert values(pair.target, topic, 0) == values(pair.target, topic, 1) == ["a0", "b0", "c0"]
 

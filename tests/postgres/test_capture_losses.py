@@ -153,6 +153,7 @@ def test_a_request_accepts_only_the_loss_that_was_shown(pipeline: Pipeline) -> N
     pipeline.command("topics", "delete", "_capture.copy", "--yes")  # The next case has this name.
 
 
+@pytest.mark.long
 def test_a_new_owner_of_the_publication_hides_no_later_change(pipeline: Pipeline) -> None:
     database = pipeline.database
     alter = f"ALTER PUBLICATION raftlog_{database.name}"
@@ -420,6 +421,23 @@ def test_a_cluster_that_has_lost_its_last_records(
             own.capture("orders")
             lose_records()
         check_stop_and_repair(own, reason)
+
+
+@pytest.mark.long
+def test_a_job_does_not_copy_a_keyless_table_again_and_again(
+    pipeline: Pipeline, server: PostgresServer
+) -> None:
+    legacy = Database(server, f"{pipeline.database.name}_keyless")
+    with server.connect() as connection:
+        connection.execute(f"CREATE DATABASE {legacy.name} ENCODING 'SQL_ASCII' TEMPLATE template0")
+    legacy.run("CREATE TABLE t (name text)", "ALTER TABLE t REPLICA IDENTITY FULL")
+    legacy.run(r"INSERT INTO t VALUES (E'caf\351')")
+    job = Attempts(pipeline.servers, capture=legacy.url, tables="t")
+    job.name = legacy.name
+    assert f"`raftlog jobs restart {job.name}`" in job.run().losses[0]
+    legacy.run("UPDATE t SET name = 'cafe'")
+    shown = job.run()  # The update has the old value, so the stream stops at it.
+    assert not job.run(shown).losses
 
 
 @pytest.mark.long

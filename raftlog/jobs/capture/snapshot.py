@@ -15,7 +15,7 @@ from psycopg import errors, sql
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Unreachable
-from raftlog.jobs.runtime.work import Obstacle
+from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.records.captured.values import Values, parse_copy_line
 from raftlog.records.delivery_problems import why_key_needed
 from raftlog.text.display import counted
@@ -209,12 +209,16 @@ class Step:
                 yield from map(parse_copy_line, copy.receive(WAIT_S))
                 self._while_waiting()
         except (errors.CharacterNotInRepertoire, errors.UntranslatableCharacter) as error:
-            # Each attempt would fail here, and may write all the earlier rows again.
-            raise Obstacle(
+            problem = (
                 f"PostgreSQL can't send a row of {table.name} as UTF-8: {reason_of(error)}. "
                 "Correct that value"
-                + ("" if self._options.decisions.job else ", and start the capture again")
-            ) from None
+            )
+            job = self._options.decisions.job
+            if job and known.key:
+                raise Obstacle(problem) from None
+            # Without a key, each attempt would write all the earlier rows again.
+            restart = f"run `raftlog jobs restart {job}`" if job else "start the capture again"
+            raise PossibleLoss(f"{problem}, and {restart}") from None
 
     def _while_waiting(self) -> None:
         self._progress.check_stop()

@@ -76,7 +76,10 @@ class Stop(PossibleLoss):
         if self.reason is Reason.TOMBSTONES:
             other_way = f". {new_copy(target)}" if keeps_offsets else ""
             return f"{self}. To keep such keys, {accepting(consent, source)}{other_way}"
-        return f"{self}. To continue, and repeat records, {accepting(consent, source)}"
+        text = f"{self}. To continue, and repeat records, {accepting(consent, source)}"
+        if self.reason is Reason.DIVERGED and consent.decisions.job:
+            text += f". That also holds for each other partition of {source} that differs"
+        return text
 
 
 def accepting(consent: Consent, name: TopicName) -> str:

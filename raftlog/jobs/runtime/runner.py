@@ -31,6 +31,7 @@ from raftlog.pipeline.status import (
 )
 from raftlog.pipeline.waits import WaitWatch
 
+from .consent import ID
 from .failures import failure_of, start_failure, user_of
 from .inbox import Inbox
 from .job_file import Job
@@ -464,11 +465,15 @@ class Reporter:
                 subject,
                 self._public(each.detail)[: PROBLEMS_CHARS_MAX // len(kept)],
                 {
-                    name: self._public(value) if isinstance(value, str) else value
+                    name: self._public_figure(value) if isinstance(value, str) else value
                     for name, value in each.figures.items()
                 },
                 each.since_ms or times_ms.get((each.code, subject), now_ms),
             )
+
+    def _public_figure(self, text: str) -> str:
+        """An id must come back unchanged in a request, even if a variable has its digits."""
+        return text if ID.fullmatch(text) else self._public(text)
 
     def _public(self, text: str) -> str:
         return self._redact(without_strings(text, query=self._task.query or ""))[:TEXT_CHARS_MAX]
