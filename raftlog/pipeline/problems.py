@@ -65,6 +65,7 @@ class Cause(StrEnum):
     STANDS_STILL = "records-wait"
     OPEN_TRANSACTION = "open-transaction"
     FIELD_MISSING = "field-missing"
+    KEYS_SPLIT = "keys-split"
     ROWS_DISCARDED = "rows-discarded"
     TIME_IN_SECONDS = "timestamps-in-seconds"
     NOT_COPIED = "not-copied"
@@ -229,6 +230,11 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         "partition",
         "offset",
         "new_fields",
+    ),
+    Cause.KEYS_SPLIT: _problem(
+        Form.DIFFERENCE,
+        "A key has a row for each partition that it is in. Partitions were added, or the "
+        "producers use different partitioners.",
     ),
     Cause.ROWS_DISCARDED: _warning(
         Form.WARNING,

@@ -209,3 +209,8 @@ def test_a_process_that_refuses_its_options_says_why(
 
     eventually(has_crashed)
     assert child.recent_crash() == f"its process ended with status {status}{reason}"
+
+
+def test_a_stopped_capture_is_not_told_to_start_again() -> None:
+    job = replace(LAKE, kind="capture", state="stopped", run=Run(file="jobs.toml"))
+    assert first_fix(job, Problem(Cause.SLOT_UNREAD)) == ["raftlog", "jobs", "describe", "lake"]

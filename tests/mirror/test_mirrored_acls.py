@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import Producer
@@ -25,7 +26,8 @@ from raftlog.jobs.mirror.mirror import Mirror
 from raftlog.jobs.mirror.old_copies import _require_protection
 from raftlog.jobs.mirror.options import MirrorOptions
 from raftlog.jobs.mirror.promotion import promote
-from raftlog.jobs.runtime.work import PossibleLoss
+from raftlog.jobs.runtime.work import Decisions, PossibleLoss
+from raftlog.pipeline.owners import Pipeline
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.testing import Cluster
@@ -304,23 +306,27 @@ def test_only_a_hidden_side_topic_causes_a_warning(source: Side, target: Side) -
     assert [text.split()[0] for text in reports[-1].warnings] == ["retry.billing"]
 
 
-def test_a_hidden_topic_is_a_problem_and_a_deleted_one_is_not(source: Side, target: Side) -> None:
+def test_a_hidden_topic_is_a_problem_and_a_deleted_one_is_not(
+    source: Side, target: Side, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("t.kept", "t.hidden", "t.deleted"):
         source.admin.create_topic(name, partitions=1)
     source.allow("mirror", "read describe-configs", topics=["t.kept", "t.deleted"])
     mirror = Mirror(
         source.session("mirror"),
         target.root,
-        MirrorOptions(patterns=("t.*",), until_end=True),
+        MirrorOptions(patterns=("t.*",), until_end=True, decisions=Decisions(job="copy")),
         say=print,
     )
     source.admin.delete_topic("t.deleted")
-    mirror._unseen = ["t.hidden", "t.deleted"]
-    mirror._ever_copied.update(mirror._unseen)
+    mirror._unseen = ["t.deleted"]
+    last_run = SimpleNamespace(name="copy", links=[mirror._link("t.hidden")])
+    monkeypatch.setattr(Pipeline, "stored_reports", [last_run])
     reports = []
     mirror.run(lambda: False, reports.append)
     (problem,) = reports[-1].problems
     assert (problem.code, problem.figures["topic"]) == ("right-missing", "t.hidden")
+    assert last_run.links[0] in reports[-1].links
     assert "t.deleted is not copied: it was deleted" in reports[-1].notes
 
 

@@ -21,9 +21,11 @@ from psycopg.rows import dict_row
 import raftlog
 from raftlog import Admin, Record
 from raftlog.jobs.runtime import retries
+from raftlog.jobs.runtime.work import Stopped
 from raftlog.jobs.sink.bad_records.repair import Repair
 from raftlog.jobs.sink.changes.builder import ChangeBuilder
 from raftlog.jobs.sink.output import Output
+from raftlog.jobs.sink.sink import Sink
 from raftlog.jobs.sink.source import cursor
 from raftlog.pipeline.gaps import read_gaps
 from raftlog.tables.client import TableClient
@@ -761,3 +763,41 @@ def test_a_rebuild_is_repeated_until_another_copy_releases_a_deleted_row(
     monkeypatch.setattr(retries, "pause", lambda *_: table.place.run("DELETE FROM items"))
     assert "can't remove a row" in table.follow().notes
     assert table.values() == {2: 2}
+
+
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_a_truncated_target_stops_its_sink(table: Table, database: Database) -> None:
+    table.follow(change("r", 1, n=1))
+    database.run("CLUSTER orders USING orders_pkey")
+    table.follow()
+    database.run("TRUNCATE orders")
+    assert "was truncated" in table.follow(change("c", 2, n=2), status=1).notes
+    assert table.follow(options="--accept-loss").values() == {2: 2}
+    database.run("DROP TABLE orders")
+    assert table.follow().values() == {1: 1, 2: 2}
+
+
+@pytest.mark.parametrize("table", SINKS, indirect=True)
+@pytest.mark.filterwarnings("ignore:.*in more than one partition")
+def test_split_keys_are_a_problem_until_the_repair_of_the_manual(
+    table: Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = (Path(raftlog.__file__).parent / "docs/reference/sink-reference.md").read_text()
+    repair = page.split("`keys-split`")[1].split("```")[1].removeprefix("python")
+    table.produce(Record(key="a", value='{"id": 1, "n": 1}', partition=0))
+    table.follow(Record(key="a", value='{"id": 1, "n": 2}', partition=1))
+    seen = []
+
+    def pause(sink: Sink) -> None:
+        if not (codes := [each.code for each in sink._problems()]):
+            raise Stopped
+        if not seen:
+            seen.extend(codes)
+            exec(repair.replace("orders", table.topic), {})
+
+    monkeypatch.setattr(Sink, "_pause", pause)
+    place = table.place
+    where = place.option if isinstance(place, Lake) else ("--postgres", place.url)
+    run_here("sink", table.topic, *where, "--upsert", "--interval", "1")
+    assert seen == ["keys-split"]
+    assert table.values() == {1: 2}

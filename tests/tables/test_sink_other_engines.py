@@ -464,3 +464,14 @@ def test_the_advice_for_a_lost_catalog_keeps_the_table(
     catalog.register_table("default.orders", newest)
     admin.produce(topic, numbered(2))
     assert ([commit["rows"] for commit in lake.sink(topic)], lake.column()) == ([1], [1, 2])
+
+
+def test_a_running_sink_notices_a_deleted_file(
+    topic_with: TopicWith, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.jobs.sink.stores.delta.DeltaStore.FILES_INTERVAL_S", 0)
+    monkeypatch.setattr("raftlog.jobs.sink.stores.store.FILES_PAUSE_FACTOR", 0)
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1, 2))
+    with pytest.raises(ClientError, match="parquet is missing"):
+        follow(cluster, topic, lake, lambda: next(lake.path.glob("*.parquet")).unlink())

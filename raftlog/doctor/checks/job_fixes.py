@@ -46,6 +46,9 @@ def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
         fixes.insert(0, Fix(_jobs("resume", job.name), "ends its pause"))
         if job.run.turn is not None:  # Its runner is up.
             return fixes
+    if job.state == "stopped" and problem.code in OF_LATE_JOBS:  # A start would stop again.
+        why = Fix(_request(job, "describe"), "shows why it has stopped, and how to continue")
+        return [*fixes, why, *_retirement(facts, job)]
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
         if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.CLIENT_FILE):
             fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))
@@ -72,6 +75,8 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix("raftlog docs continuous-sql", "says what to do about records that it lacks")
         case Cause.DIFFERS | Cause.NOT_CAPTURED:
             yield Fix("raftlog docs capture", "says how to correct a copy")
+        case Cause.KEYS_SPLIT:
+            yield Fix("raftlog docs sink-reference", "see keys-split: removes the outdated rows")
         case Cause.LOSS_ACCEPTED:
             yield from {gap_fix(gap.link) for gap in facts.gaps if gap.as_problem() == problem}
         case Cause.INHERITED:

@@ -22,7 +22,10 @@ from .erasure import erasure_findings
 from .job_fixes import fixes_of, gap_fix
 
 START_AGAIN: Final = "Start its command again: it continues where it was."
-UNWATCHED: Final = "It is paused, and its runner is down or can't measure the slot."
+SLOT_ADVICE: Final[Mapping[str, str]] = {
+    "paused": "It is paused, and its runner is down or can't measure the slot.",
+    "stopped": "It reads the slot again once you have resolved its stop.",
+}
 # What follows the name of a job: by the code of its problem, or else by its state.
 HEADLINES: Final[Mapping[str, str]] = {
     Cause.CANNOT_START: "can't start",
@@ -103,7 +106,7 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
                 f"{name} does not read its replication slot",
                 retained,
                 entry.meaning,
-                UNWATCHED if job.state == "paused" else START_AGAIN,
+                SLOT_ADVICE.get(job.state, START_AGAIN),
             )
         case Cause.SLOT_LARGE:
             return f"the slot of {name} retains {size} of WAL", entry.meaning

@@ -38,6 +38,7 @@ from raftlog.jobs.runtime.work import Fenced, Obstacle, OnReport, PossibleLoss, 
 from raftlog.pipeline import positions as rule
 from raftlog.pipeline.gaps import note_gap
 from raftlog.pipeline.links import Link
+from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.protocol.acls import Operation
 from raftlog.records.captured.definitions import places_of
@@ -103,6 +104,7 @@ class Mirror:
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
         self._missed: list[str | Problem] = []  # What the report says about them.
         self._ever_copied: set[TopicName] = set()
+        self._hidden: set[TopicName] = set()  # Copied earlier, and now hidden from this user.
         self._left_out: list[TopicName] = []
         self._loops: set[TopicName] = set()
         self._error: ClientError | None = None  # Why the last survey failed.
@@ -143,12 +145,24 @@ class Mirror:
                 before_write=followers.before_write,
                 target_configs=partial(expiry_configs, brokers.session),
             )
+            self._recall_hidden()
             self._survey()
             if self._options.decisions.job and self._refusals:
                 report(self._report())  # It has the id of each loss, which one error can't have.
             self._check_start()
             with self._running(self._keep_surveying), self._running(self._copier.run):
                 return self._watch(is_stopped, report)
+
+    def _recall_hidden(self) -> None:
+        """Find the topics of the job's last run that the source no longer lists for this user."""
+        if not (name := self._options.decisions.job):
+            return
+        reports = Pipeline(self._target_brokers).stored_reports
+        copied = {link.source for job in reports if job.name == name for link in job.links}
+        wanted = list(filter(self._options.matches, copied))
+        with asking("source"):
+            self._unseen += sorted(lacking_rights(self._source, wanted, [Operation.DESCRIBE]))
+        self._ever_copied.update(self._unseen)
 
     def _check_start(self) -> None:
         """Raise ClientError if there is nothing to copy, which is most likely a mistake."""
@@ -246,7 +260,8 @@ class Mirror:
             report = replace(report, failure=replace(failure, figures=figures))
         if self._replaced:
             report = replace(report, lag_records=None, lag_s=None, retention_left_s=None)
-        links = tuple(map(self._link, sorted({*self.topics, *self._refusals, *self._replaced})))
+        names = {*self.topics, *self._refusals, *self._replaced, *self._hidden}
+        links = tuple(map(self._link, sorted(names)))
         return replace(report, links=links, moment_age_s=self._followers.moment_age_s())
 
     def _link(self, name: TopicName) -> Link:
@@ -455,8 +470,9 @@ class Mirror:
         vanished = self._ever_copied.intersection(self._unseen)
         with asking("source"):
             hidden = lacking_rights(self._source, sides | vanished, [Operation.DESCRIBE])
+        self._hidden = vanished.intersection(hidden)
         for name in self._unseen:
-            if name in vanished and name in hidden:
+            if name in self._hidden:
                 refusal = Refused(Code.TOPIC_AUTHORIZATION_FAILED, hidden[name])
                 failure = failure_of(self._source_error(name, refusal))
                 yield replace(failure, subject=self._options.target_name(name))

@@ -55,7 +55,10 @@ AHEAD: Final = "that are newer than the offsets, as after a restore or a failove
 ADVICE: Final[Mapping[int, str]] = {
     Code.MESSAGE_TOO_LARGE: "raise max.message.bytes of the topic",
     Code.INVALID_TIMESTAMP: "raise the topic's limits for the timestamps of messages",
-    Code.INVALID_RECORD: "a compacted topic needs --key",
+    Code.INVALID_RECORD: (
+        "a compacted topic needs --key; if it was made compacted by mistake, "
+        "set its cleanup.policy back to delete"
+    ),
     Code.POLICY_VIOLATION: "if the topic is a mirror, promote it first",
     Code.OFFSET_METADATA_TOO_LARGE: (
         "the offsets can't store the types of so many columns; select fewer, "

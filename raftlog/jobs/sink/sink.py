@@ -230,6 +230,12 @@ class Sink:
         self._review()
         if self._copy:
             self._copy.erase_if_due()
+            # A capture's snapshot may move keys, but it also removes their old rows.
+            is_searched = output.layout.origin is None and not output.options.until_end
+            if is_searched and (state := output.store.state) is not None:
+                self._copy.table.split_keys.update(
+                    state.offsets, may_wait=not self._turn.is_limited
+                )
         # A table of a pattern may not get another turn soon.
         self._fields.check(
             self._cursor.topic,
@@ -384,5 +390,8 @@ class Sink:
         if self._copy:
             for reason in self._copy.reasons():
                 yield Problem(Cause.DIFFERS, self.output.store.place, reason)
+            if count := self._copy.table.split_keys.surplus_count:
+                detail = f"keys are in several partitions, so rows outnumber keys by {count}"
+                yield Problem(Cause.KEYS_SPLIT, self.output.store.place, detail)
         if self._bad.problem:
             yield self._bad.problem

@@ -1,6 +1,7 @@
 """Reads records as changes, for upserts and for PostgreSQL. See also tables/changes.
 
 builder.py         the row builder; start here
+split_keys.py      counts the rows of keys that are in several partitions
 table.py           what it needs of a table
 lake_table.py      applies changes to the files of Delta or Iceberg
 following.py       keeps a table with upserts equal to its source, through migrations and snapshots

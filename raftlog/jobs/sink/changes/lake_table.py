@@ -16,6 +16,7 @@ from functools import cached_property, partial
 from itertools import chain
 from typing import Any, Final, cast
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -107,6 +108,13 @@ class LakeTable(ChangeTable):
             for row in rows.filter(rows[UNAVAILABLE].is_valid()).to_pylist():
                 if set(row[UNAVAILABLE]).intersection(names):
                     yield (row[self._partition_name], row[KEY]), row[UNAVAILABLE]
+
+    def _count_surplus_rows(self) -> int:
+        # The keys themselves might not fit into memory.
+        keys = (rows[KEY].drop_null().to_pylist() for rows in self._store.tables([KEY]))
+        hashes = np.fromiter(map(hash, chain.from_iterable(keys)), np.int64)
+        hashes.sort()
+        return int(np.count_nonzero(hashes[1:] == hashes[:-1]))
 
     def _own_columns(self, written: pa.Schema) -> list[str]:
         """Return the columns that the user has added. The sink writes those of `written`."""

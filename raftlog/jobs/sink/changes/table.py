@@ -23,6 +23,7 @@ from ..output import Output
 from ..stores.store import State
 from .lacking_values import LackingValues
 from .migrations import Migration
+from .split_keys import SplitKeySearch
 
 
 class Stage(Protocol):
@@ -54,6 +55,7 @@ class ChangeTable(ABC):
         )
         self.lacking = LackingValues(self._rows_lacking, waits=not output.options.until_end)
         self._has_split_keys = False
+        self.split_keys = SplitKeySearch(self._count_surplus_rows)
 
     @abstractmethod
     def commit_layout(self, migration: Migration) -> None:
@@ -70,6 +72,10 @@ class ChangeTable(ABC):
     @abstractmethod
     def _rows_lacking(self, names: Sequence[str], count: int) -> Iterable[tuple[RowId, list[str]]]:
         """Search the committed table. See `lacking_values.Search`."""
+
+    @abstractmethod
+    def _count_surplus_rows(self) -> int:
+        """Return the number of committed rows minus the number of their keys."""
 
     @abstractmethod
     def new_stage(self, migration: Migration) -> Stage:
@@ -113,6 +119,7 @@ class ChangeTable(ABC):
         return None
 
     def _note_split_key(self, key: str | None) -> None:
+        self.split_keys.may_exist |= key is not None
         if key is not None and not self._has_split_keys:
             self._has_split_keys = True
             self._output.warn(split_key_warning(self._output.store.place, key))

@@ -93,6 +93,7 @@ class _StoredState(msgspec.Struct):
     last_records: dict[Count, LastRecord] = {}
     records_ahead: dict[Count, LastRecord] = {}
     open_from: dict[Count, Count] | None = None
+    filenode: Count | None = None  # The file of the main table, if it had rows at the commit.
 
 
 def quote(*names: str) -> str:
@@ -123,6 +124,8 @@ class PostgresStore(Store):
         super().__init__(table, name, None)
         self.database = database
         self._main = main or self
+        self._filenode: int | None = None  # See `_StoredState`.
+        self._accepted_filenode: int | None = None
 
     def for_errors(self, suffix: str = ERRORS_SUFFIX) -> Store:
         name = NAMING.shortened(self.name + suffix)
@@ -217,11 +220,41 @@ class PostgresStore(Store):
             return
         with self._errors(), self.database.transaction():
             self._lock(self._main.sql_name)
+            self._main._check_truncation()
             yield
 
     def load(self, topic_id: str) -> None:
+        is_writing = self.database.is_in_transaction
         with self._errors(), self.database.transaction():
             super().load(topic_id)
+            if not is_writing:
+                self._check_truncation()
+
+    def _check_truncation(self) -> None:
+        """Report a loss if the table is empty and has a new file. DELETE keeps the file."""
+        if self.state is None or self.on_loss is None:
+            return
+        if self._filenode in (None, self._accepted_filenode):
+            return
+        filenode = self._current_filenode()
+        if filenode in (None, self._filenode) or self._has_rows():
+            return
+        # Another sink may have emptied it.
+        query = (
+            f"SELECT 1 FROM {self._states} WHERE table_name = $1 AND id = to_regclass($2) "
+            "AND state->>'filenode' <> pg_relation_filenode(id)::text"
+        )
+        if self.database.run(query, self.name, self.sql_name):
+            self.on_loss(
+                f"{self.place} was truncated (its file is now {filenode}); to fill it again from "
+                "the topic, drop it and its table of bad records, and restart the sink"
+            )
+            self._accepted_filenode = self._filenode
+
+    def _current_filenode(self) -> int | None:
+        query = "SELECT pg_relation_filenode(to_regclass($1))::bigint"
+        filenode: int | None = self.database.run(query, self.sql_name)[0][0]
+        return filenode
 
     def _lock(self, name: str) -> None:
         number = zlib.crc32(name.encode()) >> 1
@@ -325,6 +358,7 @@ class PostgresStore(Store):
             raise ValueError("a newer version of raftlog has written it")
         found = msgspec.convert(stored, _StoredState, str_keys=True)
         self._other_topics = found.other_topics | {found.topic_id: found.offsets}
+        self._filenode = found.filenode
         is_last = found.topic_id == topic_id
         if not found.offsets.keys() >= found.epochs.keys():
             raise ValueError("it has an epoch of a partition without an offset")
@@ -347,12 +381,14 @@ class PostgresStore(Store):
             self._lock(self._states)  # The sink of another table may create it at the same time.
             if not self.column_types(self._states):
                 self.database.run(_states_definition(self._states))
+        filenode = self._current_filenode() if self._main is self else None
+        self._filenode = filenode if filenode and self._has_rows() else None
         found = {"version": VERSION, **state._asdict(), "other_topics": self._other_topics}
         self.database.run(
             f"INSERT INTO {self._states} VALUES ($1, $2::json, to_regclass($3)) "
             "ON CONFLICT (table_name) DO UPDATE SET state = excluded.state, id = excluded.id",
             self.name,
-            json.dumps(found | {"layout": state.layout.text()}),
+            json.dumps(found | {"layout": state.layout.text(), "filenode": self._filenode}),
             self.sql_name,
         )
 

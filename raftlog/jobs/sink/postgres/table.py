@@ -200,6 +200,11 @@ class PostgresTable(ChangeTable):
             rows = self.store.database.run(query, list(names), count)
         return [((partition, key), lacking) for partition, key, lacking in rows]
 
+    def _count_surplus_rows(self) -> int:
+        query = f"SELECT count({KEY}) - count(DISTINCT {KEY}) FROM {self.store.sql_name}"
+        with self.store.transaction():
+            return int(self.store.database.run(query)[0][0])
+
     def commit_empty(self) -> None:
         # Unlike TRUNCATE, this follows foreign keys and fires the triggers of rows.
         def delete() -> None:
@@ -243,7 +248,9 @@ class PostgresTable(ChangeTable):
         if layout.is_upsert:
             refuse_foreign_keys(self.store)
         writer = Writer(self.store, layout)
-        writer.looks_for_split_keys = len(self._cursor.offsets) > 1 and not self._has_split_keys
+        writer.looks_for_split_keys = (
+            len(self._cursor.offsets) > 1 and not self.split_keys.surplus_count
+        )
         self._types = writer.types
         return writer
 

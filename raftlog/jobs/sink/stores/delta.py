@@ -127,6 +127,7 @@ POLL_S: Final = 0.01
 
 class DeltaStore(LakeStore):
     FORMAT = "delta"
+    FILES_INTERVAL_S = 60.0
     CONFLICTS = (CommitFailedError,)
     FIRST_FILES = f"{LOG_DIRECTORY}/*"
     NULL_PARTITIONS = ("", "__HIVE_DEFAULT_PARTITION__")

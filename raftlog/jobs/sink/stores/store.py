@@ -14,6 +14,7 @@ The subclasses for Delta, Iceberg and PostgreSQL implement the abstract methods.
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import time
@@ -40,6 +41,7 @@ from .layout import Layout, Place, leaves_of
 
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
+FILES_PAUSE_FACTOR: Final = 100  # Checking the files takes at most 1% of the time.
 ERRORS_SUFFIX: Final = "_errors"
 OTHER_ERRORS_SUFFIX: Final = "_errors_"  # If a source table or a main table has the usual name.
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
@@ -140,6 +142,7 @@ class IncompleteFile(NamedTuple):
 class Store(ABC):
     """One table. Its public methods raise ClientError."""
 
+    FILES_INTERVAL_S: ClassVar[float] = math.inf  # Between two checks of the data files.
     FORMAT: ClassVar[str]
     # These errors mean that the table was changed after it was loaded.
     CONFLICTS: ClassVar[tuple[type[Exception], ...]]
@@ -167,7 +170,7 @@ class Store(ABC):
         self.needs_commit = False
         self.erasure_period_ms: int | None = None  # See changes/erasure.py.
         self.problem: Problem | None = None  # What is wrong although the commits succeed.
-        self._are_files_checked = False
+        self._files_due_s = 0.0
         self._commits = 0
         self._other_topics: dict[Any, Any] = {}  # The offsets of the earlier topics of its name.
         self._partition_by: tuple[PartitionField, ...] = ()
@@ -235,9 +238,10 @@ class Store(ABC):
     def _check_files(self) -> None:
         """Report a loss if the offsets cover rows whose file is missing or incomplete.
 
-        Once is enough, because a power cut also ends this process.
+        The first check finds the damage of a power cut. Later ones find deleted files.
         """
-        if self._are_files_checked:
+        started_s = time.monotonic()
+        if started_s < self._files_due_s:
             return
         if (file := self._incomplete_file()) is not None:
             fault = "incomplete" if file.path.exists() else "missing"
@@ -247,7 +251,10 @@ class Store(ABC):
             if self.on_loss is None:
                 raise ClientError(problem)
             self.on_loss(problem)
-        self._are_files_checked = True
+            self._files_due_s = math.inf  # The user has accepted the loss.
+            return
+        pause_s = FILES_PAUSE_FACTOR * (time.monotonic() - started_s)
+        self._files_due_s = started_s + max(self.FILES_INTERVAL_S, pause_s)
 
     def refresh(self, topic_id: str) -> None:
         """Load the commits of other programs, such as a compaction.
@@ -258,7 +265,10 @@ class Store(ABC):
         self.load(topic_id)
         if before is not None and self.state is None:
             # A new table would lack the records that the topic no longer has.
-            raise PossibleLoss(f"{self.place}: the table was deleted")
+            raise PossibleLoss(
+                f"{self.place}: the table was deleted or moved. If you can, put it back before "
+                "you restart the sink: a new table gets only the records that the topic still has"
+            )
         if self.state != before:
             raise Overtaken
 
