@@ -239,9 +239,10 @@ class PostgresStore(Store):
         filenode = self._current_filenode()
         if filenode in (None, self._filenode) or self._has_rows():
             return
-        # Another sink may have emptied it.
+        # Another sink may have emptied it. A restored table has a new file, but also a new OID.
         query = (
             f"SELECT 1 FROM {self._states} WHERE table_name = $1 AND id = to_regclass($2) "
+            "AND state->>'oid' = id::oid::text "
             "AND state->>'filenode' <> pg_relation_filenode(id)::text"
         )
         if self.database.run(query, self.name, self.sql_name):
@@ -383,7 +384,13 @@ class PostgresStore(Store):
                 self.database.run(_states_definition(self._states))
         filenode = self._current_filenode() if self._main is self else None
         self._filenode = filenode if filenode and self._has_rows() else None
-        found = {"version": VERSION, **state._asdict(), "other_topics": self._other_topics}
+        ((oid,),) = self.database.run("SELECT to_regclass($1)::oid::bigint", self.sql_name)
+        found = {
+            "version": VERSION,
+            "oid": oid,
+            **state._asdict(),
+            "other_topics": self._other_topics,
+        }
         self.database.run(
             f"INSERT INTO {self._states} VALUES ($1, $2::json, to_regclass($3)) "
             "ON CONFLICT (table_name) DO UPDATE SET state = excluded.state, id = excluded.id",
