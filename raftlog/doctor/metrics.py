@@ -30,6 +30,8 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 SILENT_S_MAX: Final = 2.0  # Scrapes are answered in turn, so a silent client must not hold them up.
 # Prometheus uses the label `job` itself.
 LABELS: Final = ("name", "kind")
+# Installed alert rules take every state that they do not know for a failure.
+STATES: Final = tuple(state for state in get_args(JobState) if state != "paused")
 HEALTHS: Final = get_args(get_type_hints(JobStatus)["health"])
 
 
@@ -49,6 +51,9 @@ def _open_bad_records(job: JobStatus) -> int | None:
 
 
 FIGURES: Final[Mapping[str, Figure]] = {
+    "raftlog_job_paused": Figure(
+        "1 if the job is paused, and otherwise 0.", lambda job: job.state == "paused"
+    ),
     "raftlog_job_open_bad_records": Figure(
         "Bad records that were neither retried nor dismissed.", _open_bad_records
     ),
@@ -86,7 +91,7 @@ class JobMetrics(Collector):
             labels=(*LABELS, "state"),
         )
         for job in self._jobs:
-            for state in get_args(JobState):
+            for state in STATES:
                 states.add_metric((job.name, job.kind, state), job.state == state)
         yield states
         yield self._healths()

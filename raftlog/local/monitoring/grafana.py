@@ -106,7 +106,10 @@ PANELS: Final = (
     Panel(
         "Jobs that are not running",
         "short",
-        {"{{name}} {{state}}": 'max by (name, state) (raftlog_job_state{state!="running"}) > 0'},
+        {
+            "{{name}} {{state}}": 'max by (name, state) (raftlog_job_state{state!="running"}) > 0',
+            "{{name}} paused": "max by (name) (raftlog_job_paused) > 0",
+        },
     ),
     Panel("Connections", "short", {"{{instance}}": "kafka_server_socket_connections"}),
     Panel("Memory", "bytes", {"{{instance}}": "process_resident_memory_bytes"}),

@@ -121,7 +121,7 @@ Run raftlog doctor with its login."}
 Run raftlog doctor."}
       - alert: JobFails
         expr: max by (name) (raftlog_job_state{state!="running",state!="ended",\
-state!="stopped",state!="paused"}) > 0
+state!="stopped"}) > 0
         for: 5m
         annotations: {summary: "The job {{ $labels.name }} is dead, stuck or retrying, or has \
 a table that differs. Run raftlog doctor."}

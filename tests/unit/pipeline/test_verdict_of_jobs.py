@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftlog.doctor.metrics import JobMetrics
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.bad_records import BadTable, Mark
 from raftlog.pipeline.evidence import Evidence, JobEvidence, Reading
@@ -83,6 +84,11 @@ def test_a_pause_is_no_problem_until_retention_is_near(left_s: int, causes: list
     assert json.loads(value)["state"] == "ended"  # Earlier releases skip an unknown state.
     job = judged(decode("edge", Record(0, NOW_MS, KEY, value)))
     assert (job.state, codes(job)) == ("paused", causes)
+    # The alert rules of earlier releases would fire for a new value of the label `state`.
+    samples = [each for family in JobMetrics([job]).collect() for each in family.samples]
+    names = {each.name for each in samples if each.value}
+    assert "raftlog_job_paused" in names
+    assert "raftlog_job_state" not in names
 
 
 @pytest.mark.parametrize(
