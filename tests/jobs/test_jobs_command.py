@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from raftlog import Admin
+from raftlog.jobs.runtime.processes import JOB_VARIABLE
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
 from raftlog.system.processes import Process
@@ -38,6 +39,13 @@ def status_of(name: str) -> dict[str, Any]:
 
 def is_caught_up(name: str) -> bool:
     return status_of(name).items() >= {"state": "running", "lag_records": 0}.items()
+
+
+def is_fork(name: str, log: Path) -> bool:
+    """True if a job is a fork. A new interpreter has its job in its initial environment."""
+    process_id = re.findall(rf"{name}: started as process (\d+)", log.read_text())[-1]
+    environment = Path(f"/proc/{process_id}/environ")
+    return environment.exists() and JOB_VARIABLE.encode() not in environment.read_bytes()
 
 
 @contextmanager
@@ -167,10 +175,15 @@ def test_a_mirror_reports_to_its_target(
         )
         file = write(tmp_path, text)
         assert run_here("jobs", "check", file)[0] == "copy: ok\n"
+        # A file with one job would not fork.
+        write(tmp_path, f'{text}\n[second]\nsink = "none"\ndelta = "none"')
         with running(file, tmp_path / "log"):
             eventually(lambda: is_caught_up("copy"))
+            assert is_fork("copy", tmp_path / "log") == (sys.platform == "linux")
             eventually(lambda: status_of("copy")["moment_age_s"] is not None)
             assert "copy: its group offsets are " in run_here("jobs")[0]
+            eventually(lambda: status_of("second").get("state") == "retrying")
+    run_here("jobs", "remove", "second")
     assert len(cluster.records("shop.a")) == 2
     assert status_of("copy").items() >= {"kind": "mirror", "state": "ended"}.items()
 
