@@ -1,15 +1,15 @@
 """Reads jobs.env, so that a variable of jobs can change while their runner continues.
 
 The units also give this file to systemd, so it has the syntax of EnvironmentFile.
-Source: systemd.exec(5).
+Source: systemd.exec(5). A line may also begin with `export`, which systemd would skip.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +19,7 @@ from raftlog.text.decoding import NotText, read_text
 QUOTED: Final = re.compile(r"""(?:'([^']*)'|"((?:[^"\\]|\\.)*)")[ \t]*""", re.DOTALL)
 # Like systemd, this skips all other lines. Quotes count only at the start of a value.
 ASSIGNMENT: Final = re.compile(
-    r"^[ \t]*(?P<name>[A-Za-z_][A-Za-z0-9_]*)[ \t]*=[ \t]*"
+    r"^[ \t]*(?:export[ \t]+)?(?P<name>[A-Za-z_][A-Za-z0-9_]*)[ \t]*=[ \t]*"
     rf"(?P<quoted>(?:{QUOTED.pattern})*)(?P<bare>(?:[ \t]*(?:[^\\\n \t]|\\.))*)",
     re.DOTALL | re.MULTILINE,
 )
@@ -38,8 +38,12 @@ class VariablesFile:
     def __init__(self, jobs_file: Path) -> None:
         self._path = variables_path(jobs_file.absolute())
         self._overridden: dict[str, str] = {}
+        # The environment without this file. `raftlog up` and systemd have added its variables.
+        self.inherited = dict(os.environ)
         for name, value in self.read_if_possible().items():
-            if os.environ.get(name, value) != value:
+            if os.environ.get(name, value) == value:
+                self.inherited.pop(name, None)
+            else:
                 self._overridden[name] = value
 
     def read(self) -> dict[str, str]:
@@ -50,18 +54,20 @@ class VariablesFile:
             return {}
         except PermissionError:
             raise InvalidArgument(
-                f"the runner may not read {self._path}; make the runner's user the owner of it"
+                f"no permission to read {self._path}; the runner's user must be its owner"
             ) from None
         except (OSError, NotText) as error:
             raise InvalidArgument(str(file_error(self._path, error))) from None
         found = dict(self._assignments(text))
         return {name: value for name, value in found.items() if self._overridden.get(name) != value}
 
-    def read_if_possible(self) -> dict[str, str]:
+    def read_if_possible(self, warn: Callable[[str], None] = lambda _: None) -> dict[str, str]:
         """Read for a start. If only root may read the file, systemd has set its variables."""
-        with suppress(ClientError):
+        try:
             return self.read()
-        return {}
+        except ClientError as error:
+            warn(f"using only the variables of the environment: {error}")
+            return {}
 
     def _assignments(self, text: str) -> Iterator[tuple[str, str]]:
         for found in ASSIGNMENT.finditer(text):
@@ -86,10 +92,10 @@ def set_environment(variables: Mapping[str, str]) -> None:
 
 
 @contextmanager
-def variables_of(jobs_file: Path) -> Iterator[None]:
+def variables_of(jobs_file: Path, warn: Callable[[str], None]) -> Iterator[None]:
     """Set the variables with which a new runner of this file would start."""
     before = dict(os.environ)
-    os.environ.update(VariablesFile(jobs_file).read_if_possible())
+    os.environ.update(VariablesFile(jobs_file).read_if_possible(warn))
     try:
         yield
     finally:

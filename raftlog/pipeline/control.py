@@ -251,7 +251,7 @@ def _why_silent(job: JobStatus) -> str:
         )
     if job.state in LIVE_STATES:
         return (
-            f"its user lacks READ on the topic {job_topic(job.name)}, or a plain command or an "
-            f"earlier release runs it on {job.host}"
+            f"its user lacks READ on the topic {job_topic(job.name)} (it notices a new right "
+            f"within a minute), or a plain command or an earlier release runs it on {job.host}"
         )
     return f"it does not run on {job.host}, or can't start there"

@@ -154,6 +154,27 @@ def test_a_changed_variable_restarts_the_jobs_that_name_it(file: Path, inherited
         assert "at line 2" in run_here("jobs", "reload", status=2)[1]
 
 
+def test_a_removed_variable_is_missed_at_once_and_not_at_the_next_boot(file: Path) -> None:
+    os.environ["PLACE"] = "old"  # As under `raftlog up` and systemd.
+    Path("jobs.env").write_text("PLACE=old")
+    file.write_text(sinks(a="${PLACE}"))
+    with running(file):
+        Path("jobs.env").write_text("PALCE=new")
+        assert "PLACE is not set" in run_here("jobs", "reload", status=2)[1]
+        Path("jobs.env").write_bytes(b"\xef\xbb\xbfexport PLACE=new\r\n")
+        assert changes() == {"restarted": ["a"]}
+        assert os.environ["PLACE"] == "new"
+
+
+def test_a_start_and_a_check_name_a_mistake_in_the_variables(file: Path) -> None:
+    Path("jobs.env").write_text("PLACE=a\nOTHER='b")
+    file.write_text(sinks(a="${PLACE}"))
+    assert "OTHER has an unclosed quote" in run_here("jobs", "check", str(file), status=1)[1]
+    file.write_text(sinks(a="a"))
+    with running(file) as log:
+        assert "OTHER has an unclosed quote" in log["jobs.toml"][0]
+
+
 def test_variables_have_the_syntax_of_systemd(file: Path) -> None:
     lines = ["#V0=x", " V1 = a 'b' #$c\\\\ ", "V2='a\nV0=\\'", r'V3="\"\n"', "V4=a\\\nb", "V5="]
     Path("jobs.env").write_text("\n".join(lines))

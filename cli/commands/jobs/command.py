@@ -24,7 +24,7 @@ from raftlog.text.shell import shell_command
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
-from ...terminal.output import print_json, print_pairs, print_table, print_text
+from ...terminal.output import print_json, print_pairs, print_table, print_text, print_warning
 from ...terminal.signals import check_interrupted, noting_signals
 from .display import job_document, last_error_of, print_findings, print_jobs, remarks_on, time_span
 
@@ -246,7 +246,7 @@ def check(session: CommandSession, file: FileArgument) -> int:
     if not found.jobs:
         found.refuse_mistakes()
     given = _default_cluster(session)
-    with variables_of(file), chdir(file.absolute().parent):
+    with variables_of(file, print_warning), chdir(file.absolute().parent):
         results = [check_job(job, found.jobs, given) for job in found.jobs]
     if session.as_json:
         print_json(results)

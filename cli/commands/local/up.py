@@ -209,7 +209,7 @@ def _warn_of_wrong_jobs(file: Path) -> None:
         from ..jobs.tasks import checked_file
 
         # Any address will do, because the check does not connect.
-        with variables_of(file):
+        with variables_of(file, print_warning):
             mistakes = checked_file(file, Given(BOOTSTRAP_DEFAULT)).mistakes
         for mistake in mistakes:
             print_warning(mistake.text)

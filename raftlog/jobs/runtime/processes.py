@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -112,7 +113,6 @@ class _Runner:
         self._launcher = launcher
         self._absences = absences
         self._log = log
-        self._inherited = dict(os.environ)
         self._variables = VariablesFile(path)
         self._file = JobFile()
         self._read_s = time.monotonic()
@@ -126,7 +126,7 @@ class _Runner:
 
     def start(self) -> None:
         self.has_read = True
-        os.environ.update(self._variables.read_if_possible())
+        os.environ.update(self._variables.read_if_possible(partial(self._log, self._path.name)))
         file = self._read(())
         if not file.jobs:
             self._file = file  # `close` reports its mistakes.
@@ -178,7 +178,7 @@ class _Runner:
         before = dict(os.environ)
         try:
             variables = self._variables.read()
-            set_environment(self._inherited | variables)
+            set_environment(self._variables.inherited | variables)
             file = self._read(())
             if file.is_empty:  # The last job was removed.
                 file = JobFile()
