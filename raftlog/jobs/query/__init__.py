@@ -42,6 +42,7 @@ rows_ahead.py    PURE: recognizes the rows that were written after the offsets, 
 window_rows.py   finds the rows of a window that differ from those in the target
 set_aside.py     the topic of the records that the result lacks
 position.py      PURE: the offsets of the group, and their metadata
+paused.py        keeps those offsets from expiring during a pause
 losses.py        checks the position against the source, and stops at a loss or accepts it
 checks.py        finds what would keep a query from working, for `raftlog jobs check`
 """

@@ -1,0 +1,29 @@
+"""Keeps the position of a paused query. Brokers delete offsets that nobody commits again."""
+
+from __future__ import annotations
+
+from raftlog.admin.job_groups import has_query_position
+from raftlog.admin.queries.groups import commits_of, stable_commits_of
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.jobs.runtime.writer import TransactionalWriter
+
+from .options import group_of
+
+
+def renew_position(session: Session, target: str) -> None:
+    """Commit the stored offsets again, unchanged. Raises ClientError."""
+    group = group_of(target)
+    with Brokers(session) as brokers:
+        if not has_query_position(brokers, group, commits_of(brokers, group).values()):
+            return
+        # Fence first, and read then. A query that starts meanwhile fences this writer in turn,
+        # so old offsets never replace newer ones.
+        writer = TransactionalWriter(session, group, [target])
+        commits = {
+            # confluent-kafka ends the metadata with a zero byte.
+            key: commit._replace(metadata=commit.metadata.rstrip("\0"))
+            for key, commit in stable_commits_of(brokers, group).items()
+        }
+    with writer.transaction():
+        writer.send_offsets(commits)
