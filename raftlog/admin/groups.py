@@ -48,7 +48,7 @@ STATES: Final = (
 )
 TYPES: Final = ("Classic", "Consumer", "Share", "Streams")
 ENDS: Final = {"earliest": 0, "latest": OFFSET_MAX}
-HEALTHY_WORKER: Final = f"{WORKER_MARK} 0 "
+HEALTHY_WORKER: Final = f"{WORKER_MARK} 0 "  # The metadata of an ordered worker without failures.
 
 Commits: TypeAlias = Mapping[TopicPartition, Commit]
 

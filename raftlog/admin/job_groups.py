@@ -40,7 +40,10 @@ def has_query_position(brokers: Brokers, group: str, commits: Iterable[Commit]) 
 def refuse_job_group(
     brokers: Brokers, group: str, commits: Iterable[Commit], *, advice: str | None = None
 ) -> None:
-    """Raise Refused if only a job may commit in this group. The default advice is its replay."""
+    """Raise Refused if only a job may commit in this group.
+
+    Without `advice`, the error says how that job can read its source again.
+    """
     commits = list(commits)
     retire = f"If it will never run again: `{_delete_command('groups', group)}`"
     if group.startswith(JOB_TOPIC_PREFIX):

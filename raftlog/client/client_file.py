@@ -30,7 +30,7 @@ class _Loaded(NamedTuple):
 
 
 class ClientFile:
-    """Threads may share it.
+    """Client properties that are read again when their file changes. Threads may share them.
 
     If a `profile` has named the file, that profile may later name another one for these `servers`.
     """

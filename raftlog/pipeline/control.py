@@ -75,7 +75,7 @@ class JobControl:
     def resume(self, accepted_ids: Collection[str] = (), *, repair: bool = False) -> JobStatus:
         job = self.job
         if repair and job.kind != "sink":
-            raise InvalidArgument(f"only a sink can repair bad records, and {job.name} is none")
+            raise InvalidArgument(f"only a sink can repair bad records, but {job.name} is not one")
         if set(accepted_ids) - ids_in(job.problems, "loss") - ids_in(job.problems, "change"):
             raise InvalidArgument(
                 f"nothing was accepted: job {job.name} no longer waits at what was shown; "

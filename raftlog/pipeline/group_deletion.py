@@ -34,7 +34,8 @@ def refuse_deletion(brokers: Brokers, group: str) -> None:
             raise Refused(
                 Code.POLICY_VIOLATION,
                 f"the job {name} still needs this position. {replay_advice(group)}. To end it "
-                "for good, first stop its command, or remove it from its file and reload that",
+                "for good, first stop its command, or delete its section and run "
+                "`raftlog jobs reload`",
             )
 
 

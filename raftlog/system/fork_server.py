@@ -1,6 +1,7 @@
 """A prepared process: it imports modules once, and forks on request. This needs Linux.
 
-forks.py has the side of its owner. Standard input is a socket, and one fork has these steps:
+Its *owner* is the process that has started it, with forks.py. Standard input is a socket to the
+owner, and one fork has these steps:
 
 1. The owner sends two descriptors: a channel to the new process, and the pipe for its output.
 2. The prepared process forks twice, and the process in the middle ends. So the owner adopts the

@@ -13,7 +13,7 @@ processes.py   runs a process for each job of a file
 launcher.py    starts such a process, if possible as a fork that shares its libraries
 reloading.py   asks the runners of a file to read it again
 runner.py      runs one job in its process: retries its work, and reports
-observed.py    what the reports of one turn are made from
+observed.py    collects what an instance reports while it works, waits or is paused
 inbox.py       follows the requests to pause, resume and restart
 paused.py      reports a paused job, and measures its source
 plain.py       reports a plain command as a job
@@ -22,6 +22,8 @@ relay.py       reports there the jobs that have another cluster, or can't reach 
 background.py  keeps those reports from printing, and from delaying the end
 standby.py     chooses the active one among the instances of a job
 health.py      decides the state of a job from what its work reports
+failures.py    finds the problem code of an exception
+credentials.py passes rotated passwords to the clients of a job
 rights.py      finds the rights that a job lacks
 dismissing.py  dismisses the open bad records of a job
 removal.py     removes a job from the cluster

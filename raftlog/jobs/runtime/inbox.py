@@ -47,7 +47,7 @@ class Feed:
 
 
 class Inbox:
-    """No method blocks."""
+    """The newest request to a job. `home` is the cluster of its runner. No method blocks."""
 
     def __init__(self, job: Job, task: Task, home: Session | None) -> None:
         self.own = Feed()
@@ -76,6 +76,7 @@ class Inbox:
 
     @property
     def is_deaf(self) -> bool:
+        """True if the job can read requests in neither cluster."""
         return self.own.is_denied and not self.home.checkpoint.end
 
     def close(self) -> None:

@@ -64,7 +64,7 @@ class Launcher:
                 self.close()
                 self._prepare_s = time.monotonic() + PREPARE_AGAIN_S
                 if not self._is_stopped():
-                    warn(f"starting without shared libraries, which needs more memory: {error}")
+                    warn(f"starting as a new interpreter, which needs more memory: {error}")
         return start_child(
             command,
             variables={**variables, **OUTPUT_VARIABLES},
