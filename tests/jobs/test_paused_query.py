@@ -6,6 +6,7 @@ import queue
 from contextlib import nullcontext
 
 import pytest
+from raftlog_cli.commands.records.continuous_sql import continuous_task
 
 from raftlog import Admin, ClientError
 from raftlog.admin.queries.groups import stable_commits_of
@@ -15,7 +16,6 @@ from raftlog.jobs.runtime import paused
 from raftlog.jobs.runtime.work import Task
 from raftlog.pipeline.reports import JobStatus
 from raftlog.testing import Cluster
-from raftlog_cli.commands.records.continuous_sql import continuous_task
 from tests.in_process import run_here
 
 QUERY = "SELECT n FROM orders"
