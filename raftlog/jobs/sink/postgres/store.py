@@ -383,7 +383,8 @@ class PostgresStore(Store):
             if not self.column_types(self._states):
                 self.database.run(_states_definition(self._states))
         # People empty an appended table on purpose, after they have moved its rows elsewhere.
-        is_copy = self._main is self and state.layout.is_upsert
+        changes = state.layout.changes
+        is_copy = self._main is self and changes is not None and changes.is_upsert
         filenode = self._current_filenode() if is_copy else None
         self._filenode = filenode if filenode and self._has_rows() else None
         ((oid,),) = self.database.run("SELECT to_regclass($1)::oid::bigint", self.sql_name)
