@@ -166,13 +166,18 @@ def test_a_removed_variable_is_missed_at_once_and_not_at_the_next_boot(file: Pat
         assert os.environ["PLACE"] == "new"
 
 
-def test_a_start_and_a_check_name_a_mistake_in_the_variables(file: Path) -> None:
+def test_a_start_and_a_check_name_a_mistake_in_the_variables(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(processes, "READ_INTERVAL_S", 0.05)
     Path("jobs.env").write_text("PLACE=a\nOTHER='b")
     file.write_text(sinks(a="${PLACE}"))
     assert "OTHER has an unclosed quote" in run_here("jobs", "check", str(file), status=1)[1]
-    file.write_text(sinks(a="a"))
+    file.write_text(sinks(a="${PLACE}", b="b"))
     with running(file) as log:
         assert "OTHER has an unclosed quote" in log["jobs.toml"][0]
+        Path("jobs.env").write_text("PLACE=lake")
+        assert log.start("a", 0)
 
 
 def test_variables_have_the_syntax_of_systemd(file: Path) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
+from unittest import mock
 
 import pytest
 
@@ -174,6 +175,19 @@ def test_a_restart_ends_no_pause_that_it_has_not_seen(brokers: Brokers, admin: A
         requests.catch_up()
         assert requests.newest.action == "pause"
     assert len(copy.attempts) == 1
+
+
+def test_a_wrong_clock_is_named_at_once(
+    brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Copy("skewed").running(brokers.session):
+        in_state(brokers, "skewed", "running")
+        admin.pause_job("skewed")
+        clock = mock.Mock(wraps=time, time=lambda: time.time() + 3600)
+        monkeypatch.setattr("raftlog.pipeline.control.time", clock)
+        with pytest.raises(ClientError, match="clock is wrong by 3"):
+            admin.resume_job("skewed")
+        in_state(brokers, "skewed", "running")
 
 
 def test_a_hung_capture_is_paused_and_its_slot_is_measured(

@@ -135,6 +135,8 @@ class _Runner:
 
     def tick(self) -> None:
         if self._file.mistakes and time.monotonic() - self._read_s >= READ_INTERVAL_S:
+            for name, value in self._variables.read_if_possible().items():
+                os.environ.setdefault(name, value)  # Only a reload changes a value.
             self._follow(corrected(self._file, self._read(self._children)))
         self._watch_stops()
         self._launcher.expect(child.job for child in self._children.values())
