@@ -172,9 +172,9 @@ def capture(
 
 
 def _measure(options: CaptureOptions) -> WorkReport:
-    from raftlog.jobs.capture.checks import retained_wal_bytes
+    from raftlog.jobs.capture.checks import measure_slot
 
-    return WorkReport(retained_wal_bytes=retained_wal_bytes(options))
+    return measure_slot(options)
 
 
 def _checked_prefix(given: str | None, url: str) -> str:

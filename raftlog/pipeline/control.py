@@ -25,6 +25,7 @@ from .status import job_topic, read_status
 POLL_S: Final = 0.25
 RESULT_S_MAX: Final = 120.0  # The work may hang, and the job's own cluster may not answer.
 SETTLE_S_MAX: Final = 15.0  # The time for new work to report its lag or its failure.
+SUCCESSOR_S_MAX: Final = 15.0  # From the last report of a process to the first of the next one.
 FAILED_STATES: Final = ("retrying", "stuck", "stopped", "dead")
 
 
@@ -45,6 +46,7 @@ class JobControl:
         self.job = self._assessed()  # Its status before the request.
         if not self.job.reported_ms:
             raise ClientError(f"job {name}: {self.job.last_error}")
+        self._wait_for_successor()
         self._requests = Requests(brokers, name)
         try:
             self._requests.catch_up()
@@ -96,6 +98,15 @@ class JobControl:
     @property
     def _resume_command(self) -> str:
         return f"`{shell_command('raftlog', 'jobs', 'resume', names=[self._name])}`"
+
+    def _wait_for_successor(self) -> None:
+        """Wait if the job's process has just ended. A reload returns before the next reports."""
+        job = self.job
+        if job.run.file is None or _listens(job) or job.state in (*LIVE_STATES, "dead"):
+            return
+        age_s = max(time.time() - job.reported_ms / 1000, 0)
+        if self._watch(_listens, SUCCESSOR_S_MAX - age_s):
+            self.job = self._assessed()
 
     def _start(self, request: Request) -> JobStatus:
         if self._is_paused:

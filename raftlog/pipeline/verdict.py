@@ -230,9 +230,10 @@ def _slot_problems(job: JobStatus) -> Iterator[Problem]:
     has_started = size_bytes is not None or job.links or job.state != "dead"
     figures = {} if size_bytes is None else {"wal_bytes": size_bytes}
     is_watched = job.state in LIVE_STATES or (job.state == "paused" and job.run.is_watched)
+    is_reported = any(each.code is Cause.SLOT_LARGE for each in job.problems)
     if job.kind == "capture" and has_started and not is_watched:
         yield Problem(Cause.SLOT_UNREAD, figures=figures, since_ms=job.reported_ms)
-    elif size_bytes is not None and size_bytes >= RETAINED_WAL_BYTES_MAX:
+    elif size_bytes is not None and size_bytes >= RETAINED_WAL_BYTES_MAX and not is_reported:
         yield Problem(Cause.SLOT_LARGE, figures=figures)
 
 

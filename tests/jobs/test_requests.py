@@ -235,8 +235,9 @@ def test_a_job_that_takes_no_requests_gets_none(brokers: Brokers, name: str, run
 
 
 def test_a_pause_without_a_runner_stays_until_the_job_is_removed(
-    brokers: Brokers, admin: Admin
+    brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("raftlog.pipeline.control.SUCCESSOR_S_MAX", 0)
     StatusWriter(brokers).write(replace(ENDED, name="down", run=Run(file="/jobs.toml")))
     assert "The pause stays" in run_here("jobs", "pause", "down", "--timeout=2", status=1)[1]
     requests = Requests(brokers, "down")
@@ -249,6 +250,29 @@ def test_a_pause_without_a_runner_stays_until_the_job_is_removed(
     remove_job(brokers, "down")
     with pytest.raises(NotFound):
         admin.resume_job("down")
+
+
+def test_a_decision_right_after_a_reload_reaches_the_new_process(
+    brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start_after_the_first_look(asked: Brokers) -> list[JobStatus]:
+        jobs = list_jobs(asked)
+        monkeypatch.setattr("raftlog.pipeline.control.list_jobs", list_jobs)
+        stack.enter_context(Copy("edited", "monday").running(brokers.session))
+        return jobs
+
+    StatusWriter(brokers).write(replace(ENDED, name="edited", run=Run(file="/jobs.toml")))
+    monkeypatch.setattr("raftlog.pipeline.control.list_jobs", start_after_the_first_look)
+    with ExitStack() as stack:
+        assert admin.resume_job("edited", accept_loss=True).state == "running"
+
+
+def test_no_second_runner_is_advised_for_a_job_that_has_one(brokers: Brokers) -> None:
+    run = Run(file="/jobs.toml", turn="1")
+    StatusWriter(brokers).write(replace(ENDED, name="nightly", kind="capture", run=run))
+    output, _ = run_here("jobs", "describe", "nightly")
+    assert "raftlog jobs restart nightly" in output
+    assert "raftlog jobs run" not in output
 
 
 def test_no_work_begins_while_a_pause_cannot_be_read(brokers: Brokers) -> None:

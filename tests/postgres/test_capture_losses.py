@@ -16,8 +16,11 @@ from clusters.postgres_server import HOST, VERSIONS, PostgresServer, installatio
 
 from raftlog.client.errors import Unreachable
 from raftlog.jobs.capture import events
+from raftlog.jobs.capture.checks import measure_slot
+from raftlog.jobs.capture.options import CaptureOptions
 from raftlog.jobs.capture.stream import Stream
 from raftlog.jobs.capture.writer import Writer
+from raftlog.pipeline.problems import Cause
 from raftlog.testing import Cluster
 from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
@@ -204,7 +207,12 @@ def test_it_outlasts_a_shutdown_and_a_crash_of_the_database(pipeline: Pipeline) 
 @pytest.mark.long
 def test_an_invalidated_slot(pipeline: Pipeline) -> None:
     with own_server(pipeline, max_slot_wal_keep_size="1MB") as own:
+        name = own.database.name
+        options = CaptureOptions(url=own.database.url, name=name, prefix=name, tables=())
+        own.database.run(UPDATE, "SELECT pg_switch_wal()")
+        assert [each.code for each in measure_slot(options).problems] == [Cause.SLOT_LARGE]
         own.database.run(*3 * [UPDATE, "SELECT pg_switch_wal()", "CHECKPOINT"])
+        assert [each.code for each in measure_slot(options).problems] == [Cause.POSITION_LOST]
         assert "has invalidated the slot" in own.capture("orders", "--accept-loss", status=1)
         own.database.run(f"SELECT pg_drop_replication_slot('raftlog_{own.database.name}')")
         check_stop_and_repair(own, "has no slot")

@@ -46,6 +46,9 @@ def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
         fixes.insert(0, Fix(_jobs("resume", job.name), "ends its pause"))
         if job.run.turn is not None:  # Its runner is up.
             return fixes
+    is_resting = job.state in ("stopped", "ended") and job.run.turn is not None
+    if is_resting and problem.code in OF_LATE_JOBS:  # A second runner would only be its standby.
+        return [*fixes, Fix(_request(job, "restart"), "runs it again, and accepts no loss")]
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
         if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.CLIENT_FILE):
             fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))

@@ -22,7 +22,10 @@ from .erasure import erasure_findings
 from .job_fixes import fixes_of, gap_fix
 
 START_AGAIN: Final = "Start its command again: it continues where it was."
-UNWATCHED: Final = "It is paused, and its runner is down or can't measure the slot."
+SLOT_ADVICE: Final = {
+    "paused": "It is paused, and its runner is down or can't measure the slot.",
+    "stopped": "It reads the slot again after your decision.",
+}
 # What follows the name of a job: by the code of its problem, or else by its state.
 HEADLINES: Final[Mapping[str, str]] = {
     Cause.CANNOT_START: "can't start",
@@ -103,10 +106,10 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
                 f"{name} does not read its replication slot",
                 retained,
                 entry.meaning,
-                UNWATCHED if job.state == "paused" else START_AGAIN,
+                SLOT_ADVICE.get(job.state, START_AGAIN),
             )
         case Cause.SLOT_LARGE:
-            return f"the slot of {name} retains {size} of WAL", entry.meaning
+            return f"the slot of {name} retains {size} of WAL", problem.detail or entry.meaning
         case Cause.STANDS_STILL:
             return f"{name} stands still", _reason(problem), entry.meaning
     if is_short:

@@ -18,6 +18,8 @@ from raftlog.client.errors import (
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
+from raftlog.jobs.runtime.work import WorkReport
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.captured.definitions import definitions_topic
 
 from .catalog import table_names
@@ -31,10 +33,21 @@ from .state import State, state_partition
 from .topics import ensure_definitions_topic, ensure_event_topic, ensure_state_topic, read_state
 
 
-def retained_wal_bytes(options: CaptureOptions) -> int | None:
-    """Return the size of the slot of a capture that does not run. Raises ClientError."""
+def measure_slot(options: CaptureOptions) -> WorkReport:
+    """Return the size and the problems of a paused capture's slot. Raises ClientError."""
     with database_errors(), closing(Database(options)) as database:
-        return database.retained_wal_bytes()
+        slot = database.slot()
+    if slot is None:
+        raise ClientError(f"the database has no slot {options.slot}")
+    if slot.is_lost:
+        detail = f"PostgreSQL has invalidated the slot {options.slot}, so changes are lost"
+        return WorkReport(problems=(Problem(Cause.POSITION_LOST, f"{options.prefix}.*", detail),))
+    size_bytes = slot.retained_bytes or 0
+    problems = []
+    if slot.spare_bytes is not None and size_bytes >= slot.spare_bytes:
+        detail = "That is over half of max_slot_wal_keep_size, beyond which changes are lost."
+        problems.append(Problem(Cause.SLOT_LARGE, "", detail, {"wal_bytes": size_bytes}))
+    return WorkReport(retained_wal_bytes=size_bytes, problems=tuple(problems))
 
 
 def check_capture(session: Session, options: CaptureOptions) -> list[str]:

@@ -84,7 +84,7 @@ WHERE relation = %s::oid AND datname = current_database() AND granted AND usesys
 SLOT_QUERY: Final = """
 SELECT database, plugin, confirmed_flush_lsn::text, active_pid,
     wal_status = 'lost' OR to_jsonb(slot) ->> 'invalidation_reason' IS NOT NULL AS is_lost,
-    pg_current_wal_flush_lsn() - restart_lsn AS retained_bytes
+    pg_current_wal_flush_lsn() - restart_lsn AS retained_bytes, safe_wal_size
 FROM pg_replication_slots slot WHERE slot_name = %s
 """
 PUBLICATION_QUERY: Final = """
@@ -137,6 +137,7 @@ class Slot(NamedTuple):
     active_pid: int | None
     is_lost: bool
     retained_bytes: int | None
+    spare_bytes: int | None  # Until `max_slot_wal_keep_size`. None without such a limit.
 
 
 class Publication(NamedTuple):
@@ -416,7 +417,13 @@ def read_slot(connection: Connection, name: str) -> Slot | None:
     retained_bytes = None if row.retained_bytes is None else int(row.retained_bytes)
     confirmed_lsn = parse_lsn(row.confirmed_flush_lsn or "0/0")
     return Slot(
-        row.database, row.plugin, confirmed_lsn, row.active_pid, bool(row.is_lost), retained_bytes
+        row.database,
+        row.plugin,
+        confirmed_lsn,
+        row.active_pid,
+        bool(row.is_lost),
+        retained_bytes,
+        row.safe_wal_size,
     )
 
 

@@ -94,7 +94,9 @@ class Paused(Observed):
             retention_left_s=left_s,
             run=replace(status.run, retentions_ms=found.retentions_ms),
         )
-        return with_problems(status, found.problems)
+        # The last process may have measured the same.
+        news = (each for each in found.problems if each not in status.problems)
+        return with_problems(status, news)
 
 
 def _with_findings(status: JobStatus, last: JobStatus, *, age_s: float) -> JobStatus:
