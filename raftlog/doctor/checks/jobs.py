@@ -22,9 +22,9 @@ from .erasure import erasure_findings
 from .job_fixes import fixes_of, gap_fix
 
 START_AGAIN: Final = "Start its command again: it continues where it was."
-SLOT_ADVICE: Final = {
+SLOT_ADVICE: Final[Mapping[str, str]] = {
     "paused": "It is paused, and its runner is down or can't measure the slot.",
-    "stopped": "It reads the slot again after your decision.",
+    "stopped": "It reads the slot again once you have resolved its stop.",
 }
 # What follows the name of a job: by the code of its problem, or else by its state.
 HEADLINES: Final[Mapping[str, str]] = {
