@@ -109,7 +109,7 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
                 SLOT_ADVICE.get(job.state, START_AGAIN),
             )
         case Cause.SLOT_LARGE:
-            return f"the slot of {name} retains {size} of WAL", entry.meaning
+            return f"the slot of {name} retains {size} of WAL", problem.detail or entry.meaning
         case Cause.STANDS_STILL:
             return f"{name} stands still", _reason(problem), entry.meaning
     if is_short:
