@@ -11,4 +11,5 @@ It uses only what users have: commands, jobs, `Admin` and `work`. Start in table
     planted.py    takes a check out, which the contract must notice
     processes.py  processes that start quickly; preloaded.py has their imports
     arrival/      another contract: a step is green only if its data arrives
+    control/      the same jobs under real runners: pause, restart, reload and accepted losses
 """

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import pkgutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from .processes import Program
@@ -32,6 +34,15 @@ class Bug(NamedTuple):
     def wrap(self, program: Program) -> Program:
         """Return a program that has the bug in its own process."""
         return partial(self._run, program)
+
+    def environment(self, directory: Path) -> dict[str, str]:
+        """Return the variables that give the bug to a new Python process, and to its children."""
+        directory.mkdir()
+        (directory / "sitecustomize.py").write_text(
+            f"from {__name__} import Bug\nplanted = {self!r}.planted()\nplanted.__enter__()\n",
+            encoding="utf-8",
+        )
+        return {"PYTHONPATH": f"{directory}{os.pathsep}{Path(__file__).parents[2]}"}
 
     def _run(self, program: Program) -> int | None:
         with self.planted():

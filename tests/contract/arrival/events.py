@@ -134,7 +134,7 @@ def _mistyped(pipeline: Pipeline, *, right: str, wrong: str) -> Iterator[None]:
     pipeline.restart("jobs.toml")
     yield
     file.write_text(text, encoding="utf-8")
-    pipeline.restart("jobs.toml")
+    pipeline.site.run(f"jobs reload {file}")
 
 
 # --- breaks that spoil the data ---
@@ -194,6 +194,14 @@ def old_timestamps(pipeline: Pipeline) -> Iterator[None]:
     pipeline.record_age = timedelta(days=6)  # The topics keep seven.
     yield
     pipeline.record_age = timedelta(0)
+
+
+def paused_sink(pipeline: Pipeline) -> Iterator[None]:
+    pipeline.site.run("jobs pause replica")
+    pipeline.resting.add("job replica")
+    yield
+    pipeline.resting.clear()
+    pipeline.site.run("jobs resume replica")
 
 
 def ended_on_purpose(pipeline: Pipeline) -> Iterator[None]:

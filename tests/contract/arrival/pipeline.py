@@ -87,7 +87,7 @@ class Pipeline:
         self.lake = directory / "tables" / "lake"
         self.sales_value: Callable[[int], str] = usual_value
         self.record_age = timedelta(0)
-        self.resting: set[str] = set()  # The steps that were ended on purpose.
+        self.resting: set[str] = set()  # The steps that were paused or ended on purpose.
         self._mailed = directory / "mailed"
         self._first_marks = itertools.count(100, MARK_COUNT)
         self._processes: dict[str, Process] = {}

@@ -44,6 +44,7 @@ HARMLESS: Final = (
     events.one_crash,
     events.quiet_topics,
     events.old_timestamps,
+    events.paused_sink,
     events.ended_on_purpose,
 )
 # After this long, each of the shortened limits has passed.
