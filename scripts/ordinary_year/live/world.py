@@ -14,6 +14,7 @@ import raftlog
 from raftlog.local.processes import raftlog_command
 from tests.waiting import WAIT_S, GaveUp, eventually
 
+from ..costs import jobs_of
 from ..health import Cause, Health
 from ..machines import NODES, Machines
 from ..programs import Program, Programs
@@ -43,7 +44,6 @@ sql = "{pages.query}"
 into = "{pages.target}"
 window = "1m"
 key = "page"
-accept-change = {accepts_change}
 
 [lake]
 sink = "{pages.target}"
@@ -100,15 +100,21 @@ class LiveWorld:
         self.programs.commands[ROLE] = arguments
         self.health = stack.enter_context(Health(self.admin, cluster, directory))
 
-    def start_jobs(self, *, accepts_change: bool = False) -> None:
+    def start_jobs(self) -> None:
         """Start the jobs with the current queries on one machine, and then their standby."""
-        self._file.write_text(
-            JOBS.format(
-                slow=self.slow, pages=self.pages, accepts_change=str(accepts_change).lower()
-            )
-        )
+        self._write_file()
         self._start_machine(saying="active")
         self.start_standby()
+
+    def reload_jobs(self) -> None:
+        """Give the current queries to both machines. The filter must keep running."""
+        self._write_file()
+        filters = [jobs_of(runner)[SLOW] for runner in self.programs.processes()]
+        self.cluster.run("raftlog jobs reload", str(self._file))
+        assert all(each.is_running() for each in filters), f"the reload has restarted {SLOW}"
+
+    def _write_file(self) -> None:
+        self._file.write_text(JOBS.format(slow=self.slow, pages=self.pages))
 
     def change_pages_query(self) -> None:
         pages = self.pages

@@ -279,7 +279,8 @@ def erasure(world: DatabaseWorld) -> None:
 
     assert traces()
     world.health.set_causes(JOBS_ARE_DOWN)
-    world.stop_jobs()
+    for sink in SINKS:
+        world.cluster.run(f"raftlog jobs pause {sink}")
     world.cluster.run(
         "raftlog topics alter --config min.compaction.lag.ms=0 --config max.compaction.lag.ms=1 "
         "--config delete.retention.ms=1000",
@@ -293,7 +294,8 @@ def erasure(world: DatabaseWorld) -> None:
         catalog.load_table(("default", table)).transaction() as transaction,
     ):
         transaction.set_properties({"history.expire.max-snapshot-age-ms": "1"})
-    world.start_jobs()  # A sink erases at its start, and then once an hour.
+    for sink in SINKS:  # A sink erases when its work begins, and then once an hour.
+        world.cluster.run(f"raftlog jobs resume {sink}")
     eventually(lambda: not traces(), "the erasure", ignoring=FileNotFoundError)
     world.cluster.run(
         "raftlog topics alter --config min.compaction.lag.ms=7d --config max.compaction.lag.ms=9d "

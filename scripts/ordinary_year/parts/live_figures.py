@@ -20,6 +20,7 @@ from ..maintenance import UNLOADED, causes_of_stop
 LiveEvent: TypeAlias = Callable[[LiveWorld], None]
 
 BAD_VALUES: Final = (b'{"id": -1, "page": "/page/0", "ms": "slow"}', b"<html>Bad Gateway</html>")
+PAGES_STOPPED: Final = Cause("jobs", f"job {PAGES} has stopped")
 NEW_PAGES_QUERY: Final = (
     "select page, max(ms) slowest, count(distinct device) devices from clicks group by page"
 )
@@ -141,8 +142,7 @@ def retention_cuts_windows(world: LiveWorld) -> None:
     world.intact_from_ms = clicks.now_ms
 
     # After a restart, no window is in memory.
-    world.stop_jobs()
-    world.start_jobs()
+    world.cluster.run(f"raftlog jobs restart {PAGES}")
     world.health.set_causes(_differs(PAGES), _differs(LAKE))
     world.pages.lacks += clicks.send_at(old.time_ms)
     clicks.send(100)
@@ -154,20 +154,17 @@ def query_changes(world: LiveWorld) -> None:
     world.clicks.new_fields["device"] = ["phone", "tablet", "laptop"]
     world.clicks.send(300)
     world.wait_for_results()
-    stopped = Cause("jobs", f"job {PAGES} has stopped")
-    world.health.set_causes(stopped, _differs(LAKE))
-    world.stop_jobs()
+    world.health.set_causes(PAGES_STOPPED, _differs(LAKE))
     world.pages.query = NEW_PAGES_QUERY
-    world.start_jobs()
-    world.expect_finding(stopped, explaining="Choose another target")
+    world.reload_jobs()
+    world.expect_finding(PAGES_STOPPED, explaining="Choose another target")
 
-    world.stop_jobs()
     # The sink may look for the new topic before the query has created it.
     retrying = Cause("jobs", f"job {LAKE} is retrying")
-    world.health.set_causes(stopped, retrying, _differs(PAGES), _differs(LAKE))
+    world.health.set_causes(PAGES_STOPPED, retrying, _differs(PAGES), _differs(LAKE))
     world.pages = Figure(NEW_PAGES_QUERY, "pages-and-devices", lacks=world.clicks.deleted())
     with world.clicks.flowing():
-        world.start_jobs()
+        world.reload_jobs()
     world.wait_for_results()
     # The new query has read the bad clicks of an earlier event, too.
     if any(record.value() in BAD_VALUES for record in world.topics.records(TOPIC)):
@@ -179,11 +176,13 @@ def query_changes_in_place(world: LiveWorld) -> None:
     clicks = world.clicks
     clicks.send(300)
     world.wait_for_results()
-    world.stop_jobs()
-    world.health.set_causes(_differs(PAGES), _differs(LAKE))
+    world.health.set_causes(PAGES_STOPPED, _differs(PAGES), _differs(LAKE))
     world.change_pages_query()
     with clicks.flowing():
-        world.start_jobs(accepts_change=True)
+        world.reload_jobs()
+        advice = f"raftlog jobs resume {PAGES} --accept-change"
+        world.expect_finding(PAGES_STOPPED, explaining=advice)
+        world.cluster.run(f"{advice} --yes")
         _kill_active_runner(world)
     world.wait_for_results()
     # The bad clicks of an earlier event are set aside again, if their windows are whole.

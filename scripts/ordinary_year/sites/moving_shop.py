@@ -44,7 +44,6 @@ class MovingShop:
         self._revenue_table = Lake("delta", self.directory / "lake" / "revenue")
         large = f"select id, customer, cents from {ORDERS} where cents >= {LARGE_CENTS_MIN}"
         revenue = f'select customer, sum(cents)::bigint cents from "{LARGE}" group by customer'
-        # Each job comes after the one that writes its source.
         self._jobs: dict[str, dict[str, str | bool]] = {
             LARGE: {"sql": large, "into": LARGE},
             REVENUE: {"sql": revenue, "window": "1m", "key": "customer", "into": REVENUE},
@@ -66,9 +65,10 @@ class MovingShop:
         for topic in (ORDERS, INVOICES, INVALID_ORDERS):
             self._admin.create_topic(topic, partitions=2)
         self.take_orders(50)
-        self._run_jobs_once()
         with self._payments.answering(DECLINED, self._orders[:1]):
             self._start()
+            for table in (self._order_table, self._revenue_table):
+                eventually(table.read, "the first rows of a sink", ignoring=Exception)
             self._wait_for_recount()
         eventually(lambda: self._values(f"dlq.{BILLING}"), "the dead letter")
         self._run("groups", "dismiss-dead-letters", BILLING, "--yes")
@@ -114,9 +114,9 @@ class MovingShop:
         if any(row["id"] not in kept for row in self._values(LARGE)):
             # A filter can't take back the rows of orders that the site lacks. Compute all again.
             self._admin.delete_topics([LARGE, REVENUE])
-        self._run_jobs_once()
         self._start()
         self.take_orders(30)
+        self._accept_losses()
         self._wait_for_recount()
         self._wait_until_none(lambda: list(map(str, self._admin.diagnose())), "a quiet doctor")
 
@@ -142,18 +142,19 @@ class MovingShop:
         for role in (BILLING, INVOICES, JOBS):
             self._programs.start(role)
 
-    def _run_jobs_once(self) -> None:
-        """Run each job once as a plain command, and do what it says if it stops."""
-        for keys in self._jobs.values():
-            (kind, subject), *options = keys.items()
-            words = [f"--{key}" if value is True else f"--{key}={value}" for key, value in options]
-            command = kind, subject, *words, "--until-end"
-            try:
-                self._run(*command)
-            except AssertionError as stop:
-                if "--accept-loss" not in str(stop):
-                    raise
-                self._run(*command, "--accept-loss")
+    def _accept_losses(self) -> None:
+        """Continue each job that stops, until the totals are right. None may ask twice."""
+        accepted: set[str] = set()
+
+        def accept_and_compare() -> list[str]:
+            for job in self._admin.list_jobs():
+                if job.name in self._jobs and job.state == "stopped":
+                    assert job.name not in accepted, f"{job.name} stops again: {job.last_error}"
+                    accepted.add(job.name)
+                    self._run("jobs", "resume", job.name, "--accept-loss", "--yes")
+            return self._differences()
+
+        self._wait_until_none(accept_and_compare, "the jobs to continue")
 
     def _run(self, *arguments: object) -> None:
         self._world.operate("-b", self.servers, *arguments)
