@@ -68,6 +68,8 @@ class JobControl:
         return self._assessed()
 
     def restart(self) -> JobStatus:
+        if self.job.state in WORKING_STATES and not _listens(self.job):
+            raise self._deaf()  # Its runner also ignores a stored pause.
         if self._is_paused:
             raise InvalidArgument(f"job {self._name} is paused; {self._resume_command} starts it")
         return self._start(Request(action="restart"))

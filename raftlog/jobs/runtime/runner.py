@@ -167,6 +167,7 @@ class _Instance:
         self._log(f"{request.action} was requested")
         if not self._reporter.is_failing:
             self._reporter.write(turn)  # Answer first, because the stop may take long.
+        turn.is_pausing = request.action == "pause"
         try:
             turn.stop()
         except ClientError as error:
@@ -235,6 +236,7 @@ class _Worker(Observed):
     ) -> None:
         super().__init__()
         self.decisions = decisions or Decisions()
+        self.is_pausing = False  # Work that stops for a pause must not report that it has ended.
         if crash is not None:
             self.has_begun = True
             self.crash = start_failure(Cause.CRASHED, crash)
@@ -259,8 +261,9 @@ class _Worker(Observed):
     def _run(self) -> None:
         with suppress(Stopped):
             self._retries.run(self._attempt, self._must_stop.is_set, on_retry=self._note_failure)
-        with self.lock:
-            self.health.note_end()
+        if not self.is_pausing:
+            with self.lock:
+                self.health.note_end()
         self.has_begun = True
 
     def _note_failure(self, error: ClientError) -> None:

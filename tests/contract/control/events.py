@@ -17,11 +17,13 @@ from .pipeline import Pipeline
 
 
 def pause(pipeline: Pipeline) -> None:
+    end_count = pipeline.logs().count(": ended\n")
     with pipeline.starting_only([]):
         _pause(pipeline)
         pipeline.require_still()
         pipeline.require_quiet()
         _resume(pipeline)
+    assert pipeline.logs().count(": ended\n") == end_count, "a pause was reported as an end"
 
 
 def pause_and_deployment(pipeline: Pipeline) -> None:
@@ -109,10 +111,7 @@ def requests_to_old_runner(pipeline: Pipeline, old_python: Path) -> None:
     pipeline.require_flowing()
     pipeline.require_state("running")
     with pipeline.starting_only([]):
-        for name, reader in pipeline.readers.items():
-            for action in ("pause", "restart"):
-                _, error = run_here("-b", reader.site.servers, "jobs", action, name, status=1)
-                assert "earlier release" in error, error
+        _require_refusals(pipeline)
         _, error = run_here("jobs", "reload", str(pipeline.file), status=1)
         assert "0.5.0" in error, error
         pipeline.require_flowing()
@@ -130,6 +129,14 @@ def pause_with_old_standby(pipeline: Pipeline, old_python: Path) -> None:
     pipeline.stop_oldest_runner()
     pipeline.require_flowing()
     pipeline.require_state("running")
+    _require_refusals(pipeline)
+
+
+def _require_refusals(pipeline: Pipeline) -> None:
+    for name, reader in pipeline.readers.items():
+        for action in ("pause", "restart"):
+            _, error = run_here("-b", reader.site.servers, "jobs", action, name, status=1)
+            assert "earlier release" in error, error
 
 
 def _pause(pipeline: Pipeline) -> None:
