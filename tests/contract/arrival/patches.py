@@ -1,13 +1,14 @@
 """Shortens raftlog's time limits in one process, and lets a test switch its error reports off.
 
 The patches go by name into each module of raftlog, also into those that are imported later. They
-are never undone, so they are not for the process of pytest. As a script, this is `raftlog` itself.
+are never undone, so they are not for the process of pytest. As a script, this is like `python -m`.
 """
 
 from __future__ import annotations
 
 import functools
 import os
+import runpy
 import sys
 from collections.abc import Callable
 from dataclasses import replace
@@ -30,6 +31,8 @@ LIMITS: Final = {
 }
 # It names a file. While that exists, the error reports are off.
 SWITCH_VARIABLE: Final = "TEST_MUTE_SWITCH"
+RUN_MODULE: Final = (sys.executable, "-P", __file__)
+PREPARED_MODULE: Final = "raftlog_cli.commands.jobs.prepared"
 
 
 def run_patched(program: Callable[[], int | None], switch: Path) -> int | None:
@@ -63,7 +66,9 @@ def _patch(module_name: str, module: ModuleType) -> None:
     for name in LIMITS.keys() & names.keys():
         names[name] = min(names[name], LIMITS[name])
     if "raftlog_command" in names:  # The runner starts its jobs with this.
-        names["raftlog_command"] = lambda *words: [sys.executable, "-P", __file__, *words]
+        names["raftlog_command"] = lambda *words: [*RUN_MODULE, "raftlog_cli", *words]
+    if module_name == PREPARED_MODULE:  # Forked jobs inherit the patches from this process.
+        names["COMMAND"] = (*RUN_MODULE, PREPARED_MODULE)
     health = names.get("Health")
     if hasattr(health, "note_report") and health.__module__ == module_name:
         _add_switch(health)
@@ -92,6 +97,4 @@ def _add_switch(health: Any) -> None:
 
 if __name__ == "__main__":
     _install()
-    from raftlog_cli.main import main
-
-    main()
+    runpy.run_module(sys.argv.pop(1), run_name="__main__")
