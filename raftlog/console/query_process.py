@@ -24,7 +24,7 @@ from raftlog.system.processes import lower_own_priority
 from raftlog.system.signals import listen_for_stop
 from raftlog.tables.client import TableClient
 from raftlog.tables.rows import is_one_of, texts_of
-from raftlog.tables.sql import OutOfMemory, query
+from raftlog.tables.sql.engine import OutOfMemory, query
 from raftlog.text.display import size_text
 
 from .markup import cut

@@ -32,22 +32,7 @@ versions.py        warns a job that would append or count the versions of rows
 split_keys.py      finds keys that are in several partitions, for `latest`
 
 SQL:
-sql.py             runs a query with DuckDB
-sql_tables.py      finds the topics and files of a query
-sql_text.py        splits statements, and rewrites SHOW TABLES and `_headers['name']`
-sql_uses.py        finds the columns that a query uses as numbers
-sql_tracing.py     follows columns with a usual type through a query
-sql_conversions.py converts them in the expressions that need numbers
-sql_scopes.py      finds the column that a name means
-sql_tree.py        edits DuckDB's syntax trees
-sql_files.py       the names and calls with which a query refers to local files
-sql_csv.py         its CSV files
-sql_json.py        its JSON files, and the JSON columns of its Parquet files
-sql_nested.py      finds and converts the fields within the columns of these
-sql_ambiguity.py   finds their dates and numbers that have two meanings
-sql_times.py       finds times that DuckDB can't compute with
-sql_overflow.py    finds the column that made a query overflow
-sql_completion.py  tab completion in the SQL shell
+sql/               runs a query with DuckDB
 conditions.py      predicate pushdown: the offsets and times that a condition can match
 confinement.py     a sandbox that keeps a query away from files and the network
 query_thread.py    waits for DuckDB, and interrupts it

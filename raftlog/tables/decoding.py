@@ -38,7 +38,7 @@ from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
 from .origin import DECLARED, Origin, last_headers
 from .origin import kind_of as kind_of
 from .origin import shape_of as shape_of
-from .sql_times import YEARS_MAX, has_times, rows_beyond_sql
+from .sql.times import YEARS_MAX, has_times, rows_beyond_sql
 from .typed_records import TYPES_HEADER, types_in, with_bytes
 
 SCHEMAS_KEPT_MAX: Final = 100

@@ -59,7 +59,7 @@ from .origin import (
     shape_of,
 )
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
-from .sql_uses import name_in_query
+from .sql.uses import name_in_query
 from .table import Cut, LatestOffsets, within
 from .typed_records import TYPES_HEADER, types_in
 

@@ -37,7 +37,7 @@ from flights_demo import delays, flights, live
 from raftlog.client.errors import ClientError
 from raftlog.system.processes import Process
 from raftlog.tables.client import TableClient
-from raftlog.tables.sql import query
+from raftlog.tables.sql.engine import query
 
 # The demo kills nodes on purpose: do not log each lost connection.
 QUIET: Final = logging.getLogger("librdkafka")

@@ -25,10 +25,11 @@ import pytest
 import raftlog
 from raftlog import Admin, ClientError, Record
 from raftlog.records.reading.reader import Events
-from raftlog.tables import files, sql
+from raftlog.tables import files
 from raftlog.tables import table as tables
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import count_of
+from raftlog.tables.sql import engine
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.seeds import seeds
@@ -140,7 +141,7 @@ def test_limit_shortens_the_scan(
     events: pa.Table, scanned: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 2)
-    monkeypatch.setattr(sql, "OFFLINE", sql.OFFLINE | {"threads": 2})
+    monkeypatch.setattr(engine, "OFFLINE", engine.OFFLINE | {"threads": 2})
     assert len(rows_of("select * from events limit 3")) == 3
     assert sum(scanned) < COUNT / 2
 
@@ -229,10 +230,10 @@ def test_a_query_can_be_left_while_it_runs(
     cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftlog.tables.scan.ROWS_MAX", 2)
-    monkeypatch.setattr(sql, "RESULT_ROWS", 1)
+    monkeypatch.setattr(engine, "RESULT_ROWS", 1)
     with (
         TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
-        sql.query(client, "from events, range(2000)", warn=Events().warn) as rows,
+        engine.query(client, "from events, range(2000)", warn=Events().warn) as rows,
     ):
         assert len(next(rows)) == 1
 
@@ -342,7 +343,7 @@ def test_a_confined_query_sees_no_secret_in_the_settings(
     text = "select name, setting, current_setting('http_proxy') from pg_catalog.pg_settings"
     with (
         TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
-        sql.query(client, text, warn=print, confined_bytes=2**28) as rows,
+        engine.query(client, text, warn=print, confined_bytes=2**28) as rows,
     ):
         settings = rows.read_all().to_pylist()
     assert settings
@@ -352,11 +353,11 @@ def test_a_confined_query_sees_no_secret_in_the_settings(
 def test_an_interrupt_between_two_batches_stays_an_interrupt(
     cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupt(_scans: sql.Scans) -> None:
+    def interrupt(_scans: engine.Scans) -> None:
         if sys._getframe(1).f_code.co_name == "pull":
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(sql.Scans, "polling", interrupt)
+    monkeypatch.setattr(engine.Scans, "polling", interrupt)
     assert run("sql", "select sum(n) from events", status=130) == ("", "")
 
 
@@ -370,7 +371,7 @@ def test_a_signal_ends_a_query_that_only_computes(cluster: Cluster, topic_with: 
         with (
             TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
             pytest.raises(KeyboardInterrupt),
-            sql.query(
+            engine.query(
                 client, text, warn=print, progress=lambda _: _thread.interrupt_main()
             ) as rows,
         ):
@@ -491,7 +492,7 @@ def test_a_query_fails_with_the_error_of_its_reader(
     with (
         TableClient(cluster.bootstrap_servers, timeout_s=30) as client,
         pytest.raises(raftlog.Unreachable, match=r"^gone$"),
-        sql.query(client, "select count(*) from events", warn=Events().warn) as rows,
+        engine.query(client, "select count(*) from events", warn=Events().warn) as rows,
     ):
         rows.read_all()
 

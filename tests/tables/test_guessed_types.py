@@ -402,7 +402,7 @@ def test_a_large_result_has_a_late_value(topic_with: TopicWith) -> None:
 def test_the_last_attempt_checks_all_records(
     topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.tables.sql.LateValues", lambda: LateValues(restarts_max=0))
+    monkeypatch.setattr("raftlog.tables.sql.engine.LateValues", lambda: LateValues(restarts_max=0))
     topic = topic_with(*objects("x", 1, "12B", 1.5, 4))
     assert sql(f"from {topic}", "--sample", "2") == ([1, "12B", 1.5, 4], "")
     assert sql(f"select sum(x) from {topic}", "--sample", "2")[0] == [6.5]

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Admin
-from raftlog.tables.sql_overflow import HELD_BYTES_MAX, held
+from raftlog.tables.sql.overflow import HELD_BYTES_MAX, held
 from tests.in_process import run_here
 from tests.tables.test_read import avro_file, read
 from tests.tables.test_types import decimal, objects, sql
@@ -75,7 +75,7 @@ def test_a_late_integer_fails_no_query(
 ) -> None:
     topic = topic_with(*objects("x", *[1] * 20_000, LONG_MAX))
     assert sql(f"select x * 2 from {topic}")[0] == [2] * 20_000 + [2 * LONG_MAX]
-    monkeypatch.setattr("raftlog.tables.sql.HELD_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.tables.sql.engine.HELD_BYTES_MAX", 1)
     assert sql(f"select x - 1 from {topic}")[0] == [0] * 20_000 + [LONG_MAX - 1]
 
 

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.tables.sql_completion import Completer
-from raftlog.tables.sql_text import split_statements
+from raftlog.tables.sql.completion import Completer
+from raftlog.tables.sql.text import split_statements
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.test_commands import rows_of, run

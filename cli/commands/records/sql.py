@@ -259,8 +259,8 @@ def run_once(
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
         from raftlog.tables.late_values import LateValues, with_restarts
-        from raftlog.tables.sql import check_options
-        from raftlog.tables.sql import query as run_query
+        from raftlog.tables.sql.engine import check_options
+        from raftlog.tables.sql.engine import query as run_query
 
     if output is not None:
         files.check_new(output)
@@ -360,7 +360,7 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
     if query is not None and query != "-":
         return [query]
     with needed_for("raftlog sql", extra="tables"):
-        from raftlog.tables.sql_text import split_statements
+        from raftlog.tables.sql.text import split_statements
 
     name = "the input" if file is None else str(file)
     with nullcontext(sys.stdin.buffer) if file is None else opened(file) as source:
@@ -377,7 +377,7 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
 def run_shell(
     client: TableClient, run: Callable[[str], None], *, registry: str | None, sample: int
 ) -> None:
-    from raftlog.tables.sql_completion import Completer
+    from raftlog.tables.sql.completion import Completer
 
     from .sql_shell import Shell
 

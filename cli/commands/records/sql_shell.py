@@ -11,8 +11,8 @@ from raftlog.client.errors import ClientError
 from raftlog.client.profiles import NoHome, profiles_file
 from raftlog.system.line_editing import editing_lines
 from raftlog.system.terminal import END_OF_INPUT_KEYS
-from raftlog.tables.sql_completion import WORD_BREAKS, Completer
-from raftlog.tables.sql_text import split_statements
+from raftlog.tables.sql.completion import WORD_BREAKS, Completer
+from raftlog.tables.sql.text import split_statements
 
 from ...terminal.output import print_error, print_text
 from ...terminal.signals import forget_ctrl_c

@@ -15,7 +15,7 @@ from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.jobs.runtime.work import MissingSource
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner
-from raftlog.tables.sql_tables import tables_in, topics_among
+from raftlog.tables.sql.tables import tables_in, topics_among
 
 from .lookups import Lookups
 from .options import Options, errors_topic_of, group_of, rights_text

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, TypeAlias
 
-from raftlog.tables.sql_files import FileReference
-from raftlog.tables.sql_text import tokens_of
+from raftlog.tables.sql.files import FileReference
+from raftlog.tables.sql.text import tokens_of
 
 QUIET_S: Final = 1.0  # A file counts as complete if it stays the same for this long.
 SHORT_QUIET_S: Final = 0.1  # This is enough for one that is written again and again.

@@ -11,8 +11,8 @@ import duckdb
 import pyarrow as pa
 
 from raftlog.tables.columns import KEY, OF_RECORD
-from raftlog.tables.sql_tables import tables_in
-from raftlog.tables.sql_text import Edit, Token, edited, tokens_of
+from raftlog.tables.sql.tables import tables_in
+from raftlog.tables.sql.text import Edit, Token, edited, tokens_of
 
 BEFORE: Final = "raftlog_before"
 AFTER: Final = "raftlog_after"

@@ -19,16 +19,16 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.schemas.declared_types import Place
-from raftlog.tables import sql_text
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
 from raftlog.tables.declared import Wanted, wanted_by_topic
 from raftlog.tables.duckdb_types import check_exportable, with_json
 from raftlog.tables.formats.places import simple_types
-from raftlog.tables.sql import NO_COLUMN, OFFLINE
-from raftlog.tables.sql_csv import FileView, with_bignums_as_text
-from raftlog.tables.sql_files import file_calls
-from raftlog.tables.sql_scopes import Column, columns_of
-from raftlog.tables.sql_tables import (
+from raftlog.tables.sql import text as sql_text
+from raftlog.tables.sql.csv import FileView, with_bignums_as_text
+from raftlog.tables.sql.engine import NO_COLUMN, OFFLINE
+from raftlog.tables.sql.files import file_calls
+from raftlog.tables.sql.scopes import Column, columns_of
+from raftlog.tables.sql.tables import (
     check_doubts,
     converted_text,
     files_in,
@@ -39,7 +39,7 @@ from raftlog.tables.sql_tables import (
     topics_named,
     views_of_files,
 )
-from raftlog.tables.sql_uses import name_in_query
+from raftlog.tables.sql.uses import name_in_query
 from raftlog.tables.usual_types import UsualType
 
 from . import syntax

@@ -23,7 +23,7 @@ import pyarrow.compute as pc
 from raftlog.ids import WINDOW_HEADER
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
-from raftlog.tables.sql import OFFLINE
+from raftlog.tables.sql.engine import OFFLINE
 from raftlog.text.display import iso_time
 
 from .output import ALL_TIME, Firsts

@@ -21,7 +21,7 @@ from ..decoding import null_word_warner
 from ..formats.types import JSON
 from ..guessed import left_out
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
-from ..sql_uses import name_in_query
+from ..sql.uses import name_in_query
 from ..table import Cut, TopicTable, within
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of

@@ -31,7 +31,7 @@ from raftlog.console.server import make_app
 from raftlog.system.processes import Process, start_child
 from raftlog.tables.client import TableClient
 from raftlog.tables.confinement import confine
-from raftlog.tables.sql import OFFLINE, query
+from raftlog.tables.sql.engine import OFFLINE, query
 
 pytestmark = pytest.mark.long
 

@@ -21,10 +21,10 @@ from pyarrow import types
 from raftlog.client.errors import ClientError
 from raftlog.records.schemas.declared_types import ITEM, Place, text_of_place
 
-from .columns import KEY, OF_RECORD, OFFSET, PARTITION
-from .formats.places import simple_types, values_at
-from .formats.types import Type, is_number
-from .sql_uses import ColumnUses, name_in_query
+from ..columns import KEY, OF_RECORD, OFFSET, PARTITION
+from ..formats.places import simple_types, values_at
+from ..formats.types import Type, is_number
+from .uses import ColumnUses, name_in_query
 
 OVERFLOW: Final = re.compile(
     r"Out of Range Error: (Overflow|Needed scale|\w+ is out of range)"

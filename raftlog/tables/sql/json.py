@@ -20,14 +20,14 @@ from raftlog.text.decoding import UTF_8, NotText, encoding_of
 from raftlog.text.display import counted
 from raftlog.text.file_kinds import kind_of
 
-from .sql_csv import VOTES_MAX, FileView, TextColumn
-from .sql_dates import DAY, Dates, dates_of
-from .sql_doubts import Doubt
-from .sql_files import IS_NULL_WORD, FileReference, filename_option, struct_of
-from .sql_nested import fields_of, types_of, values_at, with_replaced
-from .sql_text import quoted_string
-from .sql_uses import ColumnUses, TableUses
-from .usual_types import UsualType
+from ..usual_types import UsualType
+from .csv import VOTES_MAX, FileView, TextColumn
+from .dates import DAY, Dates, dates_of
+from .doubts import Doubt
+from .files import IS_NULL_WORD, FileReference, filename_option, struct_of
+from .nested import fields_of, types_of, values_at, with_replaced
+from .text import quoted_string
+from .uses import ColumnUses, TableUses
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
 MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")

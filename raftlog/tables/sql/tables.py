@@ -13,17 +13,17 @@ import duckdb
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.schemas.declared_types import Place
 
-from . import sql_text
-from .confinement import check_node
-from .sql_csv import FileView, csv_views
-from .sql_doubts import doubts_in_plan
-from .sql_files import FileReference, file_calls
-from .sql_json import json_views
-from .sql_overflow import Operand
-from .sql_scopes import Column, Untraceable, columns_of
-from .sql_tracing import with_conversions
-from .sql_uses import ColumnUses, name_in_query
-from .usual_types import UsualType, fall_back
+from ..confinement import check_node
+from ..usual_types import UsualType, fall_back
+from . import text as sql_text
+from .csv import FileView, csv_views
+from .doubts import doubts_in_plan
+from .files import FileReference, file_calls
+from .json import json_views
+from .overflow import Operand
+from .scopes import Column, Untraceable, columns_of
+from .tracing import with_conversions
+from .uses import ColumnUses, name_in_query
 
 
 class Tables(NamedTuple):

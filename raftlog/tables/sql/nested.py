@@ -7,7 +7,7 @@ from typing import Any
 
 from raftlog.records.schemas.declared_types import ITEM, Place
 
-from .sql_text import quoted_name
+from .text import quoted_name
 
 
 def types_of(rows: Any) -> dict[str, str]:

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from raftlog.records.schemas.declared_types import Place
 
-from .sql_nested import with_replaced
+from .nested import with_replaced
 
 
 class Doubt(NamedTuple):

@@ -20,7 +20,8 @@ from typing import Any, Final
 
 from raftlog.records.schemas.declared_types import ITEM
 
-from .sql_scopes import (
+from ..usual_types import UsualType
+from .scopes import (
     Column,
     Scope,
     Untraceable,
@@ -32,8 +33,8 @@ from .sql_scopes import (
     sources_of,
     stop_tracing,
 )
-from .sql_tree import Trees, expressions_in
-from .sql_uses import (
+from .tree import Trees, expressions_in
+from .uses import (
     BY_SECOND_ARGUMENT,
     BY_SIZE,
     NUMBER_FUNCTION,
@@ -44,7 +45,6 @@ from .sql_uses import (
     is_word,
     operands_of,
 )
-from .usual_types import UsualType
 
 # These return values of their first argument.
 PICKING: Final = re.compile(

@@ -29,12 +29,13 @@ from raftlog.text.spelling import as_keyword
 from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 
-from .columns import distinct
-from .formats.simple_values import PLAIN_NUMBER
-from .sql_ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
-from .sql_dates import dates_of
-from .sql_doubts import Doubt
-from .sql_files import (
+from ..columns import distinct
+from ..formats.simple_values import PLAIN_NUMBER
+from ..usual_types import UsualType
+from .ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
+from .dates import dates_of
+from .doubts import Doubt
+from .files import (
     FORMAT_OPTIONS,
     IS_NULL_WORD,
     NUMBER_OPTIONS,
@@ -43,10 +44,9 @@ from .sql_files import (
     filename_option,
     struct_of,
 )
-from .sql_nested import with_replaced
-from .sql_text import quoted_name, quoted_string
-from .sql_uses import ColumnUses, TableUses, name_in_query
-from .usual_types import UsualType
+from .nested import with_replaced
+from .text import quoted_name, quoted_string
+from .uses import ColumnUses, TableUses, name_in_query
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 CSV_FUNCTIONS: Final = ("read_csv", "read_csv_auto")

@@ -32,21 +32,24 @@ from raftlog.pipeline.results import has_versions
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.declared_types import text_of_place
 
-from . import SAMPLE_DEFAULT, sql_text
-from .changes.captured import checked_definition
-from .changes.latest import LatestRows
-from .client import TableClient
-from .columns import UNDECODED, distinct
-from .conditions import cut_for
-from .confinement import confine
-from .declared import Wanted, wanted_by_topic
-from .duckdb_types import check_exportable, with_json
-from .formats.misfits import declaration_of
-from .late_values import LateValues, ReadAgain
-from .query_thread import QueryThread
-from .scan import count_of
-from .sql_csv import FileView, with_bignums_as_text
-from .sql_overflow import (
+from .. import SAMPLE_DEFAULT
+from ..changes.captured import checked_definition
+from ..changes.latest import LatestRows
+from ..client import TableClient
+from ..columns import UNDECODED, distinct
+from ..conditions import cut_for
+from ..confinement import confine
+from ..declared import Wanted, wanted_by_topic
+from ..duckdb_types import check_exportable, with_json
+from ..formats.misfits import declaration_of
+from ..late_values import LateValues, ReadAgain
+from ..query_thread import QueryThread
+from ..scan import count_of
+from ..table import Cut, Misfits, TopicTable, progress_of
+from ..usual_types import respelled
+from . import text as sql_text
+from .csv import FileView, with_bignums_as_text
+from .overflow import (
     HELD_BYTES_MAX,
     OVERFLOW,
     Operand,
@@ -56,8 +59,8 @@ from .sql_overflow import (
     spooled,
     warning_of,
 )
-from .sql_scopes import Column, columns_of
-from .sql_tables import (
+from .scopes import Column, columns_of
+from .tables import (
     check_doubts,
     converted_text,
     register_views,
@@ -67,9 +70,7 @@ from .sql_tables import (
     topics_named,
     views_of_files,
 )
-from .sql_uses import ColumnUses, TableUses, name_in_query
-from .table import Cut, Misfits, TopicTable, progress_of
-from .usual_types import respelled
+from .uses import ColumnUses, TableUses, name_in_query
 
 require_version("SQL", duckdb, extra="tables")
 

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import duckdb
 
-from .sql_conversions import Conversions, combined, has_json, has_picking_call
-from .sql_scopes import (
+from .conversions import Conversions, combined, has_json, has_picking_call
+from .scopes import (
     UNKNOWN_COLUMNS,
     Column,
     Scope,
@@ -29,9 +29,9 @@ from .sql_scopes import (
     sources_of,
     stop_tracing,
 )
-from .sql_text import quoted_name
-from .sql_tree import Trees, expressions_in, overwrite
-from .sql_uses import Node, constant_of, function_of, operands_of
+from .text import quoted_name
+from .tree import Trees, expressions_in, overwrite
+from .uses import Node, constant_of, function_of, operands_of
 
 # Only in these joins is the key of USING that of the left table.
 LEFT_JOINS: Final = ("INNER", "LEFT", "SEMI", "ANTI")

@@ -8,8 +8,8 @@ from typing import Final
 
 from raftlog.client.errors import ClientError
 
-from .columns import OF_RECORD
-from .sql_text import quoted_name, tokens_of
+from ..columns import OF_RECORD
+from .text import quoted_name, tokens_of
 
 WORD_BREAKS: Final = " \t\n,;()[]=<>+*/|:'"  # A quoted name may have dots and hyphens.
 BEFORE_TOPIC: Final = ("from", "join", "describe", "summarize")

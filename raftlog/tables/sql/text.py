@@ -14,7 +14,7 @@ import duckdb
 
 from raftlog.client.errors import InvalidArgument
 
-from .columns import HEADERS
+from ..columns import HEADERS
 
 HEADER_FUNCTION: Final = "raftlog_header"
 # The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named

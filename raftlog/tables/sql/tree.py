@@ -8,7 +8,7 @@ from copy import deepcopy
 from functools import cache
 from typing import Any
 
-from .sql_uses import Node
+from .uses import Node
 
 
 class Trees:

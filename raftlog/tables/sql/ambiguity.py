@@ -9,9 +9,9 @@ from typing import Any, Final
 from raftlog.records.formats.problems import quoted
 from raftlog.text.decimal_marks import SEMICOLON, TWO_MEANINGS
 
-from .sql_doubts import Doubt
-from .sql_files import NUMBER_OPTIONS, FileReference
-from .sql_text import quoted_name, quoted_string
+from .doubts import Doubt
+from .files import NUMBER_OPTIONS, FileReference
+from .text import quoted_name, quoted_string
 
 FRACTIONS: Final = {".": r"[+-]?[0-9,]*\.[0-9]+", ",": r"[+-]?[0-9.]*,[0-9]+"}
 

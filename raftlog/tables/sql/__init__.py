@@ -1,0 +1,21 @@
+"""Queries topics and files with DuckDB. Start in engine.py.
+
+engine.py       runs a query with DuckDB
+tables.py       finds the topics and files of a query
+text.py         splits statements, and rewrites SHOW TABLES and `_headers['name']`
+uses.py         finds the columns that a query uses as numbers
+tracing.py      follows columns with a usual type through a query
+conversions.py  converts them in the expressions that need numbers
+scopes.py       finds the column that a name means
+tree.py         edits DuckDB's syntax trees
+files.py        the names and calls with which a query refers to local files
+csv.py          its CSV files
+json.py         its JSON files, and the JSON columns of its Parquet files
+nested.py       finds and converts the fields within the columns of these
+ambiguity.py    finds their dates and numbers that have two meanings
+dates.py        reads their dates that do not begin with a full year
+doubts.py       their problems that matter only if the query uses the field
+times.py        finds times that DuckDB can't compute with
+overflow.py     finds the column that made a query overflow
+completion.py   tab completion in the SQL shell
+"""
