@@ -5,6 +5,7 @@ All functions raise psycopg.Error.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -23,6 +24,7 @@ from .state import ColumnShape, KeyShape, Shape
 # From this version on, a publication can include stored generated columns.
 GENERATED_VERSION: Final = 180000
 TEXT: Final = ValueType("text", "text")
+BY_CODE_POINTS: Final = re.compile(r"(?i)c(\..*)?|posix|ucs_basic|pg_c_utf8|pg_unicode_fast")
 SPELLED_AS: Final = {"varchar": "text", "varbit": "bit"}
 
 # Whether each of some types has a conversion that keeps the stored bytes, and all have one length.
@@ -151,8 +153,28 @@ SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::tex
             SELECT b.oid, b.typbasetype FROM base JOIN pg_type b ON b.oid = base.typbasetype
         )
         SELECT format_type(oid, -1) FROM base WHERE typbasetype = 0
-    ) AS base_type
-FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid
+    ) AS base_type,
+    format_type(item.oid, -1) AS item_type,
+    ARRAY(
+        SELECT enumlabel::text FROM pg_enum WHERE enumtypid = item.oid ORDER BY enumsortorder
+    ) AS labels,
+    (
+        SELECT CASE WHEN collname <> 'default' THEN collname::text ELSE coalesce(
+            to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text
+        ) END
+        FROM pg_collation c, pg_database d
+        WHERE c.oid = attcollation AND datname = current_database()
+    ) AS locale
+FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid, LATERAL (
+    WITH RECURSIVE layers (oid, depth) AS (
+        SELECT t.oid, 0
+        UNION ALL
+        SELECT coalesce(nullif(b.typbasetype, 0), b.typelem), depth + 1
+        FROM layers JOIN pg_type b USING (oid)
+        WHERE b.typbasetype <> 0 OR b.typinput = 'array_in'::regproc
+    )
+    SELECT oid FROM layers ORDER BY depth DESC LIMIT 1
+) AS item
 WHERE attrelid = ANY(%s::oid[]) AND attnum > 0 AND NOT attisdropped
 ORDER BY attnum
 """
@@ -211,6 +233,9 @@ class Declaration(NamedTuple):
     type: str
     is_nullable: bool
     has_alterable_type: bool  # True if it has an enum or a composite type within it.
+    item_type: str = ""  # Its type without domains, arrays and sizes.
+    labels: tuple[str, ...] = ()  # The values of that type in their order, if it is an enum.
+    collation: str = ""  # Empty if it has none, or sorts by code points.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -353,7 +378,13 @@ def _table_of(
         columns=tuple(Column(each.attname, each.atttypid, each.atttypmod) for each in sent),
         declarations={
             each.attname: Declaration(
-                each.attnum, each.declared_type, not each.attnotnull, each.atttypid in contents
+                each.attnum,
+                each.declared_type,
+                not each.attnotnull,
+                each.atttypid in contents,
+                each.item_type,
+                tuple(each.labels),
+                "" if BY_CODE_POINTS.fullmatch(each.locale or "C") else each.locale,
             )
             for each in sent
         },

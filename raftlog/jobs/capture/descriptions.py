@@ -14,7 +14,7 @@ from raftlog.records.captured.definitions import ColumnDefinition, Snapshot
 from raftlog.records.captured.values import ValueType
 from raftlog.records.identity import identity_of
 
-from .catalog import Table, Types
+from .catalog import Declaration, Table, Types
 from .encodings import Encodings
 from .hidden_columns import hidden_among
 from .options import CaptureOptions
@@ -44,7 +44,7 @@ class Descriptions:
         self._brokers = brokers
         self._types = types
         self._encodings = encodings
-        self._described: set[str] = set()
+        self._described: dict[str, Mapping[str, Declaration]] = {}
         # How many more surveys move the `checked_offsets` of a table. Moving them at each survey
         # would write a definition every few seconds.
         self._checks_left: dict[str, int] = {}
@@ -75,7 +75,7 @@ class Descriptions:
         known = self._state.tables[name]
         if known.description is None:
             self._adopt(known)
-        if has_changed or name not in self._described:
+        if has_changed or self._described.get(name) != table.declarations:
             self._describe(table)
             self._checks_left[name] = SURVEYS_TO_CHECK
         if is_current and (checks_left := self._checks_left.pop(name, 0)):
@@ -122,6 +122,9 @@ class Descriptions:
                 declared_type=table.declarations[name].type,
                 is_nullable=table.declarations[name].is_nullable,
                 number=table.root.oid * NUMBERS_PER_TABLE + table.declarations[name].number,
+                base_type=table.declarations[name].item_type,
+                labels=table.declarations[name].labels,
+                collation=table.declarations[name].collation,
             )
             for name, oid, modifier in table.columns
             if name not in hidden
@@ -137,7 +140,7 @@ class Descriptions:
         if (topic := identity_of(self._brokers, known.topic)) is not None:
             topic_id = str(UUID(topic.topic_id))
             self._state.describe(table.name, cluster_id=topic.cluster_id, topic_id=topic_id)
-        self._described.add(table.name)
+        self._described[table.name] = table.declarations
 
 
 def _next_number(known: TableState) -> int:

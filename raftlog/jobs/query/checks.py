@@ -91,6 +91,7 @@ def _try_start(client: TableClient, query: Query, options: Options, signals: Sig
             return
     topic = client.find(query.topic)
     position = Target(client, options, signals, signals.warn).start(topic, query.fingerprint)
+    query.continue_from(position)
     with closing(Scanner(client.session(), topic, signals)) as scanner:
         types = position.facts.types if position else None
         types = types or choose_types(client, scanner, topic, query, options, signals.warn)

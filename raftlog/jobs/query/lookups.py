@@ -45,6 +45,7 @@ class Lookups:
         is_changed = versions != self._versions
         self._versions = versions
         for table in self.tables if is_changed else ():
+            self._query.use_meanings(table.topic.name, table.content.meanings)
             self._query.use_table(table.topic.name, table.rows, table.content.usual_types)
         is_changed |= self._query.refresh_files()
         problems = [self._query.file_problem, *(table.find_problem() for table in self.tables)]

@@ -48,6 +48,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     layout: Layout | None = None  # Earlier releases did not store it.
     redo_ms: int | None = None  # The windows from this one on are still those of an earlier query.
     key_partitions: int | None = None  # Keys are spread over so many partitions of the target.
+    has_meanings: bool = False  # True if it converts captured columns. Earlier releases did not.
 
 
 class Position(NamedTuple):

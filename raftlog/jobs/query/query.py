@@ -8,6 +8,8 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -19,11 +21,14 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.schemas.declared_types import Place
+from raftlog.tables.changes.meanings import Meanings
+from raftlog.tables.changes.open_decimals import doubles_warning
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
 from raftlog.tables.declared import Wanted, wanted_by_topic
 from raftlog.tables.duckdb_types import check_exportable, with_json
 from raftlog.tables.formats.places import simple_types
 from raftlog.tables.sql import text as sql_text
+from raftlog.tables.sql.captured.queries import Captured
 from raftlog.tables.sql.csv import FileView, with_bignums_as_text
 from raftlog.tables.sql.engine import NO_COLUMN, OFFLINE
 from raftlog.tables.sql.files import file_calls
@@ -49,6 +54,7 @@ from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
 from .own_columns import SURPLUS, starred_positions, with_own_column, with_surplus
 from .plans import check_per_record, may_reorder, refuse_null_words
+from .position import Position
 
 DECLARE_FIELD: Final = "\nIf no record has this field yet, declare it with --types."
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
@@ -111,6 +117,7 @@ class Query:
         self.file_problem: str | None = None
         self._table_rows: dict[str, pa.Table] = {}
         self._usual_types: dict[str, Mapping[Place, UsualType]] = {}
+        self._captured = Captured({}, cache(warn))
         self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
         self._names = {token.name.lower() for token in self._tokens}
         self._identifiers = {token.name.lower() for token in self._tokens if not token.is_string}
@@ -274,6 +281,29 @@ class Query:
         self._usual_types[name] = usual_types
         self._database.register(name, rows)
 
+    def use_meanings(self, name: str, meanings: Meanings) -> None:
+        """Set what the columns of one of the `tables` are in PostgreSQL."""
+        if not self.has_word("desc"):  # A first null then is no reason to bind the query again.
+            meanings = {at: replace(each, has_nulls=False) for at, each in meanings.items()}
+        known = self._captured.meanings
+        self.is_bound = self.is_bound and meanings == known.get(name)
+        self._captured = self._captured._replace(meanings={**known, name: meanings})
+
+    def continue_from(self, stored: Position | None) -> None:
+        """Keep the results of a query that an earlier release has stored."""
+        way = None
+        if stored and not stored.facts.has_meanings:
+            edit = "edit the query" if self._options.decisions.job else "start it again"
+            way = f"to correct them, {edit}{self._options.after_edit}"
+        self.is_bound = self.is_bound and way == self._captured.way_to_convert
+        self._captured = self._captured._replace(way_to_convert=way)
+
+    def _warn_of_doubles(self) -> None:
+        for table, usual_types in self._usual_types.items():
+            for place, usual in usual_types.items():
+                if usual.is_computed and place in self._captured.meanings.get(table, ()):
+                    self._captured.warn(doubles_warning(table, place[0]))
+
     def _load_files(self) -> None:
         with tempfile.TemporaryDirectory(dir=self._folder) as folder:
             self._views = self._read_files(self._topics, Path(folder))
@@ -331,8 +361,10 @@ class Query:
                 usual_types,
                 register,
                 self._tables.uses,
+                self._captured,
                 may_bind=True,
             )
+            self._warn_of_doubles()
             for name in self._written_columns:
                 if self._options.target and syntax.defines(self._tables.nodes, name):
                     self._text = with_own_column(self._database, self._text, name)

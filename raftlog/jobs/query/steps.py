@@ -219,6 +219,7 @@ class ContinuousQuery:
             stored = self._output.start(topic, query.fingerprint)
         except QueryChanged as change:
             raise self._losses.added_to(change, topic, self._scanner) from None
+        query.continue_from(stored)
         self._output.has_own_times = query.has_own_times
         # A changed query chooses its types like a new one, and `prepare` returns its offsets.
         position = stored if stored and stored.facts.types else self._first_position(topic)
@@ -269,6 +270,7 @@ class ContinuousQuery:
                     source_id=str(topic.id),
                     types=types,
                     run=secrets.token_hex(4),
+                    has_meanings=bool(options.latest_rows),
                 )
                 topic = self._client.find(topic.name)  # Retention may have gone on meanwhile.
                 starts = {number: each.start for number, each in self._wanted(topic).items()}

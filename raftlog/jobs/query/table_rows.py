@@ -31,6 +31,7 @@ from raftlog.tables.changes.change import (
     completed,
 )
 from raftlog.tables.changes.layout import EVENT_US, ChangeLayout, Naming, declared_kinds
+from raftlog.tables.changes.meanings import Meanings, meanings_of
 from raftlog.tables.changes.null_word_rows import clear_null_words
 from raftlog.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
 from raftlog.tables.changes.parsing import ChangeParser, horizon_after, obstacle
@@ -65,6 +66,7 @@ class TableRows:
         warn: Callable[[str], None],
     ) -> None:
         self.table = pa.table({})
+        self.meanings: Meanings = {}
         self.usual_types: Mapping[Place, UsualType] = {}
         self.deletes: list[pa.Table] = []  # The VERSIONS that `keep_newest` needs besides the rows.
         self.gone: set[str] = set()  # The columns that only earlier records have.
@@ -196,6 +198,7 @@ class ChangedRows(TableRows):
         self._parser.use(declared, has_fields=False)
         self._parser.rename(definition.renamed_fields if definition else {})
         columns = columns_of(definition) if definition else ()
+        self._definition = definition
         self._defined = {column.field for column in columns}
         self._layout = ChangeLayout(is_upsert=True, columns=columns).declaring(declared, Naming())
         self._horizon = NO_HORIZON
@@ -239,6 +242,7 @@ class ChangedRows(TableRows):
         changes = self._completed(changes, names)
         errors = pa.array([change.error for change in changes], pa.string())
         rows = table_of(changes, layout).append_column(ERROR, errors)
+        self.meanings = meanings_of(self._definition, layout, rows, self.meanings)
         self._replace(_ids(removed), rows, _ids((each.partition, each.key) for each in changes))
 
     def _layout_for(self, changes: list[Change]) -> ChangeLayout:

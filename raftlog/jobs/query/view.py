@@ -48,6 +48,7 @@ class View:
         self._commit_s = 0.0
         output.is_view = True
         self._stored = output.start(self._source.topic, query.fingerprint)
+        query.continue_from(self._stored)
         if self._stored:
             self._committed = {query.topic: self._stored.offsets, **self._stored.others}
         self._gaps = self._accepted_losses()
@@ -125,7 +126,10 @@ class View:
     def _prepare(self) -> None:
         """Create or take over the target, and read the rows that it has."""
         first = self._source.position.with_facts(
-            fingerprint=self._query.fingerprint, run=secrets.token_hex(4), caught_up_ms=None
+            fingerprint=self._query.fingerprint,
+            run=secrets.token_hex(4),
+            caught_up_ms=None,
+            has_meanings=bool(self._options.latest_rows),
         )
         others = {name: self._committed.get(name, {}) for name in self._query.tables[1:]}
         offsets = self._committed.get(self._query.topic, first.offsets)

@@ -38,6 +38,9 @@ class ColumnDefinition(Struct, frozen=True):
     declared_type: str = ""  # As in the table. It may be a domain, an enum or an extension's type.
     is_nullable: bool = True
     number: int = 0  # A rename keeps it. No column of a table that is created again has it.
+    base_type: str = ""  # The declared type without domains, arrays and sizes.
+    labels: tuple[str, ...] = ()  # The values of that type in their order, if it is an enum.
+    collation: str = ""  # The locale by which its text sorts. Empty if it sorts by code points.
 
 
 class Snapshot(Struct, frozen=True):

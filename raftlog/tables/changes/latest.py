@@ -37,8 +37,9 @@ from .change import (
     unavailable_warning,
 )
 from .layout import ChangeLayout, Column, Naming, declared_kinds, is_of_kind
+from .meanings import meanings_of
 from .null_word_rows import clear_null_words
-from .open_decimals import NUMERIC_TEXT, too_narrow, widened
+from .open_decimals import NUMERIC_TEXT, doubles_warning, too_narrow, widened
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 
 
@@ -193,6 +194,7 @@ class LatestRows(TopicTable):
             change.row |= part.row
             change.error = change.error or problem or part.error
         rows = table_of(changes, layout)
+        self.meanings = meanings_of(self._definition, layout, rows, {})
         all_errors = pa.array([change.error for change in changes], pa.string())
         self._narrow_rows = rows.append_column(ERROR, all_errors)
         for column in layout.columns:
@@ -243,10 +245,7 @@ class LatestRows(TopicTable):
         rows = self._rows
         for (name,), usual in self._usual_types.items():
             if usual.is_computed and not usual.is_json:
-                events.warn(
-                    f"{self.topic.name}: no decimal type holds all values of {name}, "
-                    "so the query computes with doubles, which have 15 exact digits"
-                )
+                events.warn(doubles_warning(self.topic.name, name))
         if any(usual.is_computed for usual in self._usual_types.values()):
             rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
         for batch in rows.to_batches(ROWS_MAX):

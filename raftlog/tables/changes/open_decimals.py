@@ -35,12 +35,12 @@ def too_narrow(layout: ChangeLayout, changes: Sequence[Change]) -> dict[Column, 
     """Return the open columns that can't hold the values of these changes, with those values."""
     values = {
         column: [change.row.get(column.field) for change in changes]
-        for column in filter(_is_open, layout.columns)
+        for column in filter(is_open, layout.columns)
     }
     return {column: each for column, each in values.items() if not _holds(column, each)}
 
 
-def _is_open(column: Column) -> bool:
+def is_open(column: Column) -> bool:
     """True if the column is a decimal that may have to take another scale, or become text."""
     base, sizes, _ = parts_of(column.kind)
     if base != NUMERIC or column.is_declared or column.held_as.startswith(NUMERIC_TEXT):
@@ -75,6 +75,13 @@ def widened(column: Column, values: Iterable[Any]) -> Column:
         return column
     scale = scale_min if scale < scale_min else scale_max
     return column._replace(held_as=f"{NUMERIC}({DECIMAL_DIGITS_MAX},{scale}){suffix}")
+
+
+def doubles_warning(topic: str, column: str) -> str:
+    return (
+        f"{topic}: no decimal type holds all values of {column}, "
+        "so the query computes with doubles, which have 15 exact digits"
+    )
 
 
 def fraction_digits(number: Decimal) -> int:

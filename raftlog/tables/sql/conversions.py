@@ -106,10 +106,7 @@ class Conversions:
         """Edit an expression whose own value is kept. Raises Untraceable."""
         kind = str(node.get("type"))
         if kind == "COLUMN_REF":
-            names = node["column_names"]
-            if column := scope.ambiguous(names[0]):
-                names.insert(0, column.table)
-            return scope.find(names)
+            return scope.resolve(node["column_names"])
         if kind == "SUBQUERY":
             return self._subquery(node, scope)
         if node["class"] in ("STAR", "POSITIONAL_REFERENCE"):

@@ -48,6 +48,7 @@ from ..scan import count_of
 from ..table import Cut, Misfits, TopicTable, progress_of
 from ..usual_types import respelled
 from . import text as sql_text
+from .captured.queries import Captured
 from .csv import FileView, with_bignums_as_text
 from .overflow import (
     HELD_BYTES_MAX,
@@ -325,6 +326,7 @@ def _prepare(
     # Fix the end offsets of all topics before the first one is sampled.
     found = [client.find(name) for name in names]
     opened = []
+    meanings = {}
     for topic in found:
         of_topic = replace(
             wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
@@ -335,6 +337,7 @@ def _prepare(
             table = LatestRows(
                 client, topic, cut, scans, registry=request.registry, wanted=of_topic
             )
+            meanings[topic.name] = table.meanings
         else:
             checked_definition(client, topic, scans.warn)
             is_chosen = request.all_versions or topic.name in latest
@@ -358,7 +361,15 @@ def _prepare(
     usual_types |= {each.table.topic.name: each.table.usual_types for each in opened}
     register = partial(_register, database, opened, views)
     may_bind = not _reads_pipe(request)
-    text = converted_text(database, text, usual_types, register, tables.uses, may_bind=may_bind)
+    text = converted_text(
+        database,
+        text,
+        usual_types,
+        register,
+        tables.uses,
+        Captured(meanings, scans.warn),
+        may_bind=may_bind,
+    )
     for view in views:
         check_doubts(database, text, view, scans.warn, may_bind=may_bind)
         view.report(scans.warn, is_saved=request.is_saved)

@@ -69,6 +69,12 @@ class Scope(NamedTuple):
                 break
         return self.find(rest) if rest and first in ("main", "temp") else {}
 
+    def resolve(self, names: list[str]) -> Usual:
+        """Like `find`, but first add the table to a name that needs it."""
+        if column := self.ambiguous(names[0]):
+            names.insert(0, column.table)
+        return self.find(names)
+
     def ambiguous(self, name: str) -> Column | None:
         """Return the column that a name is sure to mean, if the name needs its table."""
         for columns in self.levels:

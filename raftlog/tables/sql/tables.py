@@ -16,6 +16,7 @@ from raftlog.records.schemas.declared_types import Place
 from ..confinement import check_node
 from ..usual_types import UsualType, fall_back
 from . import text as sql_text
+from .captured.queries import Captured, with_meanings
 from .csv import FileView, csv_views
 from .doubts import doubts_in_plan
 from .files import FileReference, file_calls
@@ -208,13 +209,13 @@ def converted_text(
     by_table: Mapping[str, Mapping[Place, UsualType]],
     register: Callable[[], dict[str, list[Column]]],
     uses: ColumnUses,
+    captured: Captured,
     *,
     may_bind: bool,
 ) -> str:
     """Register the tables, and return the query with conversions to the usual types of columns.
 
-    `register` returns the columns of each table, by its name in lower case. Each round that fails
-    gives more fields one type in the whole query.
+    `register` returns the columns of each table, by its name in lower case.
     """
     fields = []
     for name, usual_types in by_table.items():
@@ -222,6 +223,24 @@ def converted_text(
             usual.is_compared = name_in_query(place) in uses.of_table(name).compared
             fields.append(usual)
 
+    def finish(edited: str) -> str:
+        converted = _with_usual_types(database, edited, fields, register, may_bind=may_bind)
+        if may_bind and edited != text:
+            database.sql(converted)
+        return converted
+
+    return with_meanings(database, text, captured, register, finish)
+
+
+def _with_usual_types(
+    database: Any,
+    text: str,
+    fields: Sequence[UsualType],
+    register: Callable[[], dict[str, list[Column]]],
+    *,
+    may_bind: bool,
+) -> str:
+    """Each round that fails gives more fields one type in the whole query."""
     failures: list[Exception] = []
     while True:
         for usual in fields:

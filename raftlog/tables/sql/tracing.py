@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from itertools import takewhile
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import duckdb
 
@@ -54,6 +54,14 @@ def with_conversions(
     return trees.text_of_query(query) if trees.edit_count else text
 
 
+class Converter(Protocol):
+    """Edits the expressions that a tracer finds. See `Conversions`."""
+
+    def visit(self, node: Node, scope: Scope) -> Usual: ...
+    def compute(self, node: Node, scope: Scope) -> None: ...
+    def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]: ...
+
+
 class Tracer:
     """Edits the parts of a query in place. The methods return the columns of their part."""
 
@@ -61,7 +69,7 @@ class Tracer:
         self._database = database
         self._may_bind = may_bind  # True if DuckDB can be asked for the types of a part.
         self._trees = trees
-        self._conversions = Conversions(database, trees, self.query)
+        self._conversions: Converter = Conversions(database, trees, self.query)
 
     def query(self, node: Node, scope: Scope) -> list[Column]:
         if node["type"] == "SET_OPERATION_NODE" and node["modifiers"]:
@@ -83,9 +91,15 @@ class Tracer:
         first, *others = operands_of(node)
         columns = self.query(first, scope)
         if "cte_name" in node:  # It is recursive.
-            own = {node["cte_name"].lower(): renamed(columns, node["aliases"])}
+            own = {node["cte_name"].lower(): renamed(self._recursive(columns), node["aliases"])}
             scope = scope._replace(tables={**scope.tables, **own})
-        results = [columns, *(self.query(part, scope) for part in others)]
+        return self._unite(node, [columns, *(self.query(part, scope) for part in others)])
+
+    def _recursive(self, columns: list[Column]) -> list[Column]:
+        """Return the columns of a recursive query as its later rounds see them."""
+        return columns
+
+    def _unite(self, node: Node, results: list[list[Column]]) -> list[Column]:
         every = [column for result in results for column in result]
         kind = node.get("setop_type")
         if has_unknown(every):
@@ -104,7 +118,7 @@ class Tracer:
             if usual and not all(each.usual for each in same):
                 if kind == "UNION_BY_NAME" or not is_mixed(usual) or not has_json(usual):
                     raise Untraceable(usual)
-                usual = self._with_ordinary([first, *others], same, index)
+                usual = self._with_ordinary(operands_of(node), same, index)
             united.append(same[0]._replace(usual=usual))
         return united
 
@@ -143,8 +157,7 @@ class Tracer:
                 selected += self._star(item, available, scope)
             else:
                 selected.append(self._item(item, scope))
-        for group in node["group_expressions"]:
-            self._conversions.visit(group, scope)
+        self._groups(node, selected, scope)
         for condition in expressions_in([node["where_clause"], node["having"], node["qualify"]]):
             self._conversions.compute(condition, scope)
         if node["aggregate_handling"] == "FORCE_AGGREGATES":
@@ -160,6 +173,10 @@ class Tracer:
                 for expression in expressions_in(modifier):
                     self._conversions.visit(expression, scope)
         return selected
+
+    def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
+        for group in node["group_expressions"]:
+            self._conversions.visit(group, scope)
 
     def _as_aggregate(self, column: Column) -> Column:
         """After GROUP BY ALL, DuckDB sorts only by selected expressions and by aggregates."""
@@ -281,9 +298,7 @@ class Tracer:
         keys = [key for pair in pairs for key in pair]
         if node["ref_type"] == "ASOF":
             stop_tracing(keys)
-        if any(_kinds_of(one) != _kinds_of(other) for one, other in pairs) or not all(
-            has_json(key.usual) for key in keys if key.usual
-        ):
+        if any(map(self._needs_conversion, pairs)):
             if node["join_type"] not in LEFT_JOINS:
                 stop_tracing(keys)
             tests = [
@@ -298,7 +313,20 @@ class Tracer:
                 right[right.index(key)] = key._replace(is_hidden=True)
             if node["join_type"] not in LEFT_JOINS:
                 left = [one._replace(is_merged=True) if _means(name, one) else one for one in left]
+        if node["join_type"] not in LEFT_JOINS:
+            left = self._optional(left)
+        if node["join_type"] not in ("INNER", "RIGHT"):
+            right = self._optional(right)
         return left if node["join_type"] in ("SEMI", "ANTI") else [*left, *right]
+
+    def _needs_conversion(self, keys: Sequence[Column]) -> bool:
+        """True if the two keys of USING can't be compared as they are."""
+        are_json = all(has_json(key.usual) for key in keys if key.usual)
+        return _kinds_of(keys[0]) != _kinds_of(keys[1]) or not are_json
+
+    def _optional(self, columns: list[Column]) -> list[Column]:
+        """Return the columns of a table that an outer join may fill with nulls."""
+        return columns
 
     def _key(self, name: str, columns: list[Column], keys: list[Column]) -> str:
         """Return the full name of one side's key, so that USING can be written as ON."""

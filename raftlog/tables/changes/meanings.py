@@ -1,0 +1,100 @@
+"""What the columns of a captured table are in PostgreSQL, where their Arrow types do not say it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from raftlog.records.captured.definitions import ColumnDefinition, Definition
+from raftlog.records.schemas.declared_types import ITEM, Place
+
+from ..usual_types import UsualType
+from . import kinds
+from .layout import ChangeLayout
+from .open_decimals import is_open
+
+OTHER: Final = "other"  # A type that is held as text, and whose rules DuckDB does not have.
+NAMES: Final = {
+    **dict.fromkeys(kinds.INTEGER_DIGITS, "integer"),
+    **dict.fromkeys(kinds.FLOATS, "double"),
+    **dict.fromkeys((kinds.TIMESTAMP, kinds.TIMESTAMPTZ), "timestamp"),
+    **dict.fromkeys(("text", "name", "uuid", "json", "xml", "bit", "bit varying"), "text"),
+    **dict.fromkeys(("character", "bpchar"), "char"),
+    **{
+        name: name
+        for name in ("numeric", "money", "date", "interval", "citext", "boolean", "bytea")
+    },
+    "character varying": "varchar",
+    kinds.TIME: "time",
+    "time with time zone": "timetz",
+}
+
+
+@dataclass
+class Meaning(UsualType):
+    """The type that PostgreSQL gives to a column or an expression."""
+
+    columns: tuple[str, ...] = ()  # The captured columns that the value comes from.
+    is_text: bool = False  # True if it is held as text, but does not compare like text.
+    # The length of a `char`, or the digits that a `numeric` needs after the point.
+    size: int = 0
+    is_padded: bool = False  # True for a `numeric` whose decimal type has more digits than that.
+    labels: tuple[str, ...] = ()  # An enum's values, in their order.
+    collation: str = ""
+    has_nulls: bool = False
+    is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
+
+
+Meanings: TypeAlias = Mapping[Place, Meaning]
+
+
+def meanings_of(
+    definition: Definition | None, layout: ChangeLayout, rows: pa.Table, earlier: Meanings
+) -> Meanings:
+    """Return meanings that hold for these rows, and for those that `earlier` has described."""
+    defined = {each.field: each for each in definition.columns} if definition else {}
+    found = {}
+    for column in layout.columns:
+        if column.is_declared or column.field not in defined:
+            continue
+        source = defined[column.field]
+        base, sizes, is_array = kinds.parts_of(column.kind)
+        place = (column.name, ITEM) if is_array else (column.name,)
+        values = pc.list_flatten(rows[column.name]) if is_array else rows[column.name]
+        meaning = Meaning(_name_of(source), columns=(column.name,), labels=source.labels)
+        before = earlier.get(place, meaning)
+        meaning.has_nulls = before.has_nulls or values.null_count > 0
+        meaning.collation = source.collation
+        meaning.is_bigint = base == kinds.BIGINT
+        meaning.is_text = values.type == pa.string() and meaning.name not in ("text", "varchar")
+        if pa.types.is_decimal(values.type):
+            meaning.is_padded = is_open(column)
+            scale = values.type.scale
+            meaning.size = _needed_scale(values, before.size) if meaning.is_padded else scale
+        elif meaning.name == "char" and sizes:
+            meaning.size = sizes[0]
+        found[place] = meaning
+    return found
+
+
+def _name_of(column: ColumnDefinition) -> str:
+    if column.labels:
+        return "enum"
+    base = kinds.parts_of(column.type).base
+    if base == kinds.TEXT:  # Events have the types of extensions as text.
+        declared = column.base_type or column.declared_type or base
+        base = kinds.item_of(declared).rpartition(".")[2]
+    return "interval" if base.startswith("interval ") else NAMES.get(base, OTHER)
+
+
+def _needed_scale(values: pa.ChunkedArray, scale_min: int) -> int:
+    for scale in range(scale_min, values.type.scale):
+        with suppress(pa.ArrowInvalid):  # Arrow refuses a cast that would round.
+            values.cast(pa.decimal128(values.type.precision, scale))
+            return scale
+    return int(values.type.scale)

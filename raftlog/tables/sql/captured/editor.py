@@ -1,0 +1,67 @@
+"""Edits the values of a query, and collects the warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from ...changes.meanings import Meaning
+from ..scopes import Usual, sources_of
+from ..tree import Trees
+from ..uses import Node
+
+
+class Value(NamedTuple):
+    """An expression. The name of its meaning is empty if that is unknown."""
+
+    node: Node
+    usual: Usual
+
+    @property
+    def meaning(self) -> Meaning:
+        return meaning_of(self.usual)
+
+
+def meanings_in(found: Iterable[Usual]) -> list[Meaning]:
+    """Return the meanings of values, and of their items and fields."""
+    return [each for each in sources_of(found) if isinstance(each, Meaning)]
+
+
+def meaning_of(usual: Usual) -> Meaning:
+    return next((each for each in usual.get((), ()) if isinstance(each, Meaning)), Meaning(""))
+
+
+def columns_in(found: Iterable[Usual]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(name for each in meanings_in(found) for name in each.columns))
+
+
+def derived(meaning: Meaning, values: Sequence[Value] = ()) -> Usual:
+    """Return the meaning of a result, with the columns and the nulls of its operands."""
+    columns = columns_in(each.usual for each in values)
+    has_nulls = any(each.meaning.has_nulls for each in values)
+    return {(): (replace(meaning, columns=columns, has_nulls=has_nulls),)}
+
+
+def with_nulls(usual: Usual, *, has_nulls: bool = True) -> Usual:
+    return {(): (replace(meaning_of(usual), has_nulls=has_nulls),)} if () in usual else usual
+
+
+class Editor:
+    def __init__(self, trees: Trees) -> None:
+        self.trees = trees
+        self.warnings: list[str] = []
+        self.converted: set[str] = set()  # The names of the columns that have got a conversion.
+
+    def wrap(self, value: Value, template: str) -> None:
+        if template != "_0":
+            self.replace(value.node, template, value)
+
+    def replace(self, node: Node, template: str, *values: Value) -> None:
+        self.converted.update(columns_in(each.usual for each in values))
+        self.trees.replace(node, template, *(each.node for each in values))
+
+    def warn(self, values: Sequence[Value], problem: str, spelling: str = "") -> None:
+        columns = ", ".join(columns_in(each.usual for each in values))
+        advice = f"; for PostgreSQL's answer, write `{spelling}`" if spelling else ""
+        self.warnings.append(f"{columns}{': ' if columns else ''}{problem}{advice}")

@@ -1,0 +1,344 @@
+"""Finds what each expression does with captured columns, and edits it or warns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from dataclasses import replace
+from typing import Final
+
+from raftlog.records.schemas.declared_types import ITEM
+
+from ...changes.meanings import Meaning
+from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
+from ..scopes import Column, Scope, Usual, below, inside, stop_tracing
+from ..tree import expressions_in
+from ..uses import BY_SECOND_ARGUMENT, Node, constant_of, function_of, operands_of
+from . import numbers, texts
+from .editor import Editor, Value, derived, meaning_of, meanings_in, with_nulls
+
+EQUALITIES: Final = (*EQUAL, *UNEQUAL, "COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM")
+LIKE: Final = re.compile(r"!?~~\*?|(not_)?i?like_escape")
+# PostgreSQL gives these a `char` with its padding.
+OF_PADDED: Final = re.compile(r"concat(_ws)?|format|octet_length|regexp_(matches|full_match)")
+# These ignore the case of a `citext` in PostgreSQL.
+SEARCHING: Final = re.compile(r"regexp_\w+|replace|strpos|split_part|translate")
+COUNTING: Final = re.compile(
+    r"count(_star)?|\w*length|row_number|(dense_)?rank|ntile|strpos|position"
+)
+TO_TEXT: Final = re.compile(r"lower|upper|[lr]?trim|substr(ing)?|left|right|concat(_ws)?|\|\|")
+KEEPING_SCALE: Final = ("+", "-", "%", "//", "mod", "abs", "sum")
+ROUNDING: Final = ("round", "trunc", "floor", "ceil", "ceiling")
+INEXACT: Final = re.compile(r"pow(er)?|\^|sqrt|exp|ln|log(10)?|stddev\w*|var(iance|_pop|_samp)")
+CAST_NAMES: Final = {
+    **dict.fromkeys(("smallint", "integer", "bigint", "int", "int2", "int4", "int8"), "integer"),
+    **dict.fromkeys(("varchar", "text"), "text"),
+    **{name: name for name in (*texts.TIMES, "date", "timestamp", "double")},
+}
+INTERVAL_PARTS: Final = (
+    "year(_0) * 12 + month(_0)",
+    "day(_0)",
+    "(hour(_0) * 60 + minute(_0)) * 60000000 + microsecond(_0)",
+)
+
+
+class Expressions:
+    """Edits expressions in place. The methods return the meaning of the edited expression."""
+
+    def __init__(self, editor: Editor, visit_query: Callable[[Node, Scope], list[Column]]) -> None:
+        self._editor = editor
+        self._trees = editor.trees
+        self._visit_query = visit_query
+
+    def compute(self, node: Node, scope: Scope) -> None:
+        self.visit(node, scope)
+
+    def visit(self, node: Node, scope: Scope) -> Usual:
+        """Edit an expression. Raises Untraceable."""
+        kind = str(node.get("type"))
+        if kind == "COLUMN_REF":
+            return scope.resolve(node["column_names"])
+        if kind == "VALUE_CONSTANT":
+            return _constant(node)
+        if kind == "SUBQUERY":
+            return self._subquery(node, scope)
+        if node["class"] in ("STAR", "POSITIONAL_REFERENCE"):
+            stop_tracing(scope.columns)
+        if function_of(node):
+            return self._call(node, scope)
+        for check in node.get("case_checks") or ():
+            self.visit(check["when_expr"], scope)
+        values = self._values(operands_of(node) or list(expressions_in(node)), scope)
+        if kind == "CASE_EXPR":  # PostgreSQL prefers the type of ELSE.
+            return self._choice([values[-1], *values[:-1]])
+        if kind == "OPERATOR_COALESCE":
+            has_nulls = all(each.meaning.has_nulls for each in values)
+            return with_nulls(self._choice(values), has_nulls=has_nulls)
+        if kind == "ARRAY_CONSTRUCTOR":
+            return below(ITEM, self._choice(values))
+        if kind == "ARRAY_EXTRACT":
+            return inside(values[0].usual, ITEM)
+        if kind in ("ARRAY_SLICE", "OPERATOR_TRY"):
+            return values[0].usual
+        if kind == "COLLATE":
+            return derived(replace(values[0].meaning, collation=""), values)
+        if node["class"] == "CAST":
+            return self._cast(node, values[0])
+        if kind.startswith("COMPARE_"):
+            texts.compare(self._editor, values, is_ordered=kind not in EQUALITIES)
+        return {}
+
+    def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
+        key = Value(deepcopy(expression) | {"alias": ""}, usual)
+        is_default = order["type"] == "DESCENDING" and order["null_order"] == "ORDER_DEFAULT"
+        if is_default and key.meaning.has_nulls:
+            self._editor.warn([key], "`desc` sorts nulls last", "desc nulls first")
+        texts.warn_of_text(self._editor, [key], is_ordered=True)
+        if not _sorts_by_key(key.meaning):
+            return [order]
+        self._editor.wrap(key, texts.key_of(key.meaning))
+        return [order | {"expression": key.node}]
+
+    def _values(self, nodes: Sequence[Node], scope: Scope) -> list[Value]:
+        return [Value(each, self.visit(each, scope)) for each in nodes]
+
+    def _choice(self, values: Sequence[Value]) -> Usual:
+        """Edit the possible results of CASE or the like, so that they have one form."""
+        typed = [each for each in values if not _is_untyped(each.node)]
+        if not any(() in each.usual for each in typed):
+            # Another list may need more digits, so only the meanings of texts are sure to hold.
+            lists = [each.usual for each in typed]
+            return next((one for one in lists if any(at.is_text for at in meanings_in([one]))), {})
+        first = typed[0].meaning
+        is_kept = first.is_text and first.name not in texts.TIMES
+        if not is_kept and not all(each.meaning.is_text for each in typed):
+            typed = [texts.as_argument(self._editor, each) for each in typed]
+        meanings = [each.meaning for each in typed]
+        meaning = next((each for each in meanings if each.name), first)
+        if meaning.name in numbers.EXACT:
+            quoted = [each.meaning for each in values if constant_of(each.node, "STRING")]
+            meaning = numbers.common_number([*meanings, *quoted])
+        elif meaning.name == "char" and len(values) > 1:
+            meaning = replace(meaning, size=0)
+        return derived(meaning, values)
+
+    def _cast(self, node: Node, value: Value) -> Usual:
+        editor = self._editor
+        name = node["type_expr"].get("type_name", "").lower()
+        sizes = [constant_of(each, "INTEGER") for each in node["type_expr"].get("children", ())]
+        own = value.meaning
+        meaning = Meaning(CAST_NAMES.get(name, ""))
+        if name == "decimal":
+            scale = int(sizes[1] or 0) if len(sizes) > 1 else 0
+            meaning = Meaning("numeric", size=scale if sizes else 3)
+            if not sizes and (own.name not in numbers.EXACT or own.size > meaning.size):
+                editor.warn([value], "`::numeric` rounds to three decimals", "::numeric(38,12)")
+        elif name == "float":
+            editor.warn([value], "`::float` has only seven digits", "::double precision")
+        elif meaning.name == "text" and sizes:
+            spelling = f"left({self._trees.text_of(value.node)}::text, {sizes[0]})"
+            editor.warn([value], "a cast does not shorten text", spelling)
+        elif meaning.name == "text":
+            self._warn_of_printing(value)
+        texts.as_argument(editor, value)
+        return derived(meaning, [value])
+
+    def _warn_of_printing(self, value: Value) -> None:
+        own = value.meaning
+        if own.is_padded or own.name in ("money", "interval"):
+            self._editor.warn([value], f"PostgreSQL may write this {own.name} as another text")
+
+    def _subquery(self, node: Node, scope: Scope) -> Usual:
+        query = node["subquery"]["node"]
+        columns = self._visit_query(query, scope)
+        if node["subquery_type"].endswith("EXISTS") or not columns:
+            return {}
+        if not node.get("child"):
+            return columns[0].usual
+        # This is IN, ANY or ALL.
+        (outer,) = self._values([node["child"]], scope)
+        selected = self._trees.query("select item from (select 1) items(item)")
+        item = Value(selected["select_list"][0], columns[0].usual if len(columns) == 1 else {})
+        is_ordered = node["comparison_type"] not in EQUALITIES
+        texts.compare(self._editor, [outer, item], is_ordered=is_ordered)
+        if item.node["class"] != "COLUMN_REF":
+            selected["from_table"]["subquery"]["node"] = query
+            node["subquery"]["node"] = selected
+        return {}
+
+    def _call(self, node: Node, scope: Scope) -> Usual:
+        editor = self._editor
+        function = function_of(node)
+        written = deepcopy(node) if function in ("/", "avg", "date_part") else node
+        self._clauses(node, scope)
+        values = self._values(operands_of(node), scope)
+        if not values:
+            return derived(Meaning("integer")) if COUNTING.fullmatch(function) else {}
+        if node.get("distinct") and function == "count":
+            texts.compare(editor, values, is_ordered=False)
+        elif node.get("distinct") and function in ("list", "array_agg"):
+            texts.warn_of_groups(editor, values[0])
+        usual = self._picked(node, values)
+        if usual is None:
+            values = self._arguments(node, values)
+            self._warn_of_call(written, values)
+            usual = derived(self._computed(node, values), values)
+        if function == "count":
+            return with_nulls(usual, has_nulls=False)
+        may_be_null = node.get("filter") or function in ("nullif", "lag", "lead")
+        return with_nulls(usual) if may_be_null else usual
+
+    def _clauses(self, node: Node, scope: Scope) -> None:
+        """Edit the FILTER, PARTITION BY and ORDER BY of an aggregate or a window."""
+        self._values(list(expressions_in([node.get("filter"), node.get("filter_expr")])), scope)
+        for partition in self._values(node.get("partitions") or (), scope):
+            texts.compare(self._editor, [partition], is_ordered=False)
+        within = (node.get("order_bys") or {}).get("orders")
+        for orders in (node.get("orders"), node.get("arg_orders"), within):
+            for order in orders or ():
+                usual = self.visit(order["expression"], scope)
+                order.update(self.sort_keys(order, order["expression"], usual)[0])
+
+    def _picked(self, node: Node, values: list[Value]) -> Usual | None:
+        """Edit a call that passes values on. Return None for other calls."""
+        editor = self._editor
+        function = function_of(node)
+        first = values[0]
+        if function in ("min", "max") and len(values) == 1:
+            texts.warn_of_text(editor, values, is_ordered=True)
+            if _sorts_by_key(first.meaning):
+                call = dict(first.node)
+                editor.replace(call, f"arg_{function}(_0, {texts.key_of(first.meaning)})", first)
+                node.update(
+                    {at: call[at] for at in ("function_name", "qualified_name", "arguments")}
+                )
+            return first.usual
+        if function in ("greatest", "least"):
+            usual = self._choice(values)
+            meaning = meaning_of(usual)
+            texts.warn_of_text(editor, values, is_ordered=True)
+            if _sorts_by_key(meaning):
+                items = f"[{', '.join(f'_{index}' for index in range(len(values)))}]"
+                key = texts.key_of(meaning).replace("_0", "item", 1)
+                keys = f"list_transform({items}, lambda item: {key})"
+                best = f"list_{'min' if function == 'least' else 'max'}({keys})"
+                editor.replace(node, f"{items}[list_position({keys}, {best})]", *values)
+            return usual
+        if function == "nullif" and len(values) == 2:
+            if texts.needs_keys([each.meaning for each in values]):
+                copies = [Value(deepcopy(each.node), each.usual) for each in values]
+                texts.compare(editor, copies, is_ordered=False)
+                editor.replace(node, "case when _1 = _2 then null else _0 end", first, *copies)
+            return first.usual
+        if function in BY_SECOND_ARGUMENT:
+            texts.compare(editor, values[1:2], is_ordered=True)
+            return first.usual if len(values) == 2 else below(ITEM, first.usual)
+        if PICKING.fullmatch(function):  # The third argument of `lag` is its default.
+            return self._choice(values[::2])
+        if function in ("if", "ifnull"):
+            return self._choice(values[-2:])
+        if function in ("list", "array_agg", "list_value"):
+            return below(ITEM, self._choice(values))
+        if function in ("row", "struct_pack"):
+            fields = tuple(meanings_in(each.usual for each in values))
+            return {(ITEM, ITEM): fields} if fields else {}
+        return inside(first.usual, ITEM) if function == "unnest" else None
+
+    def _arguments(self, node: Node, values: list[Value]) -> list[Value]:
+        editor = self._editor
+        function = function_of(node)
+        first = values[0]
+        if first.meaning.name == "citext" and SEARCHING.fullmatch(function):
+            spelling = f"lower({self._trees.text_of(first.node)})"
+            editor.warn([first], f"{function} does not ignore the case; search in `{spelling}`")
+        if LIKE.fullmatch(function):
+            if len(values) == 2 and "\\" in (constant_of(values[1].node, "STRING") or ""):
+                spelling = f"{self._trees.text_of(values[1].node)} escape '\\'"
+                editor.warn(values, "LIKE has no default escape character", spelling)
+            for value in values[:2] if first.meaning.name == "citext" else ():
+                editor.wrap(value, texts.key_of(first.meaning))
+            return values
+        if function.startswith("concat") or function == "||":
+            for value in values:
+                self._warn_of_printing(value)
+        if OF_PADDED.fullmatch(function) or OF_WHOLE_VALUE.fullmatch(function):
+            return values
+        if function not in (*OF_WHOLE_LIST, "array_to_string", "cardinality"):
+            texts.warn_of_text(editor, values, is_ordered=False)
+        return [texts.as_argument(editor, each) for each in values]
+
+    def _warn_of_call(self, written: Node, values: list[Value]) -> None:
+        editor = self._editor
+        text_of = self._trees.text_of
+        function = function_of(written)
+        first = values[0].meaning
+        if function == "/":
+            numbers.warn_of_division(editor, values, list(map(text_of, operands_of(written))))
+        elif function == "avg" and first.name == "numeric":
+            rest = text_of(written).partition("(")[2]
+            count = Value(written, derived(Meaning("integer")))
+            numbers.warn_of_division(editor, [values[0], count], [f"sum({rest}", f"count({rest}"])
+        elif INEXACT.fullmatch(function) and first.name == "numeric" and first.columns:
+            editor.warn(values, f"{function} computes with doubles, which have 15 exact digits")
+        elif function == "round" and first.name == "double" and len(values) == 1:
+            spelling = f"round_even({text_of(values[0].node)}, 0)"
+            editor.warn(values, "half of a double is rounded away from zero", spelling)
+        elif function == "date_part":
+            part = (constant_of(values[0].node, "STRING") or "").lower().removesuffix("s")
+            if unit := {"second": "0.000001", "millisecond": "0.001"}.get(part):
+                spelling = f"microsecond({text_of(operands_of(written)[-1])}) * {unit}"
+                editor.warn(values, f"the {part}s have no fraction", spelling)
+
+    def _computed(self, node: Node, values: list[Value]) -> Meaning:
+        """Edit arithmetic, and return the meaning of a call's result."""
+        function = function_of(node)
+        meanings = [each.meaning for each in values]
+        names = [each.name for each in meanings]
+        if COUNTING.fullmatch(function) or (function == "-" and names == ["date", "date"]):
+            return Meaning("integer")
+        if TO_TEXT.fullmatch(function):
+            return Meaning("text", collation=max(each.collation for each in meanings))
+        if function == "-" and names == ["time", "time"]:
+            self._editor.replace(node, "to_microseconds(epoch_us(_0) - epoch_us(_1))", *values)
+            return Meaning("interval")
+        if function == "sum" and names == ["interval"] and not node.get("distinct"):
+            self._sum_intervals(node, values[0].usual)
+            return Meaning("interval")
+        if function in ("+", "-") and names[0] in texts.TIMES:
+            return Meaning(names[0])
+        if function == "*" and len(values) == 2:
+            return numbers.multiply(self._editor, node, values)
+        if function == "sum" and names == ["integer"] and meanings[0].is_bigint:
+            return Meaning("numeric")
+        if function in KEEPING_SCALE:
+            return numbers.common_number(meanings)
+        if function in ROUNDING and names[0] == "numeric":
+            digits = constant_of(values[1].node, "INTEGER") if len(values) > 1 else "0"
+            return Meaning("numeric", size=max(int(digits), 0)) if digits else meanings[0]
+        return Meaning("")
+
+    def _sum_intervals(self, node: Node, usual: Usual) -> None:
+        """DuckDB has no such sum. PostgreSQL adds months, days and the time separately."""
+        sums = [Value(deepcopy(node), usual) for _ in INTERVAL_PARTS]
+        for each, part in zip(sums, INTERVAL_PARTS, strict=True):
+            self._trees.wrap(operands_of(each.node)[0], part)
+        template = "to_months(_0::int) + to_days(_1::int) + to_microseconds(_2::bigint)"
+        self._editor.replace(node, template, *sums)
+
+
+def _sorts_by_key(meaning: Meaning) -> bool:
+    return meaning.name != "char" and texts.key_of(meaning) != "_0"
+
+
+def _is_untyped(node: Node) -> bool:
+    return any(constant_of(node, kind) is not None for kind in ("STRING", "NULL_LITERAL"))
+
+
+def _constant(node: Node) -> Usual:
+    if constant_of(node, "INTEGER"):
+        return derived(Meaning("integer"))
+    if found := re.fullmatch(r"-?[0-9]*\.([0-9]*)", constant_of(node, "NUMERIC") or ""):
+        return derived(Meaning("numeric", size=len(found[1])))
+    is_null = constant_of(node, "NULL_LITERAL") is not None
+    return with_nulls(derived(Meaning(""))) if is_null else {}

@@ -1,0 +1,93 @@
+"""Multiplies numerics without an overflow, and warns of arithmetic that differs in DuckDB."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from decimal import Decimal
+from typing import Final
+
+from ...changes.meanings import Meaning
+from ...changes.open_decimals import OPEN_SCALE
+from ..uses import Node
+from .editor import Editor, Value
+
+EXACT: Final = ("integer", "numeric", "money")  # A result has the last type among its operands.
+SMALL_SCALE: Final = 6  # A factor with so many digits leaves room beside those of a padded one.
+PRODUCT_SCALE_MAX: Final = 28  # This leaves ten digits before the point.
+QUOTIENT_SCALE: Final = 12
+
+
+def common_number(meanings: Sequence[Meaning]) -> Meaning:
+    """Return the meaning of a sum of these values, or of a choice among them."""
+    if not meanings or any(each.name not in EXACT or each.is_text for each in meanings):
+        return Meaning("double" if any(each.name == "double" for each in meanings) else "")
+    return Meaning(
+        max((each.name for each in meanings), key=EXACT.index),
+        size=max(each.size for each in meanings),
+        is_padded=any(each.is_padded for each in meanings),
+        is_bigint=any(each.is_bigint for each in meanings),
+    )
+
+
+def multiply(editor: Editor, node: Node, values: Sequence[Value]) -> Meaning:
+    """Edit a product. With 18 digits after the point in each factor, it would overflow at 100."""
+    left, right = (each.meaning for each in values)
+    product = replace(common_number([left, right]), size=left.size + right.size)
+    if product.name == "money" and product.size > 2:
+        spelling = f"round_even({editor.trees.text_of(node)}, 2)"
+        editor.warn(values, "a product of money is not rounded to cents", spelling)
+    are_wide = all(each.is_padded or each.size > SMALL_SCALE for each in (left, right))
+    if not (product.is_padded and are_wide):
+        return product
+    if product.size > PRODUCT_SCALE_MAX:
+        editor.warn(
+            values,
+            "no decimal type holds the product, so the query computes with doubles, which have "
+            "15 exact digits; round the factors to keep it exact",
+        )
+        editor.replace(node, "_0::double * _1::double", *values)
+        return Meaning("double")
+    exact = f"_0::decimal(38,{left.size}) * _1::decimal(38,{right.size})"
+    # The result is padded again, so that its type stays when later values have more digits.
+    editor.replace(node, f"({exact})::decimal(38,{max(product.size, OPEN_SCALE)})", *values)
+    return product
+
+
+def warn_of_division(editor: Editor, values: Sequence[Value], written: Sequence[str]) -> None:
+    """`written` has the texts of the dividend and the divisor."""
+    dividend, divisor = written
+    # A column of a stream or of a file has no meaning. It may be an integer.
+    is_captured = any(each.meaning.columns for each in values)
+    meanings = [
+        Meaning("integer", is_padded=True)
+        if is_captured and not each.usual and each.node["class"] == "COLUMN_REF"
+        else each.meaning
+        for each in values
+    ]
+    names = [each.name for each in meanings]
+    common = common_number(meanings)
+    if common.name == "integer":
+        editor.warn(values, "dividing integers keeps the fraction", f"{dividend} // {divisor}")
+    elif names == ["money", "integer"]:
+        spelling = f"(({dividend} * 100)::bigint // {divisor} * 0.01)"
+        editor.warn(values, "dividing money keeps fractions of cents", spelling)
+    elif common.name in EXACT and names != ["money", "money"]:
+        spelling = _exact_quotient(dividend, divisor, common)
+        if common.name == "money":
+            spelling = f"round_even({spelling}, 2)"
+        editor.warn(values, "dividing decimals gives a double, which can lose cents", spelling)
+    elif not common.name and meanings[0].name == "numeric" and meanings[0].columns:
+        editor.warn(values, "dividing decimals gives a double, which can lose cents")
+
+
+def _exact_quotient(dividend: str, divisor: str, common: Meaning) -> str:
+    if re.fullmatch(r"[0-9.]+", divisor) and Decimal(divisor):
+        reciprocal = f"{1 / Decimal(divisor):f}"
+        if len(reciprocal) <= QUOTIENT_SCALE:
+            return f"{dividend} * {reciprocal}"
+    scale = max(common.size, SMALL_SCALE) if common.is_padded else common.size
+    above = f"({dividend}::decimal(38,{scale}) * {10**scale})::hugeint * {10**QUOTIENT_SCALE}"
+    below = f"({divisor}::decimal(38,{scale}) * {10**scale})::hugeint"
+    return f"(({above} // {below})::decimal(38,0) * {Decimal(10) ** -QUOTIENT_SCALE:f})"

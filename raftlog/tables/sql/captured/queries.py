@@ -1,0 +1,162 @@
+"""Follows captured columns through the joins, groups and unions of a query."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
+from typing import Any, NamedTuple
+
+import duckdb
+
+from raftlog.client.errors import InvalidArgument
+
+from ...changes.meanings import Meanings
+from ..scopes import Column, Scope, Untraceable, columns_of, has_unknown, named, stop_tracing
+from ..tracing import Tracer
+from ..tree import Trees
+from ..uses import Node, constant_of
+from . import numbers, texts
+from .editor import Editor, Value, columns_in, derived, meaning_of, meanings_in, with_nulls
+from .expressions import Expressions
+
+
+class Captured(NamedTuple):
+    """The captured tables of a query."""
+
+    meanings: Mapping[str, Meanings]  # By the name of the table.
+    warn: Callable[[str], None]
+    # A query that an earlier release has stored gets no conversions. This says how to get them.
+    way_to_convert: str | None = None
+
+
+def with_meanings(
+    database: Any,
+    text: str,
+    captured: Captured,
+    register: Callable[[], Mapping[str, Sequence[Column]]],
+    finish: Callable[[str], str],
+) -> str:
+    """Return the query with conversions for captured columns, and warn of what still differs.
+
+    `register` returns the columns of all tables. `finish` adds the other conversions, and raises
+    DuckDB's error if the query can't be bound.
+    """
+    if not any(captured.meanings.values()):
+        return finish(text)
+    try:
+        editor, converted = _traced(database, text, captured, register())
+    except RecursionError:
+        raise InvalidArgument("the query is nested too deeply") from None
+    if editor.converted and captured.way_to_convert:
+        editor.warnings.append(
+            f"{', '.join(sorted(editor.converted))}: the query keeps the results of the release "
+            f"that has stored it, which may differ from PostgreSQL's; {captured.way_to_convert}"
+        )
+        converted = text
+    try:
+        finished = finish(converted)
+    except (duckdb.BinderException, duckdb.ParserException):
+        if converted == text:
+            raise
+        finished = finish(text)
+        editor.warnings.append(_unconverted(editor.converted))
+    for warning in dict.fromkeys(editor.warnings):
+        captured.warn(warning)
+    return finished
+
+
+def _traced(
+    database: Any, text: str, captured: Captured, tables: Mapping[str, Sequence[Column]]
+) -> tuple[Editor, str]:
+    """Each round that fails leaves out more columns."""
+    meanings = {name.lower(): each for name, each in captured.meanings.items()}
+    special = {at[0] for table in meanings.values() for at, each in table.items() if each.is_text}
+    lost: set[str] = set()
+    while True:
+        columns = {}
+        for name, table in tables.items():
+            kept = {at: each for at, each in meanings.get(name, {}).items() if at[0] not in lost}
+            columns[name] = columns_of([each.name for each in table], kept)
+        editor = Editor(Trees(database))
+        query = editor.trees.query(text)
+        try:
+            _Tracer(database, editor).query(query, Scope(columns))
+        except Untraceable as problem:
+            if names := set(columns_in([{(): tuple(problem.sources)}])) - lost:
+                lost |= names
+                continue
+            lost = special
+            editor.converted.clear()
+        if lost & special:
+            editor.warnings.append(_unconverted(lost & special))
+        return editor, editor.trees.text_of_query(query) if editor.converted else text
+
+
+def _unconverted(columns: set[str]) -> str:
+    return (
+        f"{', '.join(sorted(columns))}: this query can't use the type that PostgreSQL has, "
+        "so the values may compare, sort and compute differently"
+    )
+
+
+class _Tracer(Tracer):
+    def __init__(self, database: Any, editor: Editor) -> None:
+        super().__init__(database, editor.trees, may_bind=False)
+        self._editor = editor
+        self._conversions = Expressions(editor, self.query)
+
+    def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
+        keys = list(node["group_expressions"])
+        takes_all = node["aggregate_handling"] == "FORCE_AGGREGATES"
+        for modifier in node["modifiers"]:
+            if modifier["type"] == "DISTINCT_MODIFIER":
+                keys += deepcopy(modifier["distinct_on_targets"])  # They are edited later.
+                takes_all |= not modifier["distinct_on_targets"]
+        found = [each.usual for each in selected] if takes_all else []
+        for key in keys:
+            if position := int(constant_of(key, "INTEGER") or 0):
+                found += [each.usual for each in selected[position - 1 : position]]
+            else:
+                found.append(self._conversions.visit(key, scope))
+        for usual in found:
+            texts.warn_of_groups(self._editor, Value(node, usual))
+
+    def _unite(self, node: Node, results: list[list[Column]]) -> list[Column]:
+        every = [column for result in results for column in result]
+        if has_unknown(every) or node.get("setop_type") == "UNION_BY_NAME":
+            stop_tracing(every)
+            return [each for each in every if named(every, each.name) is each]
+        keeps_all = node.get("union_all") or (
+            node.get("setop_all") and node["setop_type"] == "UNION"
+        )
+        united = []
+        for same in zip(*results, strict=False):
+            values = [Value(node, each.usual) for each in same]
+            meanings = [each.meaning for each in values]
+            usual = next((each.usual for each in same if columns_in([each.usual])), same[0].usual)
+            own = meaning_of(usual)
+            forms = {(each.name, each.size, each.is_text) for each in meanings if each.name}
+            if own.name in numbers.EXACT:
+                usual = derived(numbers.common_number(meanings), values)
+            elif len(forms) > 1 and any(each.is_text for each in meanings):
+                problem = "the parts of the query have different types; cast them to one"
+                self._editor.warn(values, problem)
+            elif () in usual:
+                usual = derived(own, values)
+            if not keeps_all:
+                texts.warn_of_groups(self._editor, Value(node, usual))
+            united.append(same[0]._replace(usual=usual))
+        return united
+
+    def _recursive(self, columns: list[Column]) -> list[Column]:
+        """A numeric can need more digits in each round, so it must not be cut to its first size."""
+        return [
+            Column(each.name) if any(one.is_padded for one in meanings_in([each.usual])) else each
+            for each in columns
+        ]
+
+    def _needs_conversion(self, keys: Sequence[Column]) -> bool:
+        return texts.needs_keys([meaning_of(each.usual) for each in keys])
+
+    def _optional(self, columns: list[Column]) -> list[Column]:
+        return [each._replace(usual=with_nulls(each.usual)) for each in columns]

@@ -1,0 +1,91 @@
+"""Compares and converts the types that are held as text: char, citext, enums, times, intervals."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ...changes.meanings import OTHER, Meaning
+from ..text import quoted_string
+from ..uses import constant_of
+from .editor import Editor, Value, derived, meanings_in
+
+TIMES: Final = ("time", "timetz", "interval")
+TEMPLATES: Final = {
+    "char": "rtrim(_0::varchar, ' ')",
+    "citext": "lower(_0::varchar)",
+    "time": "_0::time",
+    "timetz": "_0::timetz",
+    # Events have ISO 8601, which DuckDB does not read.
+    "interval": r"regexp_replace(_0, '^P(.+)Y(.+)M(.+)DT(.+)H(.+)M(.+)S$', "
+    r"'\1 years \2 months \3 days \4 hours \5 minutes \6 seconds')::interval",
+}
+# Equal values of these types can have several spellings. The expressions give them one.
+GROUP_KEYS: Final = {"citext": "lower({})", "interval": "extract(epoch from {})"}
+
+
+def key_of(meaning: Meaning) -> str:
+    """Return SQL for `_0` that compares and sorts as the value does in PostgreSQL."""
+    if not meaning.is_text:
+        return "_0"
+    if meaning.labels:
+        return f"_0::enum({', '.join(map(quoted_string, meaning.labels))})"
+    return TEMPLATES.get(meaning.name, "_0")
+
+
+def needs_keys(meanings: Sequence[Meaning]) -> bool:
+    """True if equal values of these columns may have different texts."""
+    names = {each.name for each in meanings if each.is_text} & TEMPLATES.keys()
+    are_alike = len({(each.name, each.size, each.is_text) for each in meanings}) == 1
+    return bool(names & GROUP_KEYS.keys() if are_alike else names)
+
+
+def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> None:
+    """Edit the operands of a comparison."""
+    meanings = [each.meaning for each in values]
+    warn_of_text(editor, values, is_ordered=is_ordered)
+    own = next((each for each in meanings if key_of(each) != "_0"), None)
+    if own is None or not (is_ordered or needs_keys(meanings)):
+        return
+    names = {each.name for each in meanings}
+    # PostgreSQL converts the other operand to `text` if one has that type.
+    is_plain = "text" in names or {"citext", "varchar"} <= names
+    for value in values:
+        is_literal = constant_of(value.node, "STRING") is not None
+        if is_plain or (own.name in TIMES and not is_literal):
+            as_argument(editor, value)
+        else:
+            editor.wrap(value, key_of(own))
+
+
+def as_argument(editor: Editor, value: Value) -> Value:
+    """Convert a value to what PostgreSQL gives to a function."""
+    meaning = value.meaning
+    if not meaning.is_text or meaning.name not in ("char", *TIMES):
+        return value
+    editor.wrap(value, key_of(meaning))
+    name = "text" if meaning.name == "char" else meaning.name
+    return Value(value.node, derived(Meaning(name, collation=meaning.collation), [value]))
+
+
+def warn_of_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> None:
+    """Warn of the compared values that have no conversion."""
+    for value in values:
+        names = {each.name for each in meanings_in([value.usual]) if each.is_text}
+        if not is_ordered:
+            names -= {"enum", OTHER}
+        if names and () not in value.usual:
+            editor.warn([value], "the items are text here, unlike in PostgreSQL; unnest them first")
+        elif OTHER in names:
+            editor.warn([value], "the values sort as text, and not by their type in PostgreSQL")
+        elif is_ordered and (collation := value.meaning.collation):
+            editor.warn([value], f"text sorts by code points, and not by the collation {collation}")
+
+
+def warn_of_groups(editor: Editor, value: Value) -> None:
+    """Warn of a key of GROUP BY or the like. PostgreSQL would show any one of its spellings."""
+    for meaning in meanings_in([value.usual]):
+        if meaning.is_text and meaning.name in GROUP_KEYS:
+            problem = f"equal values of {meaning.name} stay apart if their spelling differs"
+            spelling = GROUP_KEYS[meaning.name].format(meaning.columns[0])
+            editor.warn([value], problem, spelling if () in value.usual else "")

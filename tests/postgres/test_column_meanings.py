@@ -1,0 +1,190 @@
+"""PostgreSQL judges queries of captured columns: the answer is equal, or a warning says how."""
+
+from __future__ import annotations
+
+import re
+from contextlib import ExitStack, closing
+from typing import Any
+
+import pytest
+
+from raftlog.client.errors import ClientError
+from raftlog.jobs.query.lookups import Lookups
+from raftlog.jobs.query.options import Options
+from raftlog.jobs.query.position import Position
+from raftlog.jobs.query.query import Query
+from raftlog.jobs.query.steps import Signals
+from raftlog.jobs.query.target import Target
+from raftlog.jobs.query.view import View
+from raftlog.tables.client import TableClient
+from raftlog.tables.sql.engine import query
+from tests.in_process import run_here
+from tests.waiting import eventually
+
+from .captures import Pipeline
+
+pytestmark = pytest.mark.long
+
+SCHEMA = r"""
+CREATE EXTENSION citext;
+CREATE TYPE level AS ENUM ('low', 'mid', 'high');
+CREATE DOMAIN address AS citext;
+CREATE DOMAIN grade AS level;
+CREATE TABLE t (
+    id int PRIMARY KEY, code char(6), wide char(9), note text, mail address, rank level,
+    grades grade[], codes char(4)[], opens time, took interval, price numeric, amount numeric,
+    net numeric(10,2), cash money, host inet, title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02'
+);
+INSERT INTO t VALUES
+    (1, 'paid', 'paid', 'a_b', 'Bo@x', 'high', '{high,low}', '{a,b}', '09:00', '10 days',
+        59.50, 3, 0.58, 1, '10.0.0.1'),
+    (2, 'open', 'paid', 'open', 'bo@X', 'low', '{mid}', '{c}', '10:30:01.5', '2 days -1.5 sec',
+        1000, 250.5, 4.02, 2, '9.0.0.1'),
+    (3, 'paid', 'new', NULL, 'al@x', 'mid', '{low}', '{}', '23:00', '240 hours',
+        0.125, 8, 1.14, 5, '9.0.0.2')
+"""
+EQUAL = (
+    "select id, code, mail, rank, price from {t} order by id desc",
+    "select code = 'paid', code in ('open ', 'x'), code <> wide, code = note, code like '%d', "
+    "length(code), code || '!', code::text, substring(wide from 1 for 6), nullif(code, 'paid'), "
+    "case code when 'paid' then 1 else 0 end, coalesce(code, 'x') = 'paid' from {t} order by id",
+    "with c as (select code k, sum(net * (1 - net)) n from {t} group by code) "
+    "select * from c where k in (select wide from {t}) order by n desc, k",
+    "select count(*) from {t} a join (select wide code from {t}) b using (code)",
+    "select upper(code), count(*) from {t} a "
+    "where exists (select * from {t} b where b.wide = a.code) group by upper(code)",
+    "select mail = 'BO@x', mail like 'B%', count(*) over (partition by mail) from {t} "
+    "order by mail, id",
+    "select count(distinct mail), min(mail), max(rank), count(distinct took), "
+    "extract(epoch from sum(took)), extract(epoch from min(took)) from {t}",
+    "select rank, rank > 'low', greatest(rank, 'mid'), max(rank) over () from {t} order by 1",
+    "select distinct on (rank) rank, zoned < '09:00+00' from {t} order by rank desc",
+    "select rank, count(*) from {t} group by rank having rank between 'low' and 'mid' order by 1",
+    "select g from {t}, unnest(grades) u(g) order by g",
+    "select string_agg(code, ',' order by rank), extract(epoch from avg(took))::int from {t}",
+    "select extract(epoch from greatest(took, interval '3 days')), least(opens, '9:30') = '9:30', "
+    "extract(epoch from sum(took) over (order by id)), code = any(array['paid']) from {t} "
+    "order by id",
+    "select rank from {t} union select rank from {t} order by rank",
+    "select id, 'a' = any(codes), codes[1] = 'c' from {t} order by grades[1]",
+    "select opens = '9:00', opens + interval '2 hours', extract(epoch from opens - time '8:00'), "
+    "took > '3 days', took < interval '3 days', timestamp '2026-01-01' + took, "
+    "extract(day from coalesce(took, interval '1 day') * 2) from {t} order by took, id",
+    "select sum(price * amount * (1 - price)), sum(price) * max(coalesce(amount, 0)) from {t}",
+)
+# The column that the warning names, and a query. The warning's spelling replaces the part in <>.
+WARNED = (
+    ("id", "select <id / 2> from {t} order by id"),
+    ("net", "select round(<net * 25 / 100>, 2) from {t} order by id"),
+    ("price", "select round(<price / amount>, 4) from {t} order by id"),
+    ("net", "select round(<avg(net)>, 2) from {t}"),
+    ("cash", "select (<cash / 3>)::numeric(9,4) from {t} order by id"),
+    ("net", "select (net * net)<::numeric> from {t} order by id"),
+    ("net", "select net<::float> from {t} order by id"),
+    ("note", "select id from {t} order by note <desc>"),
+    ("note", r"select id from {t} where note like <'a\_b'>"),
+    ("mail", "select count(*) from {t} group by <mail> order by 1"),
+    ("took", "select count(*) from {t} group by <took> order by 1"),
+    ("opens", "select <extract(second from opens)> from {t} order by id"),
+    ("cash", "select (<cash * 0.125>)::numeric(9,4) from {t} order by id"),
+    ("id", "select <sum(id) / count(note)> from {t} where id > 1"),
+    ("id", "select <round(id::double precision / 2)> from {t} order by id"),
+    ("note", "select <note::varchar(2)> from {t} order by id"),
+    ("id", "select b.id from {t} a left join {t} b on a.id = b.id + 1 order by 1 <desc>"),
+    ("title", "select min(title) from {t}"),
+    ("host", "select id from {t} order by host"),
+    ("grades", "select id from {t} order by grades"),
+)
+
+
+def answer(client: TableClient, text: str, **options: Any) -> tuple[list[Any], list[str]]:
+    warnings: list[str] = []
+    with query(client, text, warn=warnings.append, **options) as rows:
+        return [tuple(row.values()) for row in rows.read_all().to_pylist()], warnings
+
+
+def test_a_query_is_equal_or_warned(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+    topic = pipeline.topic("t")
+    with closing(TableClient(pipeline.servers)) as client:
+
+        def ours(text: str) -> tuple[list[Any], list[str]]:
+            try:
+                return answer(client, text.format(t=f'"{topic}"'), latest_rows=[topic])
+            except ClientError as error:
+                return [], [str(error)]
+
+        pairs = [(text, text) for text in EQUAL]
+        for column, marked in WARNED:
+            text = re.sub("[<>]", "", marked)
+            (warning,) = ours(text)[1]
+            assert warning.startswith(column)
+            if text != marked:
+                before, _, after = re.split("[<>]", marked)
+                pairs.append((text, before + warning.split("`")[-2] + after))
+        wrong = []
+        for text, spelled in pairs:
+            expected = pipeline.database.run(text.format(t="t"))
+            if (found := ours(spelled)) != (expected, []):
+                wrong.append(f"{spelled}\n{found}\n{expected}")
+        assert not wrong, "\n".join(wrong)
+
+
+def test_a_view_follows_new_digits_and_labels(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+    topic = pipeline.topic("t")
+    target = f"{topic}_view"
+    text = (
+        "select sum(price * amount) n, max(rank) top, sum(took) took, "
+        "max(opens + took) ends from {t} where code = 'paid'"
+    )
+    changes = [
+        ["ALTER TYPE level ADD VALUE 'extreme'", "UPDATE t SET rank = 'extreme' WHERE id = 3"],
+        ["UPDATE t SET price = 59.123456, amount = 3.0001 WHERE id = 1"],
+    ]
+    options = Options(text=text.format(t=f'"{topic}"'), target=target, latest_rows=(topic,))
+    signals = Signals(lambda _: None)
+    with closing(TableClient(pipeline.servers)) as client, ExitStack() as stack:
+        own = stack.enter_context(closing(Query(options, [topic], warn=signals.warn)))
+        output = stack.enter_context(closing(Target(client, options, signals, signals.warn)))
+        view = View(own, Lookups(client, own, options, signals, stack), output, options, signals)
+        view.step(idle_commit_s=0)
+        for statements in changes:
+            for statement in statements:
+                pipeline.database.run(statement)
+            pipeline.capture("t")
+            expected = [row[:2] for row in pipeline.database.run(text.format(t="t"))]
+
+            def is_equal(expected: list[Any] = expected) -> bool:
+                view.step(idle_commit_s=60)
+                return answer(client, f'select n, top from "{target}"')[0] == expected
+
+            eventually(is_equal)
+
+
+def test_a_stored_view_keeps_its_keys_until_the_change_is_accepted(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+    topic = pipeline.topic("t")
+    target = f"{topic}_view"
+    text = f'select upper(code) k from "{topic}" where id = 1'
+
+    def run(*options: str) -> tuple[str, bool]:
+        words = ["--latest-rows", topic, "--into", target, "--key", "k", "--until-end", *options]
+        said = run_here("sql", text, "-b", pipeline.servers, *words)[1]
+        with closing(TableClient(pipeline.servers)) as client:
+            ((key,),) = answer(client, f'select k from "{target}"')[0]
+        return key, "--accept-change" in said
+
+    commits = Position.commits
+    with pytest.MonkeyPatch.context() as earlier_release:
+        earlier_release.setattr(Query, "use_meanings", lambda *_: None)
+        earlier_release.setattr(
+            Position, "commits", lambda own, name: commits(own.with_facts(has_meanings=False), name)
+        )
+        run()
+    assert run() == ("PAID  ", True)
+    assert run("--accept-change") == ("PAID", False)
+    assert run() == ("PAID", False)
