@@ -33,7 +33,8 @@ CREATE DOMAIN grade AS level;
 CREATE TABLE t (
     id int PRIMARY KEY, code char(6), wide char(9), note text, mail address, rank level,
     grades grade[], codes char(4)[], opens time, took interval, price numeric, amount numeric,
-    net numeric(10,2), cash money, host inet, title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02'
+    net numeric(10,2), cash money, host inet,
+    title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02'
 );
 INSERT INTO t VALUES
     (1, 'paid', 'paid', 'a_b', 'Bo@x', 'high', '{high,low}', '{a,b}', '09:00', '10 days',
@@ -87,7 +88,7 @@ WARNED = (
     ("took", "select count(*) from {t} group by <took> order by 1"),
     ("opens", "select <extract(second from opens)> from {t} order by id"),
     ("cash", "select (<cash * 0.125>)::numeric(9,4) from {t} order by id"),
-    ("id", "select <sum(id) / count(note)> from {t} where id > 1"),
+    ("id", "select <sum(id) / count(note)> from {t} where id != 1"),
     ("id", "select <round(id::double precision / 2)> from {t} order by id"),
     ("note", "select <note::varchar(2)> from {t} order by id"),
     ("id", "select b.id from {t} a left join {t} b on a.id = b.id + 1 order by 1 <desc>"),

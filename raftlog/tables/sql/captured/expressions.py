@@ -311,7 +311,7 @@ class Expressions:
             return numbers.multiply(self._editor, node, values)
         if function == "sum" and names == ["integer"] and meanings[0].is_bigint:
             return Meaning("numeric")
-        if function in KEEPING_SCALE:
+        if function in KEEPING_SCALE or (function in ("/", "avg") and "double" in names):
             return numbers.common_number(meanings)
         if function in ROUNDING and names[0] == "numeric":
             digits = constant_of(values[1].node, "INTEGER") if len(values) > 1 else "0"
