@@ -33,7 +33,11 @@ def check_job(job: Job, jobs: Sequence[Job], given: Given) -> dict[str, Any]:
     except MissingSource as error:
         others = [each for each in jobs if each is not job]
         source = (task.source or task).session
-        creators = {_creator_of(topic, source, others, given) for topic in error.topics}
+        creators = {
+            _creator_of(topic, source, others, given)
+            or (_capture_of(topic, source, others, given) if job.kind == "sql" else None)
+            for topic in error.topics
+        }
         if None in creators:
             problems.append(str(error))
         else:
@@ -59,6 +63,17 @@ def _creator_of(topic: str, cluster: Session, jobs: Sequence[Job], given: Given)
             )
             if is_target and _cluster_id(task.session) == _cluster_id(cluster):
                 return job.name
+    return None
+
+
+def _capture_of(name: str, cluster: Session, jobs: Sequence[Job], given: Given) -> str | None:
+    """Return the capture that may create a topic with this short name."""
+    for job in (each for each in jobs if each.kind == "capture"):
+        with suppress(ClientError, RaftlogError):  # The check of that job reports this.
+            for target in task_of(job, given).targets:
+                prefix = target.rsplit(".", name.count(".") + 1)[0]
+                if _creator_of(f"{prefix}.{name}", cluster, [job], given):
+                    return job.name
     return None
 
 

@@ -1,18 +1,22 @@
-"""`raftlog jobs verify`: compare the tables of a sink with their sources."""
+"""`raftlog jobs verify`: compare the tables of a sink, or a view, with PostgreSQL."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import chdir
 from dataclasses import asdict
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import InvalidArgument
 from raftlog.extras import require
 from raftlog.text.display import counted
 
 from ...command import CommandSession, command
+from ...common_options import Given
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from ...options import option
 from ...terminal.output import print_json, print_table, print_text, progress_bar
@@ -22,16 +26,26 @@ if TYPE_CHECKING:
     from raftlog.jobs.verify.results import TableResult
 
 
-@command(app, "verify", "jobs verify lake", "jobs verify lake --source postgresql://cdc@db/shop")
+@command(
+    app,
+    "verify",
+    "jobs verify lake",
+    "jobs verify lake --source postgresql://cdc@db/shop",
+    "jobs verify revenue --file jobs.toml",
+)
 def verify(
     session: CommandSession,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the sink.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the sink or view.")],
     source_url: Annotated[
         str | None,
         option("--source", "URL", "The source database. Default: where its capture last was."),
     ] = None,
+    file: Annotated[
+        Path | None, option("--file", "FILE", "For a view: the file of jobs that has its text.")
+    ] = None,
+    text: Annotated[str | None, option("--query", "SQL", "For a view: its text.")] = None,
 ) -> int:
-    """Compare each table of a sink with its source in PostgreSQL, row by row.
+    """Compare each table of a sink, or a view, with its source in PostgreSQL, row by row.
 
     The source may be written to meanwhile. Differences are checked again after the sink has caught
     up. The exit status is 1 if a table differs or can't be compared, and 4 if rows are undecided
@@ -41,8 +55,18 @@ def verify(
         require("raftlog jobs verify", extra=extra)
     from raftlog.jobs.verify.verification import verify_sink
 
+    if file is not None:
+        if text is not None:
+            raise InvalidArgument("give either --file or --query")
+        text = _query_in(file, name, session)
+
     with Brokers(session) as brokers, progress_bar(total=1) as show:
-        tables = verify_sink(brokers, name, source_url=source_url, on_progress=show)
+        if text is None:
+            tables = verify_sink(brokers, name, source_url=source_url, on_progress=show)
+        else:
+            from raftlog.jobs.verify.view_verification import verify_view
+
+            tables = [verify_view(brokers, name, text, source_url=source_url, on_progress=show)]
     if session.as_json:
         print_json({"name": name, "tables": [asdict(table) for table in tables]})
     else:
@@ -52,6 +76,21 @@ def verify(
     if results & {"differs", "failed"} or results == {"skipped"}:
         return EXIT_FAILED
     return EXIT_WARNINGS if "undecided" in results else EXIT_OK
+
+
+def _query_in(path: Path, name: str, session: CommandSession) -> str | None:
+    """Return the text of a job, or None if it is not a query."""
+    from raftlog.jobs.runtime.job_file import read_file
+
+    from .tasks import task_of
+
+    file = read_file(path)
+    job = next((each for each in file.jobs if each.name == name), None)
+    if job is None:
+        file.refuse_mistakes()
+        raise InvalidArgument(f"{path} has no job {name}")
+    with chdir(path.absolute().parent):
+        return task_of(job, Given(bootstrap_servers=session.bootstrap_servers)).query or None
 
 
 def _print_report(tables: list[TableResult]) -> None:

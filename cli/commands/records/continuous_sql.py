@@ -87,6 +87,7 @@ def _renew_position(session: CommandSession, options: Options) -> None:
 @contextmanager
 def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Work]:
     with needed_for("raftlog sql", extra="tables"):
+        from raftlog.jobs.query.named_topics import with_full_names
         from raftlog.jobs.query.steps import ContinuousQuery, Signals
         from raftlog.jobs.query.target import Target
         from raftlog.tables.client import TableClient
@@ -95,13 +96,14 @@ def _opened(session: CommandSession, options: Options, form: str) -> Iterator[Wo
 
     def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
         signals = Signals(print_error)
+        full = with_full_names(options, client.topic_names())
         if options.target is None:
-            query = ContinuousQuery(client, options, Screen(form), signals)
+            query = ContinuousQuery(client, full, Screen(form), signals)
             # A progress bar would disturb the rows. And a quiet topic must not outlast `| head`.
             is_complete = query.run(is_stopped, lambda _report: check_reader())
         else:
-            target = Target(client, options, signals, print_error)
-            is_complete = ContinuousQuery(client, options, target, signals).run(is_stopped, report)
+            target = Target(client, full, signals, print_error)
+            is_complete = ContinuousQuery(client, full, target, signals).run(is_stopped, report)
         return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
 
     with connect(TableClient, session) as client:

@@ -13,6 +13,7 @@ the position and the target's rows. So memory holds nothing that the two topics 
 Start with steps.py.
 
 options.py       what the user has asked for
+named_topics.py  replaces short names, and finds the time zones of the sources
 steps.py         reads new records, computes their rows, and commits
 query.py         runs the query over some records
 syntax.py        PURE: finds the clocks, file functions and unnamed columns of a query

@@ -15,9 +15,11 @@ from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.jobs.runtime.work import MissingSource
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Scanner
+from raftlog.tables.sql.short_names import is_short_for
 from raftlog.tables.sql.tables import tables_in, topics_among
 
 from .lookups import Lookups
+from .named_topics import with_full_names
 from .options import Options, errors_topic_of, group_of, rights_text
 from .query import Query
 from .source import Source
@@ -49,6 +51,7 @@ def problems_of(client: TableClient, options: Options) -> list[str]:
     if problems:
         return problems
     try:
+        options = with_full_names(options, client.topic_names())
         return _start_problems(client, options)
     except ClientError as error:
         if sources := _missing_topics(options.text, client.topic_names()):
@@ -66,7 +69,8 @@ def _missing_topics(text: str, topics: Sequence[str]) -> list[str]:
     maps = (node["cte_map"]["map"] for node in tables.nodes if "cte_map" in node)
     defined = {entry["key"].lower() for entries in maps for entry in entries}
     names = (".".join(parts) for parts in tables.names if not topics_among([parts], topics))
-    return [name for name in names if name.lower() not in defined and not glob(name)]
+    unknown = (name for name in names if not any(is_short_for(name, topic) for topic in topics))
+    return [name for name in unknown if name.lower() not in defined and not glob(name)]
 
 
 def _start_problems(client: TableClient, options: Options) -> list[str]:

@@ -125,9 +125,10 @@ class Query:
                 f"set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
-            if options.target is not None:
-                syntax.refuse_clock(self._tables.nodes)
             self._choose_topics(topics)
+            self.uses_clock = syntax.clock_among(self._tables.nodes) is not None
+            if options.target is not None and not self.is_view:
+                syntax.refuse_clock(self._tables.nodes)
             self._folder = folder
             self._topics = topics
             self._files = files_in(options.text, self._tables, topics)

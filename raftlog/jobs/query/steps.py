@@ -40,6 +40,7 @@ from .continuation import QueryChanged
 from .grid import Grid
 from .lookups import Lookups
 from .losses import Losses
+from .named_topics import zone_warnings
 from .options import Options, group_of, rights_text
 from .output import BadRecord, Output, Reasons
 from .position import Facts, Position
@@ -146,6 +147,9 @@ class ContinuousQuery:
 
     def _attempt(self) -> bool | None:
         """Return True at the end of the source, or None to start again with wider types."""
+        if self._options.time_zone is None and self._lookups is None:
+            for warning in zone_warnings(self._client.brokers, self._query.tables):
+                self._signals.warn(warning)
         with ExitStack() as stack:
             self._view = None
             self._lookups = Lookups(self._client, self._query, self._options, self._signals, stack)

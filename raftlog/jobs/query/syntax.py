@@ -110,12 +110,16 @@ def uses_unnamed_columns(nodes: Nodes) -> bool:
 
 def refuse_clock(nodes: Nodes) -> None:
     """Raise InvalidArgument if the query uses the current time."""
-    for node in nodes:
-        if name := _clock_in(node):
-            raise InvalidArgument(
-                f"the query uses {name}, so its answer would depend on when a step runs; "
-                "use the records' _timestamp"
-            )
+    if name := clock_among(nodes):
+        raise InvalidArgument(
+            f"the query uses {name}, so its answer would depend on when a step runs; "
+            "use the records' _timestamp"
+        )
+
+
+def clock_among(nodes: Nodes) -> str | None:
+    """Return the first function with which the query uses the current time."""
+    return next(filter(None, map(_clock_in, nodes)), None)
 
 
 def _clock_in(node: Mapping[str, Any]) -> str | None:

@@ -152,6 +152,12 @@ class Target(Output):
             raise Unreachable(f"another instance has just begun to write {self._name}")
         if continued is None and stored is not None and stored.facts.step and last_step is None:
             self._say(f"{self._name} is new, so the query reads {source.name} from its start")
+        elif (
+            continued is None and stored and stored.facts.fingerprint != position.facts.fingerprint
+        ):
+            # A short name may mean another topic by now.
+            read = sorted({source.name, *self._options.latest, *self._options.latest_rows})
+            self._say(f"the query or its topics have changed; it now reads {', '.join(read)}")
         # An earlier query of another topic must not continue from its offsets into these rows.
         foreign = of_other_sources(commits, source.name)
         if foreign := [key for key in foreign if key.topic not in position.others]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Mapping
+from typing import Final
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import TopicPartition
@@ -25,7 +26,9 @@ from .options import BEYOND_MEMORY, Options
 from .output import ALL_TIME, Output, without_values
 from .position import Position
 from .query import RECORD_ERRORS, Query
-from .window_rows import KEY_BYTES
+from .window_rows import KEY_BYTES, DuplicateKey
+
+CLOCK_S: Final = 60.0  # A view that uses the clock is computed again this often.
 
 
 class View:
@@ -46,6 +49,7 @@ class View:
         # The offsets of each table.
         self._committed: dict[str, Mapping[int, int]] = {}
         self._commit_s = 0.0
+        self._clock_due_s = 0.0
         output.is_view = True
         self._stored = output.start(self._source.topic, query.fingerprint)
         if self._stored:
@@ -55,10 +59,22 @@ class View:
     def step(self, *, idle_commit_s: float) -> None:
         """Read the tables to their ends, and commit the rows that have changed."""
         is_changed = self._lookups.refresh()
+        if self._query.uses_clock and time.monotonic() >= self._clock_due_s:
+            self._clock_due_s = time.monotonic() + CLOCK_S
+            is_changed = True
         if is_changed and self.bind():
             if self._position is None:
                 self._prepare()
-            self._compute()
+            earlier_problem = self.problem
+            try:
+                self._compute()
+            except DuplicateKey as error:
+                if self._options.until_end:
+                    raise
+                problem = f"the view keeps its last rows until the data is corrected: {error}"
+                if problem != earlier_problem:
+                    self._events.warn(problem)
+                self.problem = problem
         offsets = {table.topic.name: table.position.offsets for table in self._lookups.tables}
         is_due = offsets != self._committed or time.monotonic() >= self._commit_s + idle_commit_s
         if self._position and not self.problem and (is_changed or is_due):

@@ -36,6 +36,10 @@ COMPARED_ROWS_MIN: Final = 250  # To encode fewer rows is faster than to compare
 ENCODED: Final = pa.schema({"key": pa.large_binary(), "value": pa.large_binary()})
 
 
+class DuplicateKey(Obstacle):
+    """Two rows have the same key. No row was taken as written."""
+
+
 @dataclass
 class _Written:
     encoded: pa.Table = field(default_factory=ENCODED.empty_table)
@@ -106,7 +110,7 @@ class WindowRows:
             ((key, _),) = Counter(encoded["key"].to_pylist()).most_common(1)
             if key != NULL_KEY:  # The error goes into the status, which must not quote a record.
                 self._warn(f"two rows have the same key {key.decode(errors='replace')!r:.200}")
-            raise Obstacle(
+            raise DuplicateKey(
                 f"two rows of {result} have the same key; "
                 f"name the columns that tell its rows apart with --key{self._after_edit}"
             )

@@ -1,4 +1,4 @@
-"""Compares the tables of a sink with their sources in PostgreSQL: `raftlog jobs verify`.
+"""Compares the tables of a sink, or a view, with PostgreSQL: `raftlog jobs verify`.
 
 It only reads, and nothing here prints. Start with verification.py, and then read suspects.py.
 
@@ -11,4 +11,8 @@ results.py         what is reported
 sources.py         finds the capture and the database of a topic, and how far the capture is
 copies.py          reads a sink's table
 database_table.py  reads a table in PostgreSQL, in short transactions
+
+view_verification.py  runs the rounds for a view
+view_answer.py        runs its text in PostgreSQL
+view_rows.py          reads its target, and pairs the columns
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -16,7 +16,8 @@ from raftlog.pipeline.status import read_status
 from raftlog.tables.client import TableClient
 from raftlog.text.display import duration_text
 
-from .comparison import Comparison
+from .results import TableResult
+from .sources import Source
 
 POLL_S: Final = 0.5
 # How long a job may leave a table where it is. A healthy sink may have a long interval, and a
@@ -25,10 +26,25 @@ STALLED_S_MAX: Final = 150.0
 HEALTHY_STALLED_S_MAX: Final = 2 * 3600.0
 
 
+class Followed(Protocol):
+    """A captured table that a sink or a view reads."""
+
+    @property
+    def topic(self) -> str: ...
+
+    @property
+    def source(self) -> Source: ...
+
+    @property
+    def result(self) -> TableResult: ...
+
+    def copy_offsets(self) -> dict[int, int] | None: ...
+
+
 class _Wait:
     """The wait for one table: first for its capture, and then for its sink."""
 
-    def __init__(self, client: TableClient, table: Comparison, lsn: Lsn, sink: str) -> None:
+    def __init__(self, client: TableClient, table: Followed, lsn: Lsn, sink: str) -> None:
         self.table = table
         self._client = client
         self._lsn = lsn
@@ -83,7 +99,7 @@ class _Wait:
 def catch_up(
     brokers: Brokers,
     client: TableClient,
-    tables: Sequence[Comparison],
+    tables: Sequence[Followed],
     *,
     sink: str,
     on_wait: Callable[[str], None],

@@ -127,7 +127,7 @@ class Comparison:
             wanted = set(undecided) if len(undecided) < KEYS_MAX else None
         keys = None if wanted is None else [msgspec.json.decode(key) for key in wanted]
         types = [described.types[name] for name in plan.columns]
-        digests = _Digests(types, len(plan.key), wanted, has_cells=not is_first)
+        digests = Digests(types, len(plan.key), wanted, has_cells=not is_first)
 
         def rows(side: int, batches: Iterable[Batch]) -> Iterator[Row]:
             for batch in batches:
@@ -191,7 +191,7 @@ def _plan_of(described: SourceTable, copy_names: dict[str, str]) -> _Plan:
     return _Plan(described.table.shape, key, {name: found[name] for name in key} | found, missing)
 
 
-class _Digests(NamedTuple):
+class Digests(NamedTuple):
     """Turns the rows of either side into digests."""
 
     types: Sequence[ValueType]

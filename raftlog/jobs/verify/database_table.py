@@ -170,13 +170,17 @@ class DatabaseTable:
             yield file, took_s
 
     def _briefly(self, read: Callable[[], Result]) -> Result:
-        """Call `read` in a transaction. While the table is locked, wait outside of one."""
-        deadline_s = time.monotonic() + LOCKED_S_MAX
-        while time.monotonic() < deadline_s:
-            with suppress(psycopg.errors.LockNotAvailable), reading(self.connection):
-                return read()
-            time.sleep(LOCKED_PAUSE_S)
-        raise ClientError(f"{self.name} has been locked for {LOCKED_S_MAX:.0f} seconds")
+        return briefly(self.connection, read, subject=self.name)
+
+
+def briefly(connection: Connection, read: Callable[[], Result], *, subject: str) -> Result:
+    """Call `read` in a transaction. While the table is locked, wait outside of one."""
+    deadline_s = time.monotonic() + LOCKED_S_MAX
+    while time.monotonic() < deadline_s:
+        with suppress(psycopg.errors.LockNotAvailable), reading(connection):
+            return read()
+        time.sleep(LOCKED_PAUSE_S)
+    raise ClientError(f"{subject} has been locked for {LOCKED_S_MAX:.0f} seconds")
 
 
 def _literal_row(key: Key) -> sql.Composed:

@@ -110,10 +110,17 @@ class Suspects:
 
     @temporary_file_errors()
     def add_round(
-        self, name: str, *, copy: Iterable[Row], source: Iterable[Row], is_first: bool
+        self,
+        name: str,
+        *,
+        copy: Iterable[Row],
+        source: Iterable[Row],
+        is_first: bool,
+        may_decide: bool = True,
     ) -> Counter[int]:
         """Judge a table by its rows. After the first round, those of `undecided_keys` suffice.
 
+        Without `may_decide`, a suspect can only be cleared.
         Return how many more rows each side has for these keys than in the round before.
         """
         corrections: Counter[int] = Counter()
@@ -124,7 +131,7 @@ class Suspects:
             self._file.execute(FIND_SUSPECTS, [name])
         self._file.execute(KEEP_SUSPECTS, [name])
         for key, before in self._undecided(name):
-            now = self._judge(name, key, before)
+            now = self._judge(name, key, before, may_decide=may_decide)
             if before is not None:
                 corrections[COPY] += now.copy.count - before.copy.count
                 corrections[SOURCE] += now.source.count - before.source.count
@@ -141,7 +148,7 @@ class Suspects:
             for key, last in page:
                 yield key, last and msgspec.msgpack.decode(last, type=Both)
 
-    def _judge(self, name: str, key: str, before: Both | None) -> Both:
+    def _judge(self, name: str, key: str, before: Both | None, *, may_decide: bool) -> Both:
         query = "SELECT side, count, digest, version, cells FROM suspect_reading WHERE key = ?"
         sides = {side: Found(*found) for side, *found in self._file.execute(query, [key])}
         now = Both(sides.get(COPY, Found()), sides.get(SOURCE, Found()))
@@ -151,7 +158,7 @@ class Suspects:
         else:
             self._file.execute(
                 "UPDATE suspects SET last = ?, verdict = ? WHERE name = ? AND key = ?",
-                [msgspec.msgpack.encode(now), verdict, name, key],
+                [msgspec.msgpack.encode(now), verdict if may_decide else "undecided", name, key],
             )
         return now
 

@@ -99,9 +99,13 @@ def _destination_of(brokers: Brokers, name: str) -> Destination:
     status = read_status(brokers, name)
     if status.kind == UNKNOWN:
         raise ClientError(f"job {name}: {status.last_error}")
+    if status.kind == "sql":
+        raise InvalidArgument(
+            f"the job {name} is a query; if it is a view, give its text with --file jobs.toml or "
+            "--query, because a text from the cluster is never run in your database"
+        )
     if status.kind != "sink":
-        kind = "query" if status.kind == "sql" else status.kind
-        raise InvalidArgument(f"the job {name} is a {kind}; name a sink")
+        raise InvalidArgument(f"the job {name} is a {status.kind}; name a sink or a view")
     if status.destination is None:
         raise ClientError(f"the job {name} has not reported its tables; start it with this release")
     return status.destination

@@ -2,6 +2,7 @@
 
 engine.py       runs a query with DuckDB
 tables.py       finds the topics and files of a query
+short_names.py  lets `orders` stand for "shop.public.orders"
 text.py         splits statements, and rewrites SHOW TABLES and `_headers['name']`
 uses.py         finds the columns that a query uses as numbers
 tracing.py      follows columns with a usual type through a query

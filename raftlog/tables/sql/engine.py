@@ -60,6 +60,7 @@ from .overflow import (
     warning_of,
 )
 from .scopes import Column, columns_of
+from .short_names import ShortNames
 from .tables import (
     check_doubts,
     converted_text,
@@ -208,7 +209,9 @@ def check_options(
 ) -> None:
     """Raise ClientError if these arguments of `query` are wrong whatever the query is."""
     topics = client.topic_names()
-    for name in latest:
+    short = ShortNames(topics, latest)
+    types = short.in_types(types)
+    for name in short.in_option(latest):
         if not topics_among([[name]], topics):
             raise InvalidArgument(
                 f"the latest records of {name!r} are wanted, but there is no such topic"
@@ -307,7 +310,12 @@ def _prepare(
     if sql_text.is_show_tables(text):
         visible = sorted(topic for topic in topics if not topic.startswith("__"))
         text = sql_text.select_of_names(visible)
-    tables = tables_in(database, text, topics, is_confined=request.confined_bytes is not None)
+    is_confined = request.confined_bytes is not None
+    tables = tables_in(database, text, topics, is_confined=is_confined)
+    short = ShortNames(topics, (*request.latest, *request.latest_rows), has_files=not is_confined)
+    if (full_text := short.in_query(text, tables)) != text:
+        text = full_text
+        tables = tables_in(database, text, topics, is_confined=is_confined)
     names = topics_among(tables.names, topics)
 
     views = []
@@ -316,11 +324,11 @@ def _prepare(
     text = rewritten(database, text, tables, widened, {view.file: str(view) for view in views})
 
     latest, latest_rows = (
-        topics_named(given, topics, topics if request.is_one_of_several else names)
+        topics_named(short.in_option(given), topics, topics if request.is_one_of_several else names)
         for given in (request.latest, request.latest_rows)
     )
 
-    wanted = wanted_by_topic(request.types, read=names, topics=topics)
+    wanted = wanted_by_topic(short.in_types(request.types), read=names, topics=topics)
     json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
     # Fix the end offsets of all topics before the first one is sampled.
     found = [client.find(name) for name in names]
