@@ -43,7 +43,7 @@ def answer_to(connection: Connection, text: str, *, zone: str, limit_s: float) -
             result = briefly(connection, read, subject="a table of the view")
         except psycopg.errors.QueryCanceled:
             raise ClientError(
-                f"PostgreSQL has not answered within {limit_s:g} seconds; raise --timeout above that"
+                f"PostgreSQL has not answered in {limit_s:g} seconds; give a longer --timeout"
             ) from None
         except psycopg.Error as error:
             if is_temporary(error):

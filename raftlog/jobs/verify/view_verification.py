@@ -97,7 +97,7 @@ def verify_view(
             last_ends = ends
             on_progress(number / count, f"waiting for the job {name} to catch up")
             if uses_clock and status and is_running(brokers, name):
-                time.sleep(CLOCK_S + (status.run.interval_s or 0) + CLOCK_MARGIN_S)
+                time.sleep(CLOCK_S + status.run.interval_s + CLOCK_MARGIN_S)
             elif uses_clock:
                 lag = f"the job {name} is not running"
             behind = catch_up(brokers, client, tables, sink=name, on_wait=lambda _job: None)

@@ -79,3 +79,13 @@ def test_only_a_row_that_rests_is_a_difference(
         for number, (copy, source) in enumerate(rounds):
             suspects.add_round("t", copy=rows(copy), source=rows(source), is_first=number == 0)
         assert suspects.summary("t", key=[], columns=[]) == Rows(**expected)
+
+
+def test_a_row_without_a_version_that_changes_back_is_no_difference() -> None:
+    suspects = Suspects()
+    for number, digest in enumerate((b"on", b"on", b"off")):
+        copy = [Row("key", b"off", 1, b"")]
+        source = [Row("key", digest, 0, b"")]
+        suspects.add_round("view", copy=copy, source=source, is_first=not number, may_decide=False)
+    assert suspects.summary("view", key=[], columns=[]) == Rows()
+    suspects.close()
