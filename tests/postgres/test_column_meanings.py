@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftlog import Admin, Record
 from raftlog.client.errors import ClientError
 from raftlog.jobs.query.lookups import Lookups
 from raftlog.jobs.query.options import Options
@@ -61,6 +62,9 @@ EQUAL = (
     "select rank, rank > 'low', greatest(rank, 'mid'), max(rank) over () from {t} order by 1",
     "select distinct on (rank) rank, zoned < '09:00+00' from {t} order by rank desc",
     "select rank, count(*) from {t} group by rank having rank between 'low' and 'mid' order by 1",
+    "select id, rank() over (order by took), extract(epoch from max(took) over (order by id desc)) "
+    "from {t} order by took desc, id limit 2",
+    "select a.id, b.id from {t} a join {t} b on a.took >= b.took order by 1, 2",
     "select g from {t}, unnest(grades) u(g) order by g",
     "select string_agg(code, ',' order by rank), extract(epoch from avg(took))::int from {t}",
     "select extract(epoch from greatest(took, interval '3 days')), least(opens, '9:30') = '9:30', "
@@ -189,3 +193,16 @@ def test_a_stored_view_keeps_its_keys_until_the_change_is_accepted(pipeline: Pip
     assert run() == ("PAID  ", True)
     assert run("--accept-change") == ("PAID", False)
     assert run() == ("PAID", False)
+
+
+def test_a_lookup_ignores_padding_and_case(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    with Admin(pipeline.servers) as admin:
+        admin.create_topic("logins")
+        admin.produce("logins", [Record({"mail": "BO@X", "state": "paid"})])
+    pipeline.capture("t")
+    text = "select id, price * amount n from logins join t using (mail) where code = state"
+    options = ["--latest-rows", pipeline.topic("t"), "--into", "known", "--until-end"]
+    assert "PostgreSQL" not in pipeline.command("sql", text, *options)
+    with closing(TableClient(pipeline.servers)) as client:
+        assert answer(client, "select id, n from known")[0] == [(1, 178.5)]

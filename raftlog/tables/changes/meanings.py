@@ -58,7 +58,7 @@ def meanings_of(
 ) -> Meanings:
     """Return meanings that hold for these rows, and for those that `earlier` has described."""
     defined = {each.field: each for each in definition.columns} if definition else {}
-    found = {}
+    found: dict[Place, Meaning] = {}
     for column in layout.columns:
         if column.is_declared or column.field not in defined:
             continue

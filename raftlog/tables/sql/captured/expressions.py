@@ -218,9 +218,11 @@ class Expressions:
             usual = self._choice(values)
             meaning = meaning_of(usual)
             texts.warn_of_text(editor, values, is_ordered=True)
-            if _sorts_by_key(meaning):
+            if _sorts_by_key(meaning) or meaning.name == "interval":
                 items = f"[{', '.join(f'_{index}' for index in range(len(values)))}]"
                 key = texts.key_of(meaning).replace("_0", "item", 1)
+                if meaning.name == "interval":  # Here DuckDB puts 3 days after 240 hours.
+                    key = f"normalized_interval({key})"
                 keys = f"list_transform({items}, lambda item: {key})"
                 best = f"list_{'min' if function == 'least' else 'max'}({keys})"
                 editor.replace(node, f"{items}[list_position({keys}, {best})]", *values)

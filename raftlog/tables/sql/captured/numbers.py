@@ -36,7 +36,11 @@ def multiply(editor: Editor, node: Node, values: Sequence[Value]) -> Meaning:
     left, right = (each.meaning for each in values)
     product = replace(common_number([left, right]), size=left.size + right.size)
     if product.name == "money" and product.size > 2:
-        spelling = f"round_even({editor.trees.text_of(node)}, 2)"
+        factors = (
+            editor.trees.text_of(each.node) + "::numeric(38,2)" * (each.meaning.name == "money")
+            for each in values
+        )
+        spelling = f"round_even({' * '.join(factors)}, 2)"
         editor.warn(values, "a product of money is not rounded to cents", spelling)
     are_wide = all(each.is_padded or each.size > SMALL_SCALE for each in (left, right))
     if not (product.is_padded and are_wide):

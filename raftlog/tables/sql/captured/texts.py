@@ -15,7 +15,8 @@ TEMPLATES: Final = {
     "char": "rtrim(_0::varchar, ' ')",
     "citext": "lower(_0::varchar)",
     "time": "_0::time",
-    "timetz": "_0::timetz",
+    # DuckDB needs the seconds, which a literal may leave out.
+    "timetz": r"regexp_replace(_0, '^(\d+:\d+)([+-])', '\1:00\2')::timetz",
     # Events have ISO 8601, which DuckDB does not read.
     "interval": r"regexp_replace(_0, '^P(.+)Y(.+)M(.+)DT(.+)H(.+)M(.+)S$', "
     r"'\1 years \2 months \3 days \4 hours \5 minutes \6 seconds')::interval",
