@@ -242,8 +242,12 @@ class ChangedRows(TableRows):
         changes = self._completed(changes, names)
         errors = pa.array([change.error for change in changes], pa.string())
         rows = table_of(changes, layout).append_column(ERROR, errors)
-        self.meanings = meanings_of(self._definition, layout, rows, self.meanings)
         self._replace(_ids(removed), rows, _ids((each.partition, each.key) for each in changes))
+
+    def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
+        # All rows must pass here. A product would round the digits that its meaning does not know.
+        self.meanings = meanings_of(self._definition, self._layout, rows, self.meanings)
+        super()._replace(removed, rows, ids)
 
     def _layout_for(self, changes: list[Change]) -> ChangeLayout:
         """Widen the columns for these changes, and return those that the query may use."""

@@ -58,9 +58,10 @@ def meanings_of(
 ) -> Meanings:
     """Return meanings that hold for these rows, and for those that `earlier` has described."""
     defined = {each.field: each for each in definition.columns} if definition else {}
+    present = set(rows.column_names)
     found: dict[Place, Meaning] = {}
     for column in layout.columns:
-        if column.is_declared or column.field not in defined:
+        if column.is_declared or column.field not in defined or column.name not in present:
             continue
         source = defined[column.field]
         base, sizes, is_array = kinds.parts_of(column.kind)
